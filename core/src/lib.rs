@@ -17,27 +17,34 @@ pub mod config;
 mod consensus;
 mod contract;
 pub mod digest;
+#[doc(hidden)]
 pub mod disk_queue;
 pub mod effect;
 pub mod encryption;
 mod fields;
+#[doc(hidden)]
 pub mod in_order;
 pub mod input;
 mod key_range;
+#[doc(hidden)]
 pub mod locks;
 pub mod log;
 mod mark;
 mod node;
 mod node_status;
+#[doc(hidden)]
 pub mod peer;
 pub mod proto;
+#[doc(hidden)]
 pub mod seed;
+#[doc(hidden)]
 pub mod snapshot;
 pub mod state_machine;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod time;
 pub mod types;
+#[doc(hidden)]
 pub mod wal;
 pub mod watch;
 mod watch_message;

@@ -20,6 +20,7 @@ pub mod check;
 pub mod export;
 pub mod format;
 pub mod import;
+#[doc(hidden)]
 pub mod input;
 mod lease_times;
 pub mod linearizability;

@@ -6,14 +6,17 @@
 //!
 //! [`kube`] has an open-loop load in the shape of a Kubernetes control plane.
 
+#[doc(hidden)]
 pub mod bench;
 mod client;
+#[doc(hidden)]
 pub mod comparison;
 mod counters;
 mod cpu;
 mod fan_out;
 pub mod kube;
 mod lease;
+#[doc(hidden)]
 pub mod memory;
 mod operation;
 mod preload;

@@ -6,28 +6,40 @@
 //!
 //! Simulation and checkers are in `detcd-sim`, and campaigns in `detcd-scenarios`. This crate does no network I/O.
 
+#[doc(hidden)]
 pub mod args;
 pub mod bisect;
+#[doc(hidden)]
 pub mod diff;
 mod evidence;
+#[doc(hidden)]
 pub mod explain;
+#[doc(hidden)]
 pub mod flight;
 mod flow;
+#[doc(hidden)]
 pub mod history;
 mod intervals;
+#[doc(hidden)]
 pub mod moments;
+#[doc(hidden)]
 pub mod origin;
 mod pair;
+#[doc(hidden)]
 pub mod program;
 pub mod replay;
 pub mod report;
 pub mod reseed;
+#[doc(hidden)]
 pub mod short_ids;
 pub mod shrink;
 mod story;
+#[doc(hidden)]
 pub mod subjects;
 mod timeline;
+#[doc(hidden)]
 pub mod trace;
+#[doc(hidden)]
 pub mod tui;
 
 /// The former name of [`reseed`].

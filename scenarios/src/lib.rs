@@ -15,12 +15,17 @@
 pub mod campaign;
 pub mod catalogue;
 pub mod cli;
+#[doc(hidden)]
 pub mod coverage_marks;
+#[doc(hidden)]
 pub mod doc_tables;
 pub mod extension;
 pub mod failure;
+#[doc(hidden)]
 pub mod interrupt;
+#[doc(hidden)]
 pub mod size;
+#[doc(hidden)]
 pub mod usage;
 pub mod zoo;
 

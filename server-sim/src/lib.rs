@@ -25,6 +25,7 @@ mod nemesis;
 mod pki;
 mod program;
 mod run;
+#[doc(hidden)]
 pub mod serve;
 mod settings;
 mod testing;

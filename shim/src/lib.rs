@@ -29,7 +29,9 @@
 mod bootstrap;
 mod commands;
 pub mod config;
+#[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
 pub mod encryption;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -38,16 +40,24 @@ pub mod member;
 mod net;
 mod observe;
 mod peers;
+#[doc(hidden)]
 pub mod process;
 mod runtime;
+#[doc(hidden)]
 pub mod users;
 
+#[doc(hidden)]
 pub use bootstrap::ids;
+#[doc(hidden)]
 pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, top, verify};
 pub use config::{config_file, etcd_flags, flags, urls};
+#[doc(hidden)]
 pub use net::{cors as access, tls};
+#[doc(hidden)]
 pub use observe::{log_format, log_outputs, systemd, version};
-pub use runtime::{driver, environment, host, inbox, recording};
+pub use runtime::{driver, environment};
+#[doc(hidden)]
+pub use runtime::{host, inbox, recording};
 
 pub use driver::{End, Published};
 

@@ -11,35 +11,49 @@
 //!
 //! This crate uses no sockets, real files or gRPC, and contains neither the scenario catalogue nor a command line.
 
+#[doc(hidden)]
 pub mod abstract_state;
 pub mod check;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod contents;
+#[doc(hidden)]
 pub mod describe;
+#[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
 pub mod drive;
+#[doc(hidden)]
 pub mod facts;
+#[doc(hidden)]
 pub mod faults;
 pub mod history;
 pub mod impact;
 mod index_key;
+#[doc(hidden)]
 pub mod key_file;
 pub mod machine;
 pub mod mark;
+#[doc(hidden)]
 pub mod members;
 pub mod network;
 pub mod observe;
 mod options;
 pub mod plan;
+#[doc(hidden)]
 pub mod queue;
 pub mod record;
+#[doc(hidden)]
 pub mod release;
 pub mod report;
 pub mod run;
 pub mod scenario;
 mod terse;
+#[doc(hidden)]
 pub mod trail;
 pub mod weather;
+#[doc(hidden)]
 pub mod workload;
 mod world;
 

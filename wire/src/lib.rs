@@ -11,12 +11,15 @@
 //! This crate knows nothing about etcd, and does not interpret messages.
 
 pub mod connection;
+#[doc(hidden)]
 pub mod frame;
 pub mod grpc;
+#[doc(hidden)]
 pub mod hpack;
 pub mod limits;
 mod memory;
 mod messages;
+#[doc(hidden)]
 pub mod outgoing;
 mod ready;
 mod request;

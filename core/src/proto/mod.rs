@@ -43,10 +43,13 @@ macro_rules! secret {
 }
 
 pub mod authpb;
+#[doc(hidden)]
 pub mod detcdpeer;
 pub mod etcdserverpb;
+#[doc(hidden)]
 pub mod leasepb;
 pub mod mvccpb;
+#[doc(hidden)]
 pub mod raftpb;
 pub mod v3electionpb;
 pub mod v3lockpb;

@@ -34,12 +34,17 @@ use std::sync::Arc;
 
 pub use auth::{Auth, User};
 pub(crate) use command::encode_request;
+#[doc(hidden)]
 pub use command::{Command, CommandError, MemberAction, MemberAttributes, MemberChange, PlainPut, bootstrap_entries};
+#[doc(hidden)]
 pub use compression::{Compressed, Compressor};
 pub use lease::{LEASE_TTL_MAX_S, LeaseRecord, LeaseTime};
+#[doc(hidden)]
 pub use mvcc::SWEEP_RECORDS_MAX;
+#[doc(hidden)]
 pub use put::Put;
 pub use record::{Contents, Position, Record};
+#[doc(hidden)]
 pub use sliced::Slice;
 pub use view::StoreView;
 
@@ -55,6 +60,7 @@ use store::{Settled, Store};
 
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
 pub struct Applied {
     /// The response for the proposer. Only the revision of its header is set. An entry without a client request gets a
     /// member list as a placeholder.
@@ -68,6 +74,7 @@ pub struct Applied {
 /// Whether a client on this member is waiting for an entry's response. Every member applies the entry, but only the
 /// proposer responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Asker {
     /// A client is waiting here, so the full response is built.
     Waits,
@@ -77,6 +84,7 @@ pub enum Asker {
 
 /// A change to a lease, caused by applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum LeaseChange {
     /// The lease was granted.
     Granted {
@@ -101,6 +109,7 @@ pub enum LeaseChange {
 
 /// The replicated state machine. **Invariant:** the effect of an entry depends only on the state and the entry.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct StateMachine {
     /// Written in place while nobody else holds it, else copied where it is written.
     view: StoreView,

@@ -1,7 +1,7 @@
-//! Test support that unit tests, integration tests and fuzz targets share. Enabled by the `testing` feature; not a
-//! stable API.
+//! Test support that unit tests, integration tests and fuzz targets share. Enabled by the `testing` feature.
 
 #![allow(missing_docs, reason = "test support")]
 
 pub mod cluster;
+#[doc(hidden)]
 pub mod decoding;

@@ -87,6 +87,7 @@ struct WatcherKey {
 /// Each method that delivers events does one slice of work, bounded in events read and bytes sent, and returns whether
 /// more work is ready. If so, call [`WatchHub::pump`] again soon, after letting other work run.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct WatchHub {
     batch_bytes: usize,
     fragment_bytes: usize,
