@@ -21,7 +21,7 @@ use detcd_core::{
 use detcd_recording::{Beginning, Recorder, SOURCE};
 use tokio::sync::watch;
 
-use crate::observe::member_status::Usage;
+use crate::observe::member_status::{MemoryStatus, Usage};
 use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
 /// The longest wait; a node that asks for none is still looked at now and then.
@@ -107,6 +107,8 @@ pub struct Published {
     is_hash_urgent: AtomicBool,
     /// The totals of the console's statistics, if it is enabled.
     pub(crate) usage: Mutex<Option<Usage>>,
+    /// The last measurement of the memory.
+    pub(crate) memory: Mutex<Option<MemoryStatus>>,
 }
 
 /// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
@@ -122,6 +124,7 @@ impl Published {
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
             usage: Mutex::default(),
+            memory: Mutex::default(),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
         }

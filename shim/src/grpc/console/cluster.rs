@@ -90,16 +90,24 @@ impl Console {
                 Some(_) if member.is_learner => "learner",
                 Some(_) => "follower",
             };
+            let rejected_peer = status.and_then(|status| status.rejected_peer.as_ref()).map(|peer| {
+                let id = NodeId(peer.id).to_string();
+                json!({"id": id, "reason": peer.reason, "split_brain": peer.is_split_brain})
+            });
             json!({
                 "id": NodeId(member.id).to_string(),
                 "name": member.name,
                 "client_urls": member.client_ur_ls,
                 "local": member.id == own.member.0,
                 "role": role,
+                "learner": member.is_learner,
                 "version": status.map(|status| &status.version),
                 "lag": reached.and_then(|reached| reached.lag),
                 "round_trip_s": reached.and_then(|reached| reached.round_trip).map(|time| time.as_secs_f64()),
                 "disk_full": status.is_some_and(|status| status.is_disk_full),
+                "leaderless": status.is_some_and(|status| status.is_leaderless),
+                "rejected_peer": rejected_peer,
+                "memory": status.and_then(|status| status.memory).filter(|_| is_root),
                 "usage": status.and_then(|status| status.usage).filter(|_| is_root),
             })
         };
