@@ -27,6 +27,24 @@ export interface KeyRange {
 
 const TIMEOUT_MS = 15_000;
 const SESSION_ENDED = /invalid auth token|revision of auth store is old|user name is empty/;
+/** Replaces a token that has ended. Without a token, the browser's certificate would silently take over the session. */
+const ENDED_TOKEN = "ended";
+/** The gRPC codes Cancelled, DeadlineExceeded, Internal and Unavailable. */
+const UNKNOWN_OUTCOME_CODES = [1, 4, 13, 14];
+
+/** The failure of a call that the member may have executed, or may still execute (contract, section 2). */
+export class UnknownOutcome extends Error {}
+
+const explain = (message: string) =>
+  /not supported for learner/.test(message)
+    ? "This member is a learner, which only serves reads. Open a voting member."
+    : message;
+
+function noResponse(error: Error): never {
+  throw new UnknownOutcome(
+    error.name === "TimeoutError" ? "This member does not respond in time." : "This member does not respond.",
+  );
+}
 
 /** Stores or forgets the token, and has the page check its session. */
 export function setToken(token?: string) {
@@ -47,17 +65,18 @@ async function post(path: string, body: string, signal: AbortSignal): Promise<Re
     throw new Error("The session was interrupted.");
   const token = sessionStorage.getItem("token");
   const headers = { "Detcd-Console": "1", ...(token && { Authorization: token }) };
-  const response = await fetch(`api/${path}`, { method: "POST", headers, body, signal }).catch(() => {
-    throw new Error("This member does not respond.");
-  });
+  const response = await fetch(`api/${path}`, { method: "POST", headers, body, signal }).catch(noResponse);
   if (response.ok) return response;
-  const { message = `HTTP status ${response.status}` } = await response.json().catch(() => ({}));
-  if (SESSION_ENDED.test(message) && token === sessionStorage.getItem("token")) setToken();
-  throw new Error(message);
+  const failure = await response.json().catch(() => ({}));
+  // A stream wraps its error. One without a code comes from a proxy.
+  const { code, message = `HTTP status ${response.status}` } = failure.error ?? failure;
+  if (SESSION_ENDED.test(message) && token === sessionStorage.getItem("token")) setToken(token ? ENDED_TOKEN : "");
+  const isUnknown = code ? UNKNOWN_OUTCOME_CODES.includes(code) : response.status >= 500;
+  throw new (isUnknown ? UnknownOutcome : Error)(explain(message));
 }
 
 export async function call<T>(path: string, request: object = {}, timeoutMs = TIMEOUT_MS): Promise<T> {
-  return (await post(path, JSON.stringify(request), AbortSignal.timeout(timeoutMs))).json();
+  return (await post(path, JSON.stringify(request), AbortSignal.timeout(timeoutMs))).json().catch(noResponse);
 }
 
 /** Reads a key from this member's own state, so that it works without a quorum. */
@@ -80,7 +99,11 @@ export async function compareAndWrite(name: Bytes, base: KeyValue | undefined, v
       failure: [{ request_range: { key } }],
     },
   );
-  return { succeeded: !!response.succeeded, current: response.responses[0].response_range?.kvs?.[0] };
+  const current = response.responses[0].response_range?.kvs?.[0];
+  // An earlier attempt may have got there, also one that the browser repeated by itself after losing the connection.
+  const isAlreadySo =
+    value === null ? !current : !!current && atob(current.value ?? "") === value && current.lease === base?.lease;
+  return { succeeded: !!response.succeeded || isAlreadySo, current };
 }
 
 /** Watches ranges until the stream ends. `onResponse` gets the events and the size of each response. */
@@ -102,7 +125,7 @@ export async function watch(
     for (const line of lines) {
       const { result, error } = JSON.parse(line);
       if (error || result.canceled)
-        throw new Error(error?.message ?? result.cancel_reason ?? "The watch was cancelled.");
+        throw new Error(explain(error?.message ?? result.cancel_reason ?? "The watch was cancelled."));
       onResponse(result.events ?? [], line.length);
     }
   }

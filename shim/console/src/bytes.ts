@@ -8,7 +8,7 @@ export const fromText = (text: string): Bytes =>
   Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 
 const hex = (byte: string) => byte.charCodeAt(0).toString(16).padStart(2, "0");
-const fromDigits = (digits: string) => String.fromCharCode(parseInt(digits, 16));
+export const fromDigits = (digits: string) => String.fromCharCode(parseInt(digits, 16));
 const escapeAll = (bytes: Bytes) => bytes.replace(/[^]/g, (byte) => "\\x" + hex(byte));
 
 /** Decodes UTF-8, or returns nothing if it is invalid. */
@@ -29,9 +29,12 @@ export function showKey(key: Bytes): string {
   return visible(toText(escaped) ?? escaped.replace(/[^ -~]/g, escapeAll));
 }
 
+/** Replaces each `\xNN` with its byte. */
+export const unescapeKey = (bytes: Bytes): Bytes =>
+  bytes.replace(/\\x([0-9a-f]{2})/gi, (_, digits) => fromDigits(digits));
+
 /** The inverse of `showKey`. */
-export const parseKey = (text: string): Bytes =>
-  fromText(text).replace(/\\x([0-9a-f]{2})/gi, (_, digits) => fromDigits(digits));
+export const parseKey = (text: string) => unescapeKey(fromText(text));
 
 const rows = (bytes: Bytes) => Array.from(bytes.match(/[^]{1,16}/g) ?? []);
 

@@ -1,20 +1,31 @@
-// The Cluster page.
+// The Cluster page, and the banner that all pages share.
 
-import { type Client, call, usePoll } from "./api";
+import { type Client, type Polled, call, usePoll } from "./api";
 import { visible } from "./bytes";
 import { Charts } from "./charts";
-import { Alert, Badge, Card, type Column, Loaded, Table, Who, dateTime, duration, number, size } from "./ui";
+import { WARNING_SHARE, memoryShare, nameOf, percent, problems } from "./problems";
+import { Badge, Bar, Card, type Column, Loaded, Table, Who, dateTime, duration, number, size } from "./ui";
 
-interface Member {
+export interface Memory {
+  used_bytes: number;
+  reserved_bytes: number;
+  limit_bytes: number;
+}
+
+export interface Member {
   id: string;
   name: string;
   client_urls: string[];
   local: boolean;
   role: keyof typeof TONES;
+  learner: boolean;
   version: string | null;
   lag: number | null;
   round_trip_s: number | null;
   disk_full: boolean;
+  leaderless: boolean;
+  rejected_peer: { id: string; reason: string; split_brain: boolean } | null;
+  memory: Memory | null;
   usage: {
     disk_bytes: number;
     fsync_s: number | null;
@@ -24,7 +35,7 @@ interface Member {
   } | null;
 }
 
-interface Cluster {
+export interface Cluster {
   term: number;
   revision: number;
   members: Member[];
@@ -36,7 +47,27 @@ interface Cluster {
 
 const TONES = { leader: "good", follower: "", learner: "", unknown: "", unreachable: "bad" };
 
-export const useCluster = () => usePoll(() => call<Cluster>("cluster", {}, 3000), 1000);
+export const useCluster = () =>
+  usePoll(async () => {
+    const cluster = await call<Cluster>("cluster", {}, 3000);
+    cluster.members.sort((a, b) => a.name.localeCompare(b.name));
+    return cluster;
+  }, 1000);
+
+export function Banner({ cluster: { data, error } }: { cluster: Polled<Cluster> }) {
+  const found = error
+    ? [{ isSevere: true, what: "The state of the cluster is unknown.", advice: error }]
+    : data && problems(data);
+  return found?.length ? (
+    <div class="banner" role="alert" aria-label="Problems">
+      {found.map(({ isSevere, what, advice }) => (
+        <p class={isSevere ? "bad" : "warning"}>
+          <b>{what}</b> {advice}
+        </p>
+      ))}
+    </div>
+  ) : null;
+}
 
 /** Links to the same page on another member, if that has a console. */
 export function memberName({ id, name, local, usage, client_urls }: Member) {
@@ -50,6 +81,21 @@ export function memberName({ id, name, local, usage, client_urls }: Member) {
   return usage && url ? <a href={`${url}/console/${location.hash}`}>{text}</a> : text;
 }
 
+function memoryText({ used_bytes, reserved_bytes, limit_bytes }: Memory) {
+  const reserved = reserved_bytes ? ` + ${size(reserved_bytes)} reserved` : "";
+  return `${size(used_bytes)}${reserved}${limit_bytes ? ` of ${size(limit_bytes)}` : ", no limit"}`;
+}
+
+function memoryCell({ memory }: Member) {
+  if (!memory?.limit_bytes) return memory ? memoryText(memory) : "–";
+  const share = memoryShare(memory);
+  return (
+    <Bar share={share} isHigh={share >= WARNING_SHARE}>
+      {memoryText(memory)}
+    </Bar>
+  );
+}
+
 const COLUMNS: Column<Member>[] = [
   ["Member", memberName],
   ["Role", (member) => <Badge tone={TONES[member.role]}>{member.role}</Badge>],
@@ -61,6 +107,7 @@ const COLUMNS: Column<Member>[] = [
 
 const ROOT_COLUMNS: Column<Member>[] = [
   ...COLUMNS,
+  ["Memory", memoryCell, "number"],
   ["On disk", (member) => size(member.usage?.disk_bytes), "number"],
   ["WAL fsync", (member) => duration(member.usage?.fsync_s), "number"],
 ];
@@ -75,21 +122,49 @@ function Figure({ title, value, note }: { title: string; value: string; note: st
   );
 }
 
-export function ClusterPage({ isRoot }: { isRoot: boolean }) {
+/** Shows the member that is closest to its limit, because its alarm stops the whole cluster. */
+function MemoryFigure({ members }: { members: Member[] }) {
+  const measured = members.filter((member) => member.memory);
+  const [fullest] = measured.toSorted((a, b) => memoryShare(b.memory) - memoryShare(a.memory));
+  if (!fullest?.memory) return null;
+  const { id, memory } = fullest;
+  const value = memory.limit_bytes ? percent(memoryShare(memory)) : size(memory.used_bytes);
+  return <Figure title="Memory" value={value} note={`${nameOf(members, id)}: ${memoryText(memory)}`} />;
+}
+
+function SlowRequests({ slow }: { slow: NonNullable<Cluster["slow"]> }) {
   return (
-    <Loaded from={useCluster()}>
+    <Card title="Slow requests" note="this member">
+      <Table
+        rows={slow.toReversed()}
+        empty="No slow requests."
+        columns={[
+          ["Time", (row) => <span class="nowrap">{dateTime(row.time)}</span>],
+          ["Client", (row) => <Who client={row.client} />],
+          [
+            "Request",
+            (row) => (
+              <>
+                <span class="mono">{visible(row.request)}</span> {row.error && <Badge tone="bad">{row.error}</Badge>}
+              </>
+            ),
+          ],
+          ["Took", (row) => duration(row.took_s), "number"],
+        ]}
+      />
+    </Card>
+  );
+}
+
+export function ClusterPage({ cluster, isRoot }: { cluster: Polled<Cluster>; isRoot: boolean }) {
+  return (
+    <Loaded from={cluster} isQuiet>
       {({ term, revision, members, alarms, elections, store, slow }) => {
-        const name = (id: string) => visible(members.find((member) => member.id === id)?.name || id);
+        const name = (id: string) => nameOf(members, id);
         const leader = members.find((member) => member.role === "leader");
         const reachable = members.filter((member) => member.role !== "unreachable").length;
-        const problems = [
-          !leader && "No leader is reachable.",
-          ...alarms.map((alarm) => `Alarm ${alarm.name} on ${name(alarm.member)}.`),
-          ...members.map((member) => member.disk_full && `The disk of ${name(member.id)} is full.`),
-        ];
         return (
           <>
-            <Alert>{problems.filter(Boolean).join(" ")}</Alert>
             <div class="grid figures">
               <Figure title="Leader" value={leader ? name(leader.id) : "none"} note={`term ${term}`} />
               <Figure
@@ -107,12 +182,10 @@ export function ClusterPage({ isRoot }: { isRoot: boolean }) {
                   note={store.quota_bytes > 0 ? `quota ${size(store.quota_bytes)}` : "no quota"}
                 />
               )}
+              <MemoryFigure members={members} />
             </div>
             <Card title="Members">
-              <Table
-                rows={members.toSorted((a, b) => a.name.localeCompare(b.name))}
-                columns={isRoot ? ROOT_COLUMNS : COLUMNS}
-              />
+              <Table rows={members} columns={isRoot ? ROOT_COLUMNS : COLUMNS} />
             </Card>
             {isRoot && <Charts />}
             <div class="grid sidebar">
@@ -127,28 +200,7 @@ export function ClusterPage({ isRoot }: { isRoot: boolean }) {
                   ]}
                 />
               </Card>
-              {slow && (
-                <Card title="Slow requests" note="this member">
-                  <Table
-                    rows={slow.toReversed()}
-                    empty="No slow requests."
-                    columns={[
-                      ["Time", (row) => <span class="nowrap">{dateTime(row.time)}</span>],
-                      ["Client", (row) => <Who client={row.client} />],
-                      [
-                        "Request",
-                        (row) => (
-                          <>
-                            <span class="mono">{visible(row.request)}</span>{" "}
-                            {row.error && <Badge tone="bad">{row.error}</Badge>}
-                          </>
-                        ),
-                      ],
-                      ["Took", (row) => duration(row.took_s), "number"],
-                    ]}
-                  />
-                </Card>
-              )}
+              {slow && <SlowRequests slow={slow} />}
             </div>
           </>
         );

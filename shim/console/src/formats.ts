@@ -1,47 +1,22 @@
 // Recognizes the format of a value, and makes it readable.
 
-import { createScanner, format } from "jsonc-parser";
 import Pbf from "pbf";
 
 import { type Bytes, hexDump, toArray, toText, visible } from "./bytes";
+import { indent, isJson } from "./json";
 
 export interface Readable {
   format: "JSON" | "YAML" | "text" | "binary" | "Kubernetes";
   text: string;
 }
 
-/** Indentation makes the text grow with the square of the depth. */
-const JSON_DEPTH_MAX = 50;
-
 export function readable(value: Bytes): Readable {
   const object = value.startsWith("k8s\0") && kubernetes(value);
   if (object) return { format: "Kubernetes", text: object };
   const text = toText(value);
   if (text === undefined || /[^\P{Cc}\t\r\n]/u.test(text)) return { format: "binary", text: hexDump(value) };
-  const json = indentJson(text);
-  if (json) return { format: "JSON", text: json };
+  if (isJson(text)) return { format: "JSON", text: indent(text) };
   return { format: /^(---$|[\w.-]+:( |$))/m.test(text) ? "YAML" : "text", text };
-}
-
-/** Changes only white space, because parsing and printing would round large numbers. */
-function indentJson(text: string): string | undefined {
-  try {
-    if (typeof JSON.parse(text) !== "object") return undefined;
-  } catch {
-    return undefined;
-  }
-  for (let scanner = createScanner(text), depth = 0; scanner.getPosition() < text.length;) {
-    scanner.scan();
-    const first = text[scanner.getTokenOffset()];
-    depth += Number("[{".includes(first)) - Number("]}".includes(first));
-    if (depth > JSON_DEPTH_MAX) return text;
-  }
-  let [indented, at] = ["", 0];
-  for (const edit of format(text, undefined, { tabSize: 2, insertSpaces: true })) {
-    indented += text.slice(at, edit.offset) + edit.content;
-    at = edit.offset + edit.length;
-  }
-  return indented + text.slice(at);
 }
 
 type Message = Uint8Array | undefined;

@@ -5,7 +5,8 @@ import { useState } from "preact/hooks";
 import { type KeyValue, call, get, usePoll } from "./api";
 import { type Bytes, showKey } from "./bytes";
 import { type Draft, Editor } from "./editor";
-import { Badge, Card, Loaded, Table, href, size } from "./ui";
+import { href } from "./links";
+import { Badge, Card, Loaded, Table, size } from "./ui";
 import { Diff, Value } from "./value";
 
 interface History {

@@ -6,7 +6,8 @@ import { type KeyRange, call, usePoll, useWindowEvent, watch } from "./api";
 import { type Bytes, parseKey, showKey } from "./bytes";
 import { Editor } from "./editor";
 import { KeyPanel } from "./key";
-import { Badge, Card, KeyLink, Loaded, Table, clock, href, keyHref, number, size, submit } from "./ui";
+import { type Query, href, keyHref } from "./links";
+import { Badge, Card, KeyLink, Loaded, Table, clock, number, size, submit } from "./ui";
 
 interface Tree {
   /** A group of keys has a count, and a key has a size. */
@@ -21,8 +22,8 @@ const CHANGES_MAX = 20;
 /** Beyond this rate the watch stops, so that an open page is no load of its own. */
 const WATCH_BYTES_PER_S_MAX = 4e6;
 
-export function KeysPage({ query }: { query: URLSearchParams }) {
-  const [prefix, from, name] = ["prefix", "from", "key"].map((field) => query.get(field) ?? "");
+export function KeysPage({ query }: { query: Query }) {
+  const { prefix = "", from = "", key: name = "" } = query;
   const search = useRef<HTMLInputElement>(null);
   useWindowEvent("keydown", (event) => {
     if ((event as KeyboardEvent).key !== "/" || (event.target as Element).matches("input, textarea")) return;
@@ -51,7 +52,7 @@ export function KeysPage({ query }: { query: URLSearchParams }) {
           New key
         </a>
       </form>
-      <Level key={href("", { prefix, from })} prefix={prefix} from={from} name={name} isNew={query.has("new")} />
+      <Level key={href("", { prefix, from })} prefix={prefix} from={from} name={name} isNew={"new" in query} />
     </>
   );
 }

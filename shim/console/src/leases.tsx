@@ -4,7 +4,8 @@ import { useEffect, useState } from "preact/hooks";
 
 import { type Client, call, usePoll } from "./api";
 import { showKey } from "./bytes";
-import { Badge, Bar, Card, KeyLink, Loaded, Table, Who, duration, href, number, submit } from "./ui";
+import { href } from "./links";
+import { Badge, Bar, Card, KeyLink, Loaded, Table, Who, duration, number, submit } from "./ui";
 
 interface Lease {
   id: string;

@@ -2,8 +2,9 @@
 
 import { type Client, call, usePoll } from "./api";
 import { parseKey, showKey, visible } from "./bytes";
-import { memberName, useCluster } from "./cluster";
-import { Badge, Bar, Card, Loaded, Table, Who, dateTime, duration, href, number, size, userName } from "./ui";
+import { type Member, memberName } from "./cluster";
+import { href } from "./links";
+import { Badge, Bar, Card, Loaded, Table, Who, dateTime, duration, number, size, userName } from "./ui";
 
 interface Prefix {
   prefix: string;
@@ -52,9 +53,8 @@ function TrafficTable({ title, rows }: { title: string; rows: Traffic[] }) {
   );
 }
 
-export function LoadPage() {
+export function LoadPage({ members }: { members: Member[] }) {
   const report = usePoll(() => call<Report>("load"), 2000);
-  const members = useCluster().data?.members.toSorted((a, b) => a.name.localeCompare(b.name)) ?? [];
   return (
     <Loaded from={report}>
       {({ member, window_s, space, writes, users, addresses, reads, watchers }) => {

@@ -4,10 +4,11 @@ import { render } from "preact";
 import { useRef, useState } from "preact/hooks";
 import "uplot/dist/uPlot.min.css";
 
-import { call, setSuspended, setToken, usePoll, useWindowEvent } from "./api";
-import { ClusterPage } from "./cluster";
+import { UnknownOutcome, call, setSuspended, setToken, usePoll, useWindowEvent } from "./api";
+import { Banner, ClusterPage, useCluster } from "./cluster";
 import { KeysPage } from "./keys";
 import { LeasesPage } from "./leases";
+import { type Query, parseHref } from "./links";
 import { LoadPage } from "./load";
 import "./style.css";
 import { Alert, Card, Loaded, submit, userName } from "./ui";
@@ -30,21 +31,22 @@ function App() {
 function Frame({ signOut }: { signOut: () => void }) {
   const [tokens, setTokens] = useState(0);
   useWindowEvent("session", () => setTokens((count) => count + 1));
-  const session = usePoll(() => call<Session | null>("session"), null, [tokens]);
+  // Enabling auth, or a new role, changes the session of a certificate without an error.
+  const session = usePoll(() => call<Session | null>("session"), 5000, [tokens]);
   setSuspended(!session.data);
   // The page of an expired session stays mounted, so that its user finds a draft again.
   const last = useRef<Session | null>(null);
   const owner = (last.current = session.data ?? last.current);
+  const hasToken = !!sessionStorage.getItem("token");
+  const isCertified = !!session.data?.user && !hasToken;
+  // A password takes precedence over the browser's certificate. The form stays until the token changes.
+  const [askedAt, askPassword] = useState<number>();
+  const active = askedAt === tokens ? null : session.data;
   const [hash, setHash] = useState(location.hash);
   useWindowEvent("hashchange", () => setHash(location.hash));
-  const [name, query] = hash.slice(1).split("?");
+  const { page: name, query } = parseHref(hash);
   const pages = Object.entries(PAGES).filter(([page]) => page !== "load" || owner?.root);
   const current = pages.find(([page]) => page === name)?.[0] ?? "cluster";
-  const page = (session: Session) => {
-    if (current === "keys") return <KeysPage query={new URLSearchParams(query)} />;
-    if (current === "leases") return <LeasesPage key={query} first={new URLSearchParams(query).get("from") ?? ""} />;
-    return current === "load" ? <LoadPage /> : <ClusterPage isRoot={session.root} />;
-  };
   return (
     <>
       <header class="top">
@@ -53,35 +55,31 @@ function Frame({ signOut }: { signOut: () => void }) {
           detcd
         </h1>
         <nav aria-label="Pages">
-          {session.data &&
+          {active &&
             pages.map(([page, title]) => (
               <a href={`#${page}`} aria-current={page === current && "page"}>
                 {title}
               </a>
             ))}
         </nav>
-        {session.data && (
-          <span class="muted">{session.data.user ? userName(session.data.user) : "auth is disabled"}</span>
+        {active && (
+          <span class="muted">
+            {active.user ? userName(active.user) : "auth is disabled"}
+            {isCertified && ", by certificate"}
+          </span>
         )}
-        {(sessionStorage.getItem("token") || (owner && !session.data)) && <button onClick={signOut}>Sign out</button>}
-        <select
-          aria-label="Theme"
-          value={localStorage.getItem("theme") ?? ""}
-          onChange={(event) => setTheme(event.currentTarget.value)}
-        >
-          <option value="">System theme</option>
-          <option value="light">Light</option>
-          <option value="dark">Dark</option>
-        </select>
+        {active && isCertified && <button onClick={() => askPassword(tokens)}>Sign in with a password</button>}
+        {(hasToken || (owner && !session.data)) && <button onClick={signOut}>Sign out</button>}
+        <ThemeSelect />
       </header>
       <main>
-        <Loaded from={session}>
-          {(active) => (
+        <Loaded from={active ? { data: active } : session}>
+          {() => (
             <>
-              {!active && <Login />}
+              {!active && <Login onCancel={session.data ? () => askPassword(undefined) : undefined} />}
               {owner && (
                 <div key={JSON.stringify(owner)} class={active ? "stack" : ""} hidden={!active}>
-                  {page(owner)}
+                  <Page name={current} query={query} isRoot={owner.root} />
                 </div>
               )}
             </>
@@ -92,13 +90,32 @@ function Frame({ signOut }: { signOut: () => void }) {
   );
 }
 
-function Login() {
+function Page({ name, query, isRoot }: { name: string; query: Query; isRoot: boolean }) {
+  const cluster = useCluster();
+  return (
+    <>
+      <Banner cluster={cluster} />
+      {name === "cluster" && <ClusterPage cluster={cluster} isRoot={isRoot} />}
+      {name === "keys" && <KeysPage query={query} />}
+      {name === "load" && <LoadPage members={cluster.data?.members ?? []} />}
+      {name === "leases" && <LeasesPage key={query.from} first={query.from ?? ""} />}
+    </>
+  );
+}
+
+function Login({ onCancel }: { onCancel?: () => void }) {
   const [error, setError] = useState("");
-  const logIn = (fields: object) =>
-    call<{ token: string }>("v3/auth/authenticate", fields).then(
+  const [isBusy, setBusy] = useState(false);
+  const logIn = async (fields: object) => {
+    setBusy(true);
+    await call<{ token: string }>("v3/auth/authenticate", fields).then(
       ({ token }) => setToken(token),
-      (error: Error) => setError(error.message),
+      (error: Error) => {
+        setError(error instanceof UnknownOutcome ? `Signing in needs a quorum. ${error.message}` : error.message);
+      },
     );
+    setBusy(false);
+  };
   return (
     <form class="login" onSubmit={submit(logIn)}>
       <Card title="Sign in">
@@ -111,11 +128,30 @@ function Login() {
           <input name="password" type="password" autocomplete="current-password" />
         </label>
         <Alert>{error}</Alert>
-        <button class="primary">Sign in</button>
+        <button class="primary" disabled={isBusy}>
+          Sign in
+        </button>
+        {onCancel && (
+          <button type="button" onClick={onCancel}>
+            Cancel
+          </button>
+        )}
       </Card>
     </form>
   );
 }
+
+const ThemeSelect = () => (
+  <select
+    aria-label="Theme"
+    value={localStorage.getItem("theme") ?? ""}
+    onChange={(event) => setTheme(event.currentTarget.value)}
+  >
+    <option value="">System theme</option>
+    <option value="light">Light</option>
+    <option value="dark">Dark</option>
+  </select>
+);
 
 function setTheme(theme: string) {
   localStorage.setItem("theme", theme);

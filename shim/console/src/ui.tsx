@@ -4,6 +4,7 @@ import type { ComponentChildren as Children } from "preact";
 
 import type { Client, Polled } from "./api";
 import { type Bytes, showKey, visible } from "./bytes";
+import { keyHref } from "./links";
 
 type Maybe = number | null | undefined;
 
@@ -32,9 +33,6 @@ export function duration(seconds: Maybe): string {
       : `${number(seconds / 3600)} h`;
 }
 
-export const href = (page: string, query: Record<string, string> = {}) => `#${page}?${new URLSearchParams(query)}`;
-export const keyHref = (key: Bytes) => href("keys", { prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
-
 export const KeyLink = ({ name }: { name: Bytes }) => (
   <a class="mono" href={keyHref(name)}>
     {showKey(name)}
@@ -56,9 +54,9 @@ export function Who({ client }: { client: Client | null }) {
 }
 
 /** A figure with a bar for its share. */
-export function Bar({ share, children }: { share: number; children: Children }) {
+export function Bar({ share, isHigh, children }: { share: number; isHigh?: boolean; children: Children }) {
   return (
-    <span class="bar">
+    <span class={isHigh ? "bar high" : "bar"}>
       {children}
       <span>
         <span style={{ width: `${Math.min(1, share || 0) * 100}%` }} />
@@ -79,11 +77,19 @@ export function Card({ title, note, children }: { title: string; note?: Children
   );
 }
 
-/** Renders polled data once it is there, dimmed while it cannot be refreshed. */
-export function Loaded<T>({ from: { data, error }, children }: { from: Polled<T>; children: (data: T) => Children }) {
+/** Renders polled data once it is there, dimmed while it cannot be refreshed. `isQuiet` omits the error. */
+export function Loaded<T>({
+  from: { data, error },
+  isQuiet,
+  children,
+}: {
+  from: Polled<T>;
+  isQuiet?: boolean;
+  children: (data: T) => Children;
+}) {
   return (
     <>
-      <Alert>{error}</Alert>
+      <Alert>{!isQuiet && error}</Alert>
       {data !== undefined ? (
         <div class={error ? "stack stale" : "stack"}>{children(data)}</div>
       ) : (

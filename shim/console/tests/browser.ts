@@ -9,7 +9,7 @@ import { after, afterEach, test } from "node:test";
 
 import { fromHex, parseKey, showKey, toHex } from "../src/bytes";
 import { readable } from "../src/formats";
-import { Client, base64, freeUrls, launch, signIn, startCluster, under, until } from "./harness";
+import { Client, base64, freeUrls, launch, signIn, startCluster, steps, under, until } from "./harness";
 
 const MARKUP = `<img src=x onerror=alert(1)>"'&amp;`;
 const members = await startCluster(3, ["--enable-console", "--warning-unary-request-duration=1us"]);
@@ -25,7 +25,6 @@ const home = members.find((member) => member !== firstLeader)!;
 const [root, browser] = [new Client(home.url), await launch()];
 const page = await browser.newPage();
 const complaints: unknown[] = [];
-page.setDefaultTimeout(15_000);
 page.on("pageerror", (error) => complaints.push(error));
 page.on("dialog", (dialog) => complaints.push(dialog.message()));
 page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
@@ -34,13 +33,11 @@ afterEach(() => assert.deepEqual(complaints.splice(0), []));
 after(() => browser.close());
 
 const open = (name: string, query = {}) => page.goto(`${home.url}/console/#${name}?${new URLSearchParams(query)}`);
-const region = (name: string) => page.getByLabel(name, { exact: true });
-const shows = (name: string, text: string | RegExp) => region(name).filter({ hasText: text }).waitFor();
+const { region, shows, click } = steps(page);
 const namesLeader = (name: string) =>
   until(`${name} to name the leader`, async () =>
     (await region(name).innerText()).includes((await trueLeader())!.name),
   );
-const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
 const stored = (key: string | Buffer, value?: string) =>
   until(`${key} to be ${value}`, async () => (await root.get(key))?.value === value);
 
@@ -228,7 +225,7 @@ test("a limited user receives nothing that it may not read", async () => {
   );
   await signIn(page, "app");
   await shows("Reachable", "3 of 3");
-  assert.doesNotMatch(await page.innerText("body"), /Load|Store|Slow|On disk/);
+  assert.doesNotMatch(await page.innerText("body"), /Load|Store|Slow|On disk|Memory/);
   await open("keys");
   await shows("Live changes", "watching");
   for (const key of ["/secret/key", "/app/cache"]) await root.put(key, "x");
@@ -240,7 +237,7 @@ test("a limited user receives nothing that it may not read", async () => {
   await shows("Leases", "/app/config");
   const received = (await Promise.all(bodies)).join();
   assert.ok(received.includes(base64("/app/c")));
-  for (const text of ["secret", base64("/secre"), base64("/od"), "quota_bytes", "disk_bytes", "address"])
+  for (const text of ["secret", base64("/secre"), base64("/od"), "quota_bytes", "disk_bytes", "used_bytes", "address"])
     assert.ok(!received.includes(text), text);
 });
 
@@ -271,6 +268,7 @@ test("the console works without a quorum", async () => {
   members.find((member) => member !== home && !member.child.killed)!.child.kill("SIGSTOP");
   await shows("Reachable", "1 of 3");
   await shows("Leader", "none");
+  await shows("Problems", "No quorum: 1 of 3");
   await open("keys", { key: "/app/new" });
   await page.reload();
   await shows("Value", "fresh");

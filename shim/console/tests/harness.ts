@@ -26,7 +26,8 @@ export const under = (prefix: string) => ({
   range_end: base64(prefix ? prefix.slice(0, -1) + "0" : "\0"),
 });
 
-const [folder, children] = [mkdtempSync(join(tmpdir(), "detcd-console-")), [] as ChildProcess[]];
+export const folder = mkdtempSync(join(tmpdir(), "detcd-console-"));
+const children: ChildProcess[] = [];
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 process.on("exit", () => {
   children.forEach((child) => child.kill("SIGKILL"));
@@ -47,27 +48,48 @@ export async function freeUrls(count: number) {
   return urls;
 }
 
+/** Starts a member, and does not wait for it. `start` starts it again once it has exited. */
+export function startMember({ name, url, peer }: { name: string; url: string; peer: string }, flags: string[]) {
+  const dataDir = `${folder}/${children.length}`;
+  const args = [
+    `--name=${name}`,
+    `--data-dir=${dataDir}`,
+    `--listen-client-urls=${url}`,
+    `--advertise-client-urls=${url}`,
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    "--bcrypt-cost=4",
+    "--log-level=error",
+  ];
+  const spawnChild = (more: string[] = []) => {
+    const child = spawn(DETCD, [...args, ...flags, ...more], { stdio: ["ignore", "ignore", "inherit"] });
+    children.push(child);
+    child.unref();
+    return child;
+  };
+  const member = {
+    name,
+    url,
+    peer,
+    dataDir,
+    child: spawnChild(),
+    start: (more?: string[]) => void (member.child = spawnChild(more)),
+    kill: () => {
+      member.child.kill("SIGKILL");
+      return until(`${name} to exit`, async () => !!member.child.signalCode);
+    },
+  };
+  return member;
+}
+
+export const healthy = (url: string) => until(`${url} to be healthy`, async () => (await fetch(`${url}/health`)).ok);
+
 export async function startCluster(size: number, flags = ["--enable-console"]) {
   const urls = await freeUrls(2 * size);
   const plan = urls.slice(size).map((peer, at) => ({ name: `infra${at + 1}`, url: urls[at], peer }));
-  const members = plan.map(({ name, url, peer }) => {
-    const args = [
-      `--name=${name}`,
-      `--data-dir=${folder}/${children.length}`,
-      `--listen-client-urls=${url}`,
-      `--advertise-client-urls=${url}`,
-      `--listen-peer-urls=${peer}`,
-      `--initial-advertise-peer-urls=${peer}`,
-      `--initial-cluster=${plan.map((member) => `${member.name}=${member.peer}`)}`,
-      "--bcrypt-cost=4",
-      "--log-level=error",
-    ];
-    const child = spawn(DETCD, [...args, ...flags], { stdio: ["ignore", "ignore", "inherit"] });
-    children.push(child);
-    child.unref();
-    return { name, url, child };
-  });
-  for (const { url } of members) await until(url, async () => (await fetch(`${url}/health`)).ok);
+  const cluster = `--initial-cluster=${plan.map((member) => `${member.name}=${member.peer}`)}`;
+  const members = plan.map((member) => startMember(member, [cluster, ...flags]));
+  for (const { url } of members) await healthy(url);
   return members;
 }
 
@@ -104,9 +126,9 @@ export class Client {
   }
 
   async get(key: string | Buffer) {
-    const kv = (await this.call<{ kvs?: { value: string; lease?: string }[] }>("kv/range", { key: base64(key) }))
+    const kv = (await this.call<{ kvs?: { value?: string; lease?: string }[] }>("kv/range", { key: base64(key) }))
       .kvs?.[0];
-    return kv && { value: atob(kv.value), lease: kv.lease };
+    return kv && { value: atob(kv.value ?? ""), lease: kv.lease };
   }
 
   async grant(TTL = 600) {
@@ -138,6 +160,17 @@ export class Client {
     this.token = (await this.call<{ token: string }>("auth/authenticate", { name, password: PASSWORD })).token;
     return this;
   }
+}
+
+/** Returns the usual steps of a test on a page. */
+export function steps(page: Page) {
+  page.setDefaultTimeout(30_000);
+  const region = (name: string) => page.getByLabel(name, { exact: true });
+  return {
+    region,
+    shows: (name: string, text: string | RegExp) => region(name).filter({ hasText: text }).waitFor(),
+    click: (name: string) => page.getByRole("button", { name, exact: true }).click(),
+  };
 }
 
 export async function signIn(page: Page, name: string) {

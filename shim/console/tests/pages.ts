@@ -17,7 +17,7 @@ const browser = await launch();
 const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
 await page.addInitScript(() => {
   new MutationObserver(() => {
-    if (!document.querySelector(".card") || document.querySelector("[aria-busy], [role=alert]")) return;
+    if (!document.querySelector(".card") || document.querySelector("[aria-busy], p[role=alert]")) return;
     requestAnimationFrame(() => setTimeout(() => performance.mark("shown")));
   }).observe(document, { childList: true, subtree: true });
 });
