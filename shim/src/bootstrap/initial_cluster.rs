@@ -199,6 +199,13 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_invalid_target_is_reported_and_the_root_is_not() {
+        let (host, _) = Zone::host(&[("_etcd-server._tcp.test", &["0 a/b.test 1", "0  0"])]);
+        let error = resolved(&host, "--discovery-srv test").await.expect_err("no member");
+        assert!(error.ends_with("in test; ignoring the SRV target \"a/b.test\", which is no host name"), "{error}");
+    }
+
+    #[tokio::test]
     async fn discovery_is_repeated_until_there_is_a_checkpoint_and_may_fail_once_there_is_a_wal() {
         let (host, zone) = Zone::host(&[("_etcd-server._tcp.test", &["0 a.test 1"]), ("a.test", &["10.0.0.1"])]);
         let folder = tempfile::tempdir().expect("a folder");

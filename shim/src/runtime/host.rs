@@ -178,12 +178,19 @@ impl Host {
         let (mut urls, mut failures) = (Vec::new(), String::new());
         for (is_tls, records) in [(true, secure), (false, plain)] {
             match records {
-                // The target "." says that there is no such service, and makes no URL.
-                Ok(records) => urls.extend(
-                    records
-                        .iter()
-                        .filter_map(|srv| Some((srv.priority, Url::of_host(is_tls, &srv.target, srv.port).ok()?))),
-                ),
+                Ok(records) => {
+                    // The target "." says that there is no such service (RFC 2782).
+                    for srv in records.iter().filter(|srv| !srv.target.is_empty()) {
+                        match Url::of_host(is_tls, &srv.target, srv.port) {
+                            Ok(url) => urls.push((srv.priority, url)),
+                            Err(_) => {
+                                let error = format!("ignoring the SRV target {:?}, which is no host name", srv.target);
+                                tracing::warn!(error, "failed to resolve during SRV discovery");
+                                failures.push_str(&format!("; {error}"));
+                            }
+                        }
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to resolve during SRV discovery");
                     failures.push_str(&format!("; {error}"));

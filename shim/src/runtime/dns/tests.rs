@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::Ordering;
 
-use simple_dns::rdata::{PTR, RData, SRV};
+use simple_dns::rdata::{A, CNAME, PTR, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord};
 
 use super::mock::Zone;
@@ -70,19 +70,39 @@ fn the_hosts_file_gives_every_name_on_every_line_of_an_address() {
 
 #[test]
 fn names_are_searched_as_resolv_conf_says() {
-    let client = Client::configured("nameserver 127.0.0.1\nnonsense\nsearch x y.\noptions ndots:2 timeout:3\n");
+    let client = Client::configured("nameserver 127.0.0.1\nnonsense\nsearch x y.\noptions ndots:2 timeout:3\n", "m.z");
     assert_eq!((&client.servers[..], client.timeout.as_secs()), (&[(ip("127.0.0.1"), 53).into()][..], 3));
     assert_eq!(client.search_order("a.b"), ["a.b.x", "a.b.y", "a.b"]);
     assert_eq!(client.search_order("a.b.c"), ["a.b.c", "a.b.c.x", "a.b.c.y"]);
     assert_eq!(client.search_order("a."), ["a"]);
+    assert_eq!(client.search_order(&["a"; 127].join(".")).len(), 1, "names that are too long are skipped");
 }
 
-/// The reply of a server that has `_s._tcp.found` with two SRV records, and two names for `::1` and `10.0.0.1`.
+/// The defaults and limits of resolv.conf(5).
+#[test]
+fn the_host_name_gives_the_default_search_list_and_limits_apply() {
+    let client = Client::configured("", "m1.site.test");
+    assert_eq!(client.search_order("a"), ["a.site.test", "a"]);
+    assert_eq!(client.servers, [(ip("127.0.0.1"), 53).into(), (ip("::1"), 53).into()]);
+    let client = Client::configured(&("nameserver 127.0.0.1\n".repeat(4) + "search x\noptions ndots:99"), "m1");
+    let name = ["a"; 16].join(".");
+    assert_eq!((client.servers.len(), &client.search_order(&name)[0]), (3, &name));
+}
+
+/// The reply of a server that has `_s._tcp.found` with two SRV records, two names for `::1` and `10.0.0.1`, and three
+/// addresses for `many.found`. It repeats the query's EDNS0 record.
 fn reply(query: &[u8], change: impl Fn(&mut Packet<'_>)) -> Vec<u8> {
-    let mut reply = Packet::parse(query).expect("a query").into_reply();
+    let query = Packet::parse(query).expect("a query");
+    let mut reply = query.clone().into_reply();
+    *reply.opt_mut() = query.opt().cloned();
     let name = reply.questions[0].qname.clone();
+    if name.to_string() == "many.found" {
+        let record = |address| ResourceRecord::new(name.clone(), CLASS::IN, 5, RData::A(A { address }));
+        reply.answers.extend((1..=3).map(record));
+    }
     for target in ["a.test", "b.test"].map(Name::new_unchecked) {
         let data = match name.to_string() {
+            asked if asked == "many.found" => continue,
             asked if asked == "_s._tcp.found" => RData::SRV(SRV { priority: 1, weight: 0, port: 2380, target }),
             asked if asked == "1.0.0.10.in-addr.arpa" => RData::PTR(PTR(target)),
             asked if asked == format!("1.{}ip6.arpa", "0.".repeat(31)) => RData::PTR(PTR(target)),
@@ -99,6 +119,11 @@ fn reply(query: &[u8], change: impl Fn(&mut Packet<'_>)) -> Vec<u8> {
 
 /// Starts a name server that precedes each UDP reply, which `change` edits, with noise and a reply to another query.
 fn name_server(change: fn(&mut Packet<'_>)) -> SocketAddr {
+    name_server_with(change, |_| {})
+}
+
+/// Like [`name_server`], and `corrupt` edits the bytes of the reply.
+fn name_server_with(change: fn(&mut Packet<'_>), corrupt: fn(&mut Vec<u8>)) -> SocketAddr {
     let bind = || {
         let tcp = TcpListener::bind("127.0.0.1:0").ok()?;
         Some((UdpSocket::bind(tcp.local_addr().ok()?).ok()?, tcp))
@@ -112,7 +137,9 @@ fn name_server(change: fn(&mut Packet<'_>)) -> SocketAddr {
                 reply.set_id(!reply.id());
                 reply.answers.clear();
             });
-            for bytes in [vec![1], other, reply(&query[..length], change)] {
+            let mut own = reply(&query[..length], change);
+            corrupt(&mut own);
+            for bytes in [vec![1], other, own] {
                 let _ = udp.send_to(&bytes, from);
             }
         }
@@ -128,6 +155,16 @@ fn name_server(change: fn(&mut Packet<'_>)) -> SocketAddr {
     address
 }
 
+fn client(servers: &[SocketAddr]) -> Client {
+    let mut client = Client::configured("search missing found\n", "");
+    (client.servers, client.timeout) = (servers.to_vec(), Duration::from_millis(500));
+    client
+}
+
+fn srv(target: &str) -> Srv {
+    Srv { priority: 1, target: target.into(), port: 2380 }
+}
+
 #[test]
 fn the_client_gets_all_records_past_silent_failing_and_truncating_servers() {
     let silent = UdpSocket::bind("127.0.0.1:0").expect("a free port");
@@ -137,12 +174,6 @@ fn the_client_gets_all_records_past_silent_failing_and_truncating_servers() {
         reply.set_flags(PacketFlag::TRUNCATION);
         reply.answers.truncate(1);
     });
-    let client = |servers: &[SocketAddr]| {
-        let mut client = Client::configured("search missing found\n");
-        (client.servers, client.timeout) = (servers.to_vec(), Duration::from_millis(500));
-        client
-    };
-    let srv = |target: &str| Srv { priority: 1, target: target.into(), port: 2380 };
     for servers in [&[name_server(|_| {})][..], &[failing, truncating]] {
         assert_eq!(client(servers).services("_s._tcp").expect("records"), [srv("a.test"), srv("b.test")]);
         assert!(client(servers).services("_other._tcp").expect("an answer").is_empty());
@@ -151,4 +182,72 @@ fn the_client_gets_all_records_past_silent_failing_and_truncating_servers() {
     assert_eq!(client(&[silent, truncating]).names(ip("10.0.0.1")).expect("records"), ["a.test", "b.test"]);
     let error = client(&[silent]).services("_s._tcp.found.").expect_err("no answer");
     assert_eq!(error.to_string(), format!("name server {silent} does not respond"));
+}
+
+#[test]
+fn the_client_gets_all_records_from_servers_with_quirks() {
+    let like_consul = name_server(|reply| {
+        if reply.opt().is_none_or(|opt| opt.udp_packet_size < 1_232) {
+            reply.answers.truncate(1);
+        }
+    });
+    let without_edns = name_server(|reply| {
+        if reply.opt().is_some() {
+            *reply = Packet::new_reply(reply.id());
+            *reply.rcode_mut() = RCODE::FormatError;
+        }
+    });
+    let with_alias = name_server(|reply| {
+        let alias = RData::CNAME(CNAME(Name::new_unchecked("other.test")));
+        reply.answers.iter_mut().for_each(|record| record.name = Name::new_unchecked("other.test"));
+        reply.answers.insert(0, ResourceRecord::new(reply.questions[0].qname.clone(), CLASS::IN, 5, alias));
+    });
+    let with_cut_additional_section = name_server_with(|_| {}, |bytes| bytes.truncate(bytes.len() - 3));
+    let with_reserved_flag = name_server_with(|_| {}, |bytes| bytes[3] |= 0x40);
+    let servers = [like_consul, without_edns, with_alias, with_cut_additional_section, with_reserved_flag];
+    for (index, server) in servers.into_iter().enumerate() {
+        let records = client(&[server]).services("_s._tcp.found.").map_err(|error| error.to_string());
+        assert_eq!(records, Ok(vec![srv("a.test"), srv("b.test")]), "server {index}");
+    }
+}
+
+#[test]
+fn an_empty_reply_is_final_only_from_a_server_that_has_the_zone_or_offers_recursion() {
+    let (lame, good) = (name_server(|reply| reply.answers.clear()), name_server(|_| {}));
+    let recursive = name_server(|reply| {
+        reply.answers.clear();
+        reply.set_flags(PacketFlag::RECURSION_AVAILABLE);
+    });
+    let count = |client: &Client| client.services("_s._tcp.found.").map(|records| records.len());
+    assert_eq!(count(&client(&[lame, good])).ok(), Some(2));
+    assert_eq!(count(&client(&[recursive, good])).ok(), Some(0));
+    assert!(count(&client(&[lame])).expect_err("no answer").to_string().contains("lame referral"));
+    let mut rotating = Client::configured("options rotate", "");
+    rotating.servers = vec![recursive, good];
+    assert_eq!(count(&rotating).expect("an answer") + count(&rotating).expect("an answer"), 2);
+}
+
+#[test]
+fn a_list_of_addresses_is_completed_if_it_came_from_dns() {
+    let client = client(&[name_server(|_| {})]);
+    let completed = |known: &[u8]| {
+        let mut addresses = known.iter().map(|last| SocketAddr::from(([0, 0, 0, *last], 0))).collect();
+        client.complete("many", &mut addresses);
+        addresses.len()
+    };
+    assert_eq!([completed(&[3, 1]), completed(&[8, 9]), completed(&[1])], [3, 2, 1]);
+}
+
+#[test]
+fn the_timeout_covers_a_whole_reply_over_tcp() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let mut client = Client::configured("options use-vc attempts:1", "");
+    (client.servers, client.timeout) = (vec![listener.local_addr().expect("an address")], Duration::from_millis(200));
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a connection");
+        while stream.write_all(&[1]).is_ok() {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    });
+    assert!(client.services("a.").expect_err("too slow").to_string().ends_with("does not respond"));
 }
