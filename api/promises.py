@@ -1,5 +1,6 @@
 """Lists what an item promises to its users: its signature, fields, variants, methods and trait implementations."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -8,6 +9,8 @@ from api.signatures import Writer, listed
 
 # Of the traits that the compiler implements, those that users depend on.
 AUTO_TRAITS = ("core::marker::Send", "core::marker::Sync")
+# `derive` implements these, and users cannot name them.
+UNSTABLE_TRAITS = ("::StructuralPartialEq", "::TrivialClone")
 # A struct with one of these can be created without naming all of its fields.
 CONSTRUCTING_TRAITS = ("core::default::Default", "clap_builder::derive::FromArgMatches")
 # How the label of a trait implementation starts.
@@ -43,8 +46,12 @@ class Promises:
             self.by_label[""] = Promise(key)
 
     def make_opaque(self) -> None:
-        """Keeps only the type itself and the traits that it implements."""
-        self.by_label = {label: it for label, it in self.by_label.items() if not label or label.startswith(IMPL)}
+        """Keeps only the type itself and its traits, except the auto traits, which rustdoc omits for hidden types."""
+        auto = tuple(f"{IMPL} {trait} " for trait in AUTO_TRAITS)
+        kept = [
+            label for label in self.by_label if not label or (label.startswith(IMPL) and not label.startswith(auto))
+        ]
+        self.by_label = {label: self.by_label[label] for label in kept}
         self.takes, self.contains, self.creates, self.is_opaque = set(), set(), set(), True
 
     def _item(self, writer: Writer, item: Item) -> None:
@@ -98,7 +105,7 @@ class Promises:
                 self._member(f"::{member.json['name']}", writer, member, generics and f"impl{generics} ")
             return
         trait = writer.path(item.inner["trait"])
-        if (item.inner["is_synthetic"] and trait not in AUTO_TRAITS) or trait.endswith("::StructuralPartialEq"):
+        if (item.inner["is_synthetic"] and trait not in AUTO_TRAITS) or trait.endswith(UNSTABLE_TRAITS):
             return
         if trait in CONSTRUCTING_TRAITS:
             self.creates.add(self.key)
@@ -116,6 +123,8 @@ class Promises:
                 text = writer.type(inner)
             case "constant" | "assoc_const" | "static":
                 text = f"{item.kind}: {writer.type(inner['type'])}".replace("'static ", "")
+                # The length of a table, such as one of all variants, is part of its value.
+                text = re.sub(r"; [^;]+\]$", "; _]", text)
             case "type_alias":
                 text = f"type{writer.generics(inner['generics'])} = {writer.type(inner['type'])}"
             case "assoc_type":

@@ -72,10 +72,10 @@ class Changes(unittest.TestCase):
         self.expect(
             """pub struct S; impl S {
                 pub fn f<'a, T: Send + Clone>(&'a self, x: T) -> Result<Self, u8> { loop {} } }
-            pub const C: &'static str = "1";""",
+            pub const C: &'static str = "1"; pub const ALL: [u8; 1] = [1];""",
             """pub struct S; pub type R<T, E = u8> = Result<T, E>; impl S {
                 pub const fn f<U>(&self, y: U) -> R<S> where U: Clone, U: Send { loop {} } }
-            pub const C: &str = "2";""",
+            pub const C: &str = "2"; pub const ALL: [u8; 2] = [1, 2];""",
         )
 
     def test_whatever_is_removed_breaks(self) -> None:
@@ -136,6 +136,8 @@ class Changes(unittest.TestCase):
         self.expect(old, new, "a::m::f: changed", "a::m::f" + hidden)
         self.expect(old, new, hidden="# why\na::m\n")
         self.assertIn("the release does not have: a::n", compare(old, new, "a::n").stderr)
+        source = "%s pub struct H {} pub fn f(x: H) {}"
+        self.expect(source % "", source % "#[doc(hidden)]", hidden="a::H")
         source = "pub struct S; impl S { %s pub fn f() {} }"
         self.expect(source % "", source % "#[doc(hidden)]", "a::S::f" + hidden)
 
