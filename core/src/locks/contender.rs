@@ -14,7 +14,7 @@ use super::requests::{
     enter, first_at, found_at, grant, key_of, lease_of, look, prefix_of, proclaim, revision_of, revoke, txn_of,
     watch_key, withdraw_unclaimed, withdraw_waiting,
 };
-use super::{Ask, Left};
+use super::{Ask, Left, Pending, PendingCall};
 use crate::contract::{Request, Response, Status};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
@@ -81,27 +81,6 @@ pub struct Won {
     pub created: Revision,
     /// Its key's lease.
     pub lease: i64,
-}
-
-/// A contender whose client has disconnected while a request is outstanding.
-#[derive(Debug, PartialEq)]
-pub struct Pending(Contender);
-
-impl Pending {
-    /// Handles the outstanding response, and returns the cleanup request to send, if any.
-    pub fn answered(self, result: Result<Response, Status>) -> Option<Request> {
-        let mut contender = self.0;
-        match (contender.step, result) {
-            (Step::Granting, Ok(response)) => Some(revoke(lease_of(&response))),
-            (Step::Entering, _) if contender.own_lease => Some(contender.undo()),
-            // An owner's key stays: who asks again with the same lease has the lock.
-            (Step::Entering, Ok(response)) => {
-                contender.enter_with(&txn_of(response));
-                contender.waited.then(|| contender.undo())
-            }
-            _ => None,
-        }
-    }
 }
 
 impl Contender {
@@ -172,10 +151,24 @@ impl Contender {
     pub fn leave(self) -> Left {
         match self.step {
             Step::Outside | Step::Failed => Left::Nothing,
-            Step::Granting | Step::Entering => Left::Undecided(Pending(self)),
+            Step::Granting | Step::Entering => Left::Undecided(Pending(PendingCall::Contender(self))),
             Step::Looking | Step::Waiting | Step::Undoing(_) => Left::Undo(self.undo()),
             Step::Proclaiming | Step::Won if self.waited || self.own_lease => Left::Undo(self.undo()),
             Step::Recalling | Step::Proclaiming | Step::Won => Left::Nothing,
+        }
+    }
+
+    /// Handles the outstanding response after the client has disconnected, and returns the cleanup request, if any.
+    pub(super) fn abandoned(mut self, result: Result<Response, Status>) -> Option<Request> {
+        match (self.step, result) {
+            (Step::Granting, Ok(response)) => Some(revoke(lease_of(&response))),
+            (Step::Entering, _) if self.own_lease => Some(self.undo()),
+            // An owner's key stays, so that a retry with the same lease has the lock.
+            (Step::Entering, Ok(response)) => {
+                self.enter_with(&txn_of(response));
+                self.waited.then(|| self.undo())
+            }
+            _ => None,
         }
     }
 

@@ -29,7 +29,6 @@ mod requests;
 mod tests;
 
 pub use campaign::Campaign;
-pub use contender::Pending;
 pub use leader::{Leader, Proclaim, Resign};
 pub use lock::{Lock, Unlock};
 pub use observe::Observe;
@@ -69,6 +68,26 @@ pub enum Left {
     Undo(Request),
     /// The cleanup depends on the outstanding response; pass that to [`Pending::answered`].
     Undecided(Pending),
+}
+
+/// A call whose client has disconnected while a request is outstanding.
+#[derive(Debug, PartialEq)]
+pub struct Pending(PendingCall);
+
+#[derive(Debug, PartialEq)]
+enum PendingCall {
+    Contender(contender::Contender),
+    Proclaim(Proclaim),
+}
+
+impl Pending {
+    /// Handles the outstanding response, and returns the cleanup request to send, if any.
+    pub fn answered(self, result: Result<Response, Status>) -> Option<Request> {
+        match self.0 {
+            PendingCall::Contender(contender) => contender.abandoned(result),
+            PendingCall::Proclaim(proclaim) => proclaim.abandoned(result),
+        }
+    }
 }
 
 /// The state machine of one call to the Lock or Election service.

@@ -160,6 +160,35 @@ fn a_proclamation_without_a_lease_gives_the_key_one_of_a_minute() {
     assert_eq!(fails.outcome(), Some(&Err(Status::NoLeader)));
 }
 
+/// docs/differences.md, "Implicit leases".
+#[test]
+fn a_proclamation_keeps_its_implicit_lease_only_if_the_key_may_have_it() {
+    // The number of requests that are answered. Then the client leaves, or the transaction fails and may be applied.
+    let ends = (0..4).flat_map(|steps| {
+        [None, Some((Status::PermissionDenied, false)), Some((Status::NoLeader, false)), Some((Status::Timeout, true))]
+            .map(|failure| (steps, failure))
+    });
+    for ((steps, failure), is_leader) in ends.flat_map(|end| [(end, true), (end, false)]) {
+        let mut world = with_leases(&[1]);
+        let key = elected(&mut world, "e", 1, "a").leader.expect("a key");
+        let leader = Some(LeaderKey { lease: 0, rev: key.rev + i64::from(!is_leader), ..key });
+        let mut talk = Talk::begin(Proclaim::new(ProclaimRequest { leader, value: bytes("b") }));
+        (0..steps).for_each(|_| _ = talk.step(&mut world));
+        match failure {
+            None => talk.leave(&mut world),
+            Some((why, is_applied)) if steps == 1 => {
+                talk.fail(&mut world, is_applied, why);
+                assert_eq!(talk.go_on(&mut world), Some(&Err(why)));
+            }
+            Some(_) => assert_eq!(talk.go_on(&mut world).expect("it never waits").is_ok(), is_leader),
+        }
+        let case = format!("{steps} steps, {failure:?}, leader: {is_leader}");
+        let kv = self::leader(&mut world, "e").expect(&case).kv.expect("a key");
+        let is_unknown = steps == 1 && failure == Some((Status::Timeout, true));
+        assert_eq!(world.leases().len(), 1 + usize::from(kv.lease != 1 || is_unknown), "{case}");
+    }
+}
+
 #[test]
 fn who_resigns_without_leading_is_told_that_all_is_well() {
     let mut world = with_leases(&[1]);
