@@ -20,7 +20,7 @@ use super::status::to_grpc;
 use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
-use crate::net::cors::Access;
+use crate::net::cors::{Access, AllowedOrigin};
 use crate::observe::load::{Load, Sources};
 use crate::observe::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
 use crate::peers::Dialer;
@@ -289,17 +289,36 @@ impl Routes {
         self.stats.host.spawn(load.collect(Sources { histograms, data_dir: config.data_dir.clone() }))
     }
 
+    /// Serves a gRPC call with `serve`, unless it comes from a page that may not make it.
+    fn call(&self, call: Call, serve: impl FnOnce(&Row, Arc<Services>, CallMetadata) -> Answers) -> Answers {
+        if let Some(Err(status)) = self.console.as_ref().map(|console| console.origins.check_call(&call)) {
+            return Answers::refused(status);
+        }
+        self.stats.count_client_version(&call);
+        serve(&METHODS[call.method.number], Arc::clone(&self.services), CallMetadata::from(call))
+    }
+
+    /// Checks the origin and the host of a request that is not gRPC. Returns the origin that may read the response, or
+    /// the refusal.
+    fn admit(&self, request: &http::Request<Body>) -> Result<AllowedOrigin, Box<axum::response::Response>> {
+        if let Some(console) = &self.console {
+            console.origins.check_request(request).map_err(|status| gateway::refused(&status))?;
+        }
+        self.access.admit(request).map_err(|refusal| {
+            refusal.log(self.services.calls.host().now());
+            Box::new(refusal.answer())
+        })
+    }
+
     /// Serves a request that is not gRPC: the console, the gateway, or a plain HTTP endpoint.
     fn answer(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + use<> {
         let path = request.uri().path();
         let answer = if let Some(console) = self.console.as_ref().filter(|_| console::serves(path)) {
             Either::Left(Box::pin(Arc::clone(console).answer(request)))
         } else if self.serves_gateway && gateway::call(path).is_some() {
-            let stopped = || (!self.takes_calls()).then(|| gateway::refused(&to_grpc(api::Status::Stopped)));
-            let refusal = self.console.as_ref().and_then(|console| console.guard_gateway(&request)).or_else(stopped);
-            Either::Right(match refusal {
-                Some(refusal) => Either::Left(std::future::ready(refusal)),
-                None => Either::Right(Arc::clone(&self.gateway).answer(request)),
+            Either::Right(match self.takes_calls() {
+                false => Either::Left(std::future::ready(gateway::refused(&to_grpc(api::Status::Stopped)))),
+                true => Either::Right(Arc::clone(&self.gateway).answer(request)),
             })
         } else {
             return Either::Right(crate::observe::http::plain(&self.plain, request));
@@ -320,28 +339,22 @@ impl Service for Routes {
     }
 
     fn one(&self, call: Call, message: Bytes) -> Answers {
-        self.stats.count_client_version(&call);
-        METHODS[call.method.number].one(Arc::clone(&self.services), CallMetadata::from(call), message)
+        self.call(call, |row, services, metadata| row.one(services, metadata, message))
     }
 
     fn many(&self, call: Call, messages: Messages) -> Answers {
-        self.stats.count_client_version(&call);
-        METHODS[call.method.number].many(Arc::clone(&self.services), CallMetadata::from(call), messages)
+        self.call(call, |row, services, metadata| row.many(services, metadata, messages))
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
-        let admission = self.access.admit(&request);
         let is_shared = self.console.is_none() || !console::serves(request.uri().path());
-        let answer = match &admission {
-            Ok(_) => Either::Left(self.answer(request)),
-            Err(refusal) => {
-                refusal.log(self.services.calls.host().now());
-                Either::Right(std::future::ready(crate::observe::http::boxed(refusal.answer())))
-            }
+        let (answer, allowed) = match self.admit(&request) {
+            Ok(allowed) => (Either::Left(self.answer(request)), Some(allowed).filter(|_| is_shared)),
+            Err(refusal) => (Either::Right(std::future::ready(crate::observe::http::boxed(*refusal))), None),
         };
         async move {
             let mut answer = answer.await;
-            if is_shared && let Ok(origin) = admission {
+            if let Some(origin) = allowed {
                 origin.allow(answer.headers_mut());
             }
             answer

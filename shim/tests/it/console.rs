@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use detcd::rpc::kv_client::KvClient;
 use detcd::rpc::watch_client::WatchClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_harness::certificates::Authority;
@@ -142,7 +143,9 @@ fn without_the_flag_there_is_no_console_and_the_gateway_accepts_any_origin() {
 #[test]
 fn other_sites_can_neither_embed_nor_call_the_console() {
     let member = Session::start("--enable-console --cors=*,http://friend");
-    let (_, head, _) = member.http("GET /console/", "Origin: http://friend\r\n", "");
+    let (status, head, _) = member.http("GET /console/", "Origin: http://friend\r\n", "");
+    assert!(status == 403 && !head.contains("access-control"), "{head}");
+    let (_, head, _) = member.http("GET /console/", "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Dest: document\r\n", "");
     assert!(head.contains("content-security-policy: default-src 'none'") && head.contains("frame-ancestors 'none'"));
     assert!(!head.contains("unsafe-") && !head.contains("access-control"), "{head}");
     let put = |path, fields: &str| member.http(&format!("POST {path}/kv/put"), fields, r#"{"key":"YQ=="}"#).0;
@@ -161,6 +164,41 @@ fn other_sites_can_neither_embed_nor_call_the_console() {
         assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, &fields)), expected, "{fields}");
     }
     assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, "")), [403, 200]);
+}
+
+/// docs/console.md: the check of the origin stands in front of every route, but only with the console.
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_console_another_origin_reaches_no_route() {
+    for (flag, expected) in [("", true), ("--enable-console", false)] {
+        let member = Session::start(&format!("{flag} --cors=*,http://friend"));
+        for (origin, expected) in [("http://other", expected), ("http://friend", true)] {
+            let fields = format!("Host: localhost\r\nOrigin: {origin}\r\nSec-Fetch-Site: cross-site\r\n");
+            for line in ["GET /metrics", "GET /health", "GET /debug/vars", "OPTIONS /etcdserverpb.KV/Put"] {
+                let (status, head, _) = member.http(line, &fields, "");
+                let is_readable = head.contains("access-control-allow-origin");
+                assert_eq!((status == 200, is_readable), (expected, expected), "{flag} {origin} {line}");
+            }
+            let channel = Channel::from_shared(member.cluster.endpoints().remove(0)).expect("a URL").connect_lazy();
+            let from_page = |mut request: tonic::Request<()>| {
+                request.metadata_mut().insert("origin", origin.parse().expect("ASCII"));
+                Ok(request)
+            };
+            let put = pb::PutRequest { key: origin.into(), ..Default::default() };
+            let put = KvClient::with_interceptor(channel.clone(), from_page).put(put).await.map(drop);
+            let no_requests = tokio_stream::empty::<pb::WatchRequest>();
+            let watch = WatchClient::with_interceptor(channel, from_page).watch(no_requests).await.map(drop);
+            for result in [put, watch] {
+                let code = result.err().map(|status| status.code());
+                assert_eq!(code, (!expected).then_some(tonic::Code::PermissionDenied), "{flag} {origin}");
+            }
+            let (_, _, found) = member.http("POST /v3/kv/range", "", &json!({"key": base64(origin)}).to_string());
+            assert_eq!(found.contains("kvs"), expected, "{flag} {origin}");
+        }
+        for (dest, expected) in [("document", true), ("iframe", expected), ("script", expected)] {
+            let fields = format!("Sec-Fetch-Site: cross-site\r\nSec-Fetch-Dest: {dest}\r\n");
+            assert_eq!(member.http("GET /metrics", &fields, "").0 == 200, expected, "{flag} {dest}");
+        }
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use self::cluster::Members;
-use self::origin::Origins;
+pub use self::origin::Origins;
 use self::rights::Rights;
 use super::gateway::{self, Gateway, SameOrigin};
 use super::status::to_grpc;
@@ -69,7 +69,8 @@ pub struct Console {
     gateway: Arc<Gateway>,
     load: Arc<Load>,
     members: Members,
-    origins: Origins,
+    /// The check that stands in front of every route of the client port while the console is enabled.
+    pub origins: Origins,
     quota_bytes: i64,
     queries_free: Semaphore,
     scans_free: Arc<Semaphore>,
@@ -101,10 +102,6 @@ fn invalid(error: impl std::fmt::Display) -> Status {
     Status::new(Code::InvalidArgument, error.to_string())
 }
 
-fn forbidden(why: &'static str) -> Response {
-    gateway::refused(&Status::new(Code::PermissionDenied, why))
-}
-
 /// Returns whether a path belongs to the console.
 pub fn serves(path: &str) -> bool {
     path == "/console" || path.starts_with("/console/")
@@ -125,13 +122,7 @@ impl Console {
         Console { services, gateway, load, members, origins, quota_bytes: config.quota_bytes, queries_free, scans_free }
     }
 
-    /// Returns the refusal of a gateway request from another site. By default the gateway accepts those, as etcd's
-    /// does, but a member with a console is within the reach of browsers.
-    pub fn guard_gateway(&self, request: &Request<Body>) -> Option<Response> {
-        self.origins.check_trusted(request).err().map(forbidden)
-    }
-
-    /// Serves a request for one of the console's paths.
+    /// Serves a request for one of the console's paths, which must have passed the check of [`Origins`].
     pub async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         let uri = request.uri().clone();
         let Some(path) = uri.path().strip_prefix("/console/") else {
@@ -156,12 +147,9 @@ impl Console {
     }
 
     async fn call(&self, call: &str, mut request: Request<Body>) -> Response {
-        if let Err(why) = self.origins.check_own(&request) {
-            return forbidden(why);
-        }
         // No form can set a header, and no preflight allows this one.
         if !request.headers().contains_key("detcd-console") {
-            return forbidden("the header Detcd-Console is required");
+            return gateway::refused(&Status::new(Code::PermissionDenied, "the header Detcd-Console is required"));
         }
         let calls = &self.services.calls;
         if !calls.status().phase.takes_part() {

@@ -1,17 +1,29 @@
-//! Keeps pages of other sites from using an operator's browser against the member.
+//! Keeps pages of other sites from using an operator's browser, and its client certificate, against the member.
 
 use std::net::IpAddr;
 
-use detcd_wire::Transport;
-use http::{Request, header};
+use detcd_wire::grpc::{Code, Status};
+use detcd_wire::{Call, Transport};
 
 use crate::config::Config;
 use crate::net::cors::without_port;
+use crate::observe::log_rate_limit::limited;
 
 /// The origins and host names that the flags name. A wildcard matches nothing here.
 pub struct Origins {
     origins: Vec<String>,
     hosts: Vec<String>,
+}
+
+/// The parts of an HTTP request or a gRPC call that decide whether a browser may make it.
+struct Head<'a> {
+    /// Returns the value of a header.
+    field: &'a dyn Fn(&str) -> Option<&'a [u8]>,
+    host: &'a [u8],
+    /// Whether it is a GET or a HEAD.
+    is_get: bool,
+    is_for_console: bool,
+    is_tls: bool,
 }
 
 impl Origins {
@@ -21,32 +33,70 @@ impl Origins {
         Origins { origins: config.access.origins.clone(), hosts }
     }
 
-    /// Checks that a POST or a WebSocket handshake comes from a page of this member, or not from a browser.
-    pub fn check_own<B>(&self, request: &Request<B>) -> Result<(), &'static str> {
-        let field = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-        let host = field("host").unwrap_or_default();
-        let is_tls = request.extensions().get::<Transport>().is_some_and(|transport| transport.is_tls);
-        let is_same_origin = match (field("sec-fetch-site"), field("origin")) {
-            (None, None) => return Ok(()),
+    /// Checks an HTTP request to any path.
+    pub fn check_request<B>(&self, request: &http::Request<B>) -> Result<(), Status> {
+        let field = |name: &str| request.headers().get(name).map(|value| value.as_bytes());
+        self.check(&Head {
+            field: &field,
+            host: field("host").or(request.uri().authority().map(|it| it.as_str().as_bytes())).unwrap_or_default(),
+            is_get: matches!(*request.method(), http::Method::GET | http::Method::HEAD),
+            is_for_console: super::serves(request.uri().path()),
+            is_tls: request.extensions().get::<Transport>().is_some_and(|transport| transport.is_tls),
+        })
+    }
+
+    /// Checks a gRPC call, which a page can make with `fetch` over HTTP/2.
+    pub fn check_call(&self, Call { request, .. }: &Call) -> Result<(), Status> {
+        let field = |name: &str| request.field(name);
+        self.check(&Head {
+            field: &field,
+            host: &request.authority,
+            is_get: false,
+            is_for_console: false,
+            is_tls: false,
+        })
+    }
+
+    fn check(&self, head: &Head<'_>) -> Result<(), Status> {
+        self.refusal(head).map_or(Ok(()), |why| {
+            let origin =
+                (head.field)("origin").map(|origin| origin[..origin.len().min(256)].escape_ascii().to_string());
+            limited!(1, warn, origin, error = why, "rejecting a request from a web page");
+            Err(Status::new(Code::PermissionDenied, why))
+        })
+    }
+
+    /// Returns why a request is refused. It passes if it is not from a browser, is a navigation, or comes from a page
+    /// of this member or of an origin that `--cors` names.
+    fn refusal(&self, head: &Head<'_>) -> Option<&'static str> {
+        let field = |name| (head.field)(name).map(|value| str::from_utf8(value).unwrap_or_default());
+        let (site, origin) = (field("sec-fetch-site"), field("origin"));
+        let host = || str::from_utf8(head.host).unwrap_or_default();
+        let is_same_origin = match (site, origin) {
+            (None, None) => return None,
             // This holds behind a proxy that rewrites the host, too.
             (Some(site), _) => site == "same-origin",
             (None, Some(origin)) => origin
                 .split_once("://")
-                .is_some_and(|(scheme, page)| page.eq_ignore_ascii_case(host) && !(is_tls && scheme == "http")),
+                .is_some_and(|(scheme, page)| page.eq_ignore_ascii_case(host()) && !(head.is_tls && scheme == "http")),
         };
-        if !is_same_origin {
-            return Err("with --enable-console, another origin may call only /v3/, and only if --cors names it");
-        }
-        // By DNS rebinding, another site can give its own name to this member's address.
-        let name = without_port(host);
-        let is_known = name.parse::<IpAddr>().is_ok() || self.hosts.iter().any(|it| it.eq_ignore_ascii_case(name));
-        if is_tls || is_known { Ok(()) } else { Err("to use this host name without TLS, add it to --host-whitelist") }
-    }
-
-    /// Like [`Origins::check_own`], but also accepts the origins that `--cors` names.
-    pub fn check_trusted<B>(&self, request: &Request<B>) -> Result<(), &'static str> {
-        let origin = request.headers().get(header::ORIGIN);
+        let only_reads = head.is_get && field("upgrade").is_none();
+        // The site that has the link cannot read the document.
+        let is_navigation = only_reads && field("sec-fetch-dest") == Some("document");
         let is_named = origin.is_some_and(|origin| self.origins.iter().any(|named| origin == named));
-        if is_named { Ok(()) } else { self.check_own(request) }
+        if is_navigation || is_named && !head.is_for_console {
+            return None;
+        }
+        if !is_same_origin {
+            return Some(
+                "with --enable-console, another origin has access only if --cors names it, and never to /console/",
+            );
+        }
+        // By DNS rebinding, another site can give its own name to this member's address. The console's files are
+        // served under any name, so that the page can show this error.
+        let name = without_port(host());
+        let is_known = name.parse::<IpAddr>().is_ok() || self.hosts.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let is_allowed = head.is_tls || is_known || only_reads && head.is_for_console;
+        (!is_allowed).then_some("to use this host name without TLS, add it to --host-whitelist")
     }
 }
