@@ -102,6 +102,8 @@ pub enum Event {
         /// Whether the tail was corrupt. Otherwise a crash tore it before it was acknowledged.
         is_corrupt: bool,
     },
+    /// The data directory was copied while its member wrote to it, and may lack the writes after the copy began.
+    LiveCopy,
 }
 
 /// The number of events that are kept for a driver that never clears them.

@@ -357,6 +357,7 @@ impl Reading {
             self.may_begin()?;
         }
         self.check_cut_tail(&recovered, out)?;
+        out.activity.events.extend(recovered.is_live_copy.then_some(Event::LiveCopy));
         let size_of = |meta: &SnapshotMeta| self.size_of(&checkpoint_name(meta.term, meta.index));
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");

@@ -25,7 +25,7 @@ use super::sealed::header_overhead_bytes;
 use super::segment::{SegmentName, segments_of};
 use super::watermark::{WATERMARK_FILE_BYTES, Watermark, WatermarksRead, read_watermarks, watermark_file};
 use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
-use super::{WAL_DIR, WalConfig};
+use super::{MARKS_LINK, WAL_DIR, WalConfig};
 
 pub(crate) use anew::Anew;
 use decryption::Decryption;
@@ -47,6 +47,9 @@ pub struct Recovery {
     released: Vec<SegmentName>,
     segments: Vec<(SegmentName, u64)>,
     watermarks: Option<WatermarksRead>,
+    /// The watermarks under their other name.
+    link: Option<WatermarksRead>,
+    is_live_copy: bool,
     /// A gap among the segments. It is reported after the first header is read, because a rebuild needs its IDs.
     gap: Option<HaltReason>,
     log: LogBuilder,
@@ -59,6 +62,8 @@ pub struct Recovery {
 
 #[derive(Debug)]
 enum RecoveryStage {
+    /// The link to the watermark file is being read.
+    Link,
     /// The watermark file is being read.
     Watermarks,
     /// This one of the segments is read.
@@ -85,6 +90,8 @@ pub struct Recovered {
     /// All entries in the live segments, with consecutive indexes. A node's own recovery evicts the older ones.
     pub entries: Vec<Entry>,
     evicted: Evicted,
+    /// Whether the files were copied while the member wrote to them.
+    pub(crate) is_live_copy: bool,
     /// The snapshot records in write order, one per durable checkpoint. The first may be at index 0 and term 0.
     #[doc(alias = "snapshot_records")]
     pub marks: Vec<SnapshotMeta>,
@@ -163,6 +170,7 @@ impl Recovery {
         let mut leftovers: Vec<FileName> = files.clone().filter(is_leftover).map(FileName::from).collect();
         leftovers.sort();
         let has_watermark_file = files.clone().any(|file| *file == *watermark_file());
+        let has_link = has_watermark_file && files.clone().any(|file| file == MARKS_LINK);
         let segments = segments_of(listing);
         let log = LogBuilder { decryption: Decryption::new(config.keyring.clone()), ..LogBuilder::default() };
         let mut recovery = Recovery {
@@ -171,15 +179,17 @@ impl Recovery {
             released: Vec::new(),
             segments,
             watermarks: None,
+            link: None,
+            is_live_copy: false,
             gap: None,
             log,
-            stage: RecoveryStage::Watermarks,
+            stage: if has_link { RecoveryStage::Link } else { RecoveryStage::Watermarks },
             asked: None,
             read_bytes: 0,
             total_bytes: 0,
         };
         if has_watermark_file {
-            recovery.total_bytes = WATERMARK_FILE_BYTES;
+            recovery.total_bytes = WATERMARK_FILE_BYTES * (1 + u64::from(has_link));
         }
         recovery.total_bytes += recovery.segments.iter().map(|(_, size_bytes)| size_bytes).sum::<u64>();
         if !has_watermark_file {
@@ -194,6 +204,7 @@ impl Recovery {
             return None;
         }
         let (file, range) = match &self.stage {
+            RecoveryStage::Link => (MARKS_LINK.into(), 0..WATERMARK_FILE_BYTES),
             RecoveryStage::Watermarks => (watermark_file(), 0..WATERMARK_FILE_BYTES),
             RecoveryStage::Segment(at, reader) => {
                 (self.segments[*at].0.file(), reader.next_range(self.config.read_bytes_max))
@@ -214,6 +225,10 @@ impl Recovery {
             self.check_owner(&bytes)?;
         }
         match &mut self.stage {
+            RecoveryStage::Link => {
+                (self.link, self.stage) = (read_watermarks(&bytes), RecoveryStage::Watermarks);
+                Ok(())
+            }
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
                 let at = *at;
@@ -252,13 +267,14 @@ impl Recovery {
     }
 
     fn take_watermarks(&mut self, bytes: &Bytes) -> Result<(), HaltReason> {
-        let Some(watermarks) = read_watermarks(bytes) else {
+        let Some(mut watermarks) = read_watermarks(bytes) else {
             return Err(damaged(&watermark_file(), 0, "both durability watermark slots are corrupt"));
         };
         // Before any segment is read: damage may hide its key record, and must not start a repair with a wrong key.
         if let Some(Err(error)) = watermarks.newest.key.map(|key| self.config.keyring.get(key)) {
             return Err(HaltReason::Encryption { file: WAL_DIR.into(), offset: 0, error });
         }
+        self.is_live_copy = self.link.is_some_and(|link| watermarks.rewind_to_copy(&link));
         self.watermarks = Some(watermarks);
         self.drop_released(watermarks.newest.first_segment);
         match self.check_names(&watermarks.newest) {
@@ -401,6 +417,7 @@ impl Recovery {
             first_index: log.first_index,
             entries: log.entries,
             evicted: log.evicted,
+            is_live_copy: self.is_live_copy,
             marks: log.snapshots,
             cut,
             lost_until,

@@ -221,3 +221,22 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));
     Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost })
 }
+
+/// Returns whether the contents of [`MARKS_FILE`] are those of a member that encrypts its files.
+pub fn is_encrypted(marks: &[u8]) -> bool {
+    read_watermarks(marks).is_some_and(|read| read.newest.key.is_some())
+}
+
+impl WatermarksRead {
+    /// Compares the watermark file with `link`, its other name, and returns whether they were copied from a running
+    /// member at different times. If so, and no peer can rebuild the member, only the earlier position is required.
+    pub(super) fn rewind_to_copy(&mut self, link: &WatermarksRead) -> bool {
+        let (early, late) = (link.newest, self.newest);
+        let is_copy = !link.is_one_lost && early.boot == late.boot && early.sequence < late.sequence;
+        if is_copy && late.membership.is_some_and(|membership| !membership.is_repairable) {
+            let Watermark { durable, first_segment, membership, .. } = early;
+            self.newest = Watermark { durable, first_segment, membership, ..late };
+        }
+        is_copy
+    }
+}

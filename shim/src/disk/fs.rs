@@ -92,6 +92,11 @@ pub trait FileSystem: Send + Sync {
     /// Checks that this process may create files in a directory.
     fn check_writable(&self, dir: &Path) -> io::Result<()>;
 
+    /// A file system without hard links fails with `Unsupported`.
+    fn hard_link(&self, _original: &Path, _link: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn exists(&self, path: &Path) -> bool {
         self.metadata(path).is_ok()
     }

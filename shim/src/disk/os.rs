@@ -61,6 +61,10 @@ impl FileSystem for Os {
         std::os::unix::fs::symlink(target, link)
     }
 
+    fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
+        fs::hard_link(original, link)
+    }
+
     fn read_link(&self, link: &Path) -> io::Result<PathBuf> {
         fs::read_link(link)
     }

@@ -121,6 +121,7 @@ impl Anew {
             first_index: LogIndex(1),
             entries: Vec::new(),
             evicted: Evicted::default(),
+            is_live_copy: false,
             marks: Vec::new(),
             cut: None,
             lost_until: Some(lost),

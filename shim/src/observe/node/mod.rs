@@ -135,6 +135,10 @@ impl NodeObserver {
                 reason = "the cluster ran before this data directory had any data",
                 "not voting until caught up with a leader"
             ),
+            Event::LiveCopy => tracing::warn!(
+                "next-step" = "clients may have seen later revisions; restart them",
+                "starting on a copy of a running member's data directory"
+            ),
             Event::WalTruncated { file, offset, is_corrupt: false } => {
                 tracing::info!(file, offset, reason = "a crash tore the last, unacknowledged write", "repaired WAL");
             }

@@ -30,7 +30,7 @@ const SLOT_STRIDE_BYTES: usize = 4096;
 /// How many drills of a thousand run a second cluster for its files, which doubles their cost.
 const OTHER_CLUSTER_PERMILLE: u64 = 200;
 
-type Files = BTreeMap<String, Vec<u8>>;
+pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
@@ -119,16 +119,16 @@ fn check_foreign(cluster: &Cluster, place: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn key(number: u64) -> String {
+pub(super) fn key(number: u64) -> String {
     format!("key-{number:03}")
 }
 
-fn files_of(disk: &Disk) -> Files {
+pub(super) fn files_of(disk: &Disk) -> Files {
     let files = disk.listing().files.into_iter().filter(|(file, _)| !file.ends_with(".tmp"));
     files.map(|(file, size_bytes)| (file.clone(), disk.peek(&file, 0, size_bytes).into())).collect()
 }
 
-fn disk_of(files: &Files) -> Disk {
+pub(super) fn disk_of(files: &Files) -> Disk {
     let mut disk = Disk::default();
     for (file, bytes) in files {
         let allocate = DiskAction::Allocate { file: file.as_str().into(), size_bytes: bytes.len() as u64 };
@@ -174,7 +174,7 @@ fn damaged(intact: &Files, (foreign, other): &(Damage, Files), draw: u64) -> Opt
 }
 
 /// Returns how many of the drill's puts a store has. They must be the first ones, at their own revisions.
-fn kept_puts(view: &StoreView) -> Result<u64, String> {
+pub(super) fn kept_puts(view: &StoreView) -> Result<u64, String> {
     let all = pb::RangeRequest { key: "key".into(), range_end: Bytes::from_static(b"\0"), ..Default::default() };
     let Ok(Response::Range(range)) = read::execute(view, &ReadRequest::Range(all), Default::default()) else {
         return Err("saves a store that cannot be read".into());

@@ -11,6 +11,7 @@ mod damage;
 #[cfg(test)]
 mod digests;
 mod limits;
+mod live_copy;
 mod memory;
 mod slices;
 mod tokens;
@@ -46,7 +47,7 @@ struct Drill {
     run: fn(draw: u64) -> Result<(), String>,
 }
 
-const DRILLS: [Drill; 14] = [
+const DRILLS: [Drill; 15] = [
     Drill {
         name: "corruption check",
         applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
@@ -101,6 +102,7 @@ const DRILLS: [Drill; 14] = [
         runs_permille: 250,
         run: corruption::renewal,
     },
+    Drill { name: "live copy", applies: |_, _| true, runs_permille: 100, run: live_copy::drill },
 ];
 
 /// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
