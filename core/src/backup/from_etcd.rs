@@ -11,7 +11,9 @@ use prost::Message;
 
 use super::read::{ReadAt, Reader};
 use super::replay::Replay;
-use super::restore::{RestoreError, RestoreWarning, Restored, Revisions, auth_scalars, each, restore_with_warnings};
+use super::restore::{
+    FLUSH_ADVICE, RestoreError, RestoreWarning, Restored, Revisions, auth_scalars, each, restore_with_warnings,
+};
 use crate::config::NodeConfig;
 use crate::contract::Request;
 use crate::contract::validate::Limits;
@@ -26,7 +28,7 @@ use crate::state_machine::record::Position;
 use crate::state_machine::store::Store;
 use crate::types::{LogIndex, NodeId, Term};
 use crate::wal::ReadFile;
-use crate::wal::etcds_log::read_etcds_log;
+use crate::wal::etcds_log::{EtcdsLog, read_etcds_log};
 
 /// What was checked when it was proposed is not limited once more.
 const LIMITS: Limits = Limits { txn_ops_max: usize::MAX, request_bytes_max: usize::MAX };
@@ -40,6 +42,25 @@ pub struct StoppedEtcd<'a> {
     /// Reads from any file in the directory.
     pub read: ReadFile<'a>,
 }
+
+impl StoppedEtcd<'_> {
+    /// Reads the database's metadata and the WAL entries that it lacks, and checks that the two belong together.
+    pub(super) fn read_log(&self) -> Result<(EtcdMeta, EtcdsLog), StoppedEtcdError> {
+        let known = EtcdMeta::read(self.store).map_err(StoppedEtcdError::Store)?;
+        let log = read_etcds_log(self.listing, known.applied, self.read).map_err(StoppedEtcdError::Log)?;
+        // Before 3.6, etcd's members were in the v2 store, and the database's copy may lack some.
+        let lists_members = known.minor_version >= Some(6) && !known.members.is_empty();
+        if let Some((owner, _)) = log.owner.filter(|(owner, _)| lists_members && !known.members.contains(owner)) {
+            let what = format!("the WAL belongs to member {owner}, which the database does not know");
+            return Err(StoppedEtcdError::Log(HaltReason::Foreign { what }));
+        }
+        Ok((known, log))
+    }
+}
+
+/// A callback that hashes the password in the WAL entry at an index, and returns the bcrypt hash in base64. All members
+/// of the new cluster must get the same hash.
+pub type HashPassword<'a> = &'a dyn Fn(&str, LogIndex) -> String;
 
 /// The result of importing a stopped etcd's data.
 #[derive(Clone, Debug)]
@@ -72,14 +93,12 @@ impl fmt::Display for StoppedEtcdError {
         match self {
             StoppedEtcdError::Store(error) => error.fmt(f),
             StoppedEtcdError::Log(reason) => reason.fmt(f),
-            StoppedEtcdError::Unknown(index) => write!(
-                f,
-                "WAL entry {index} has a request that detcd does not support: start that etcd again, then stop it"
-            ),
+            StoppedEtcdError::Unknown(index) => {
+                write!(f, "WAL entry {index} has a request that detcd does not support: {FLUSH_ADVICE}")
+            }
             StoppedEtcdError::Ambiguous(index) => write!(
                 f,
-                "some patch releases of that etcd version apply WAL entry {index}, and others reject it: start a \
-                quorum of that cluster again, then stop it with SIGTERM"
+                "some patch releases of that etcd version apply WAL entry {index}, and others reject it: {FLUSH_ADVICE}"
             ),
         }
     }
@@ -90,22 +109,38 @@ impl std::error::Error for StoppedEtcdError {}
 /// Builds the initial state for the cluster in `config` from a stopped etcd's database and WAL.
 ///
 /// # Errors
-/// Fails if the files are corrupt, do not match each other, or use features that detcd does not support.
+/// Fails if the files are corrupt, do not match each other, or use features that detcd does not support. Those include
+/// the plaintext passwords in the WAL of etcd 3.4, which need [`restore_stopped_etcd_with_passwords`].
 pub fn restore_stopped_etcd(
     etcd: &StoppedEtcd<'_>,
     config: &NodeConfig,
     revisions: Revisions,
 ) -> Result<BroughtIn, StoppedEtcdError> {
+    import(etcd, config, revisions, None)
+}
+
+/// Like [`restore_stopped_etcd`], but hashes plaintext passwords in the WAL with `hash`.
+///
+/// # Errors
+/// Fails if the files are corrupt, do not match each other, or use features that detcd does not support.
+pub fn restore_stopped_etcd_with_passwords(
+    etcd: &StoppedEtcd<'_>,
+    config: &NodeConfig,
+    revisions: Revisions,
+    hash: HashPassword<'_>,
+) -> Result<BroughtIn, StoppedEtcdError> {
+    import(etcd, config, revisions, Some(hash))
+}
+
+fn import(
+    etcd: &StoppedEtcd<'_>,
+    config: &NodeConfig,
+    revisions: Revisions,
+    hash: Option<HashPassword<'_>>,
+) -> Result<BroughtIn, StoppedEtcdError> {
     let Restored { state, mut warnings } =
         restore_with_warnings(etcd.store, config, Revisions::default()).map_err(StoppedEtcdError::Store)?;
-    let known = EtcdMeta::read(etcd.store).map_err(StoppedEtcdError::Store)?;
-    let log = read_etcds_log(etcd.listing, known.applied, etcd.read).map_err(StoppedEtcdError::Log)?;
-    // Before 3.6, etcd's members were in the v2 store, and the database's copy may lack some.
-    let lists_members = known.minor_version >= Some(6) && !known.members.is_empty();
-    if let Some(owner) = log.owner.filter(|owner| lists_members && !known.members.contains(owner)) {
-        let what = format!("the WAL belongs to member {owner}, which the database does not know");
-        return Err(StoppedEtcdError::Log(HaltReason::Foreign { what }));
-    }
+    let (known, log) = etcd.read_log()?;
     let mut store = Store::clone(&state.view().store);
     drop(state);
     // What an etcd refused for an alarm has to be refused again.
@@ -114,6 +149,8 @@ pub fn restore_stopped_etcd(
     let mut replay = Replay::new(store, known.minor_version);
     for entry in &log.entries {
         let Some(mut request) = request_of(entry, config)? else { continue };
+        hash_password(&mut request, known.minor_version, |password| hash.map(|hash| hash(password, entry.index)))
+            .ok_or(StoppedEtcdError::Unknown(entry.index))?;
         if let Some(header) = request.header.as_mut().filter(|header| header.auth_revision > 0) {
             header.auth_revision = header.auth_revision.saturating_add(auth_offset);
         }
@@ -125,8 +162,30 @@ pub fn restore_stopped_etcd(
     }
     store.alarms = Alarms::default();
     bump_revision(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
-    let last = LogIndex(known.applied.0.0 + log.entries.len() as u64);
-    Ok(BroughtIn { state: StateMachine::from_store(store), last: (log.last_term, last), warnings })
+    Ok(BroughtIn { state: StateMachine::from_store(store), last: log.last, warnings })
+}
+
+/// Replaces a plaintext password in `request` by its hash. etcd 3.4 hashes passwords, even empty ones, only when it
+/// applies the entry. Returns `None` if `hash` does.
+fn hash_password(
+    request: &mut pb::InternalRaftRequest,
+    minor_version: Option<u32>,
+    hash: impl FnOnce(&str) -> Option<String>,
+) -> Option<()> {
+    let (password, hashed) = match &mut request.auth {
+        Some(pb::AuthChange::UserAdd(add)) if add.options.is_some_and(|options| options.no_password) => {
+            add.password.clear();
+            return Some(());
+        }
+        Some(pb::AuthChange::UserAdd(add)) => (&mut add.password, &mut add.hashed_password),
+        Some(pb::AuthChange::UserChangePassword(change)) => (&mut change.password, &mut change.hashed_password),
+        _ => return Some(()),
+    };
+    let password = std::mem::take(password);
+    if hashed.is_empty() && (!password.is_empty() || minor_version.is_some_and(|minor| minor < 5)) {
+        *hashed = hash(&password)?;
+    }
+    Some(())
 }
 
 /// What an etcd database records besides keys, leases and users.
@@ -208,10 +267,8 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
             checkpoint.seen_index = u64::MAX;
             None
         }
-        // Up to 3.4 these had the password in the clear.
-        pb::InternalRaftRequest { auth: Some(pb::AuthChange::UserAdd(add)), .. } => Some(Request::UserAdd(add.clone())),
-        pb::InternalRaftRequest { auth: Some(pb::AuthChange::UserChangePassword(change)), .. } => {
-            Some(Request::UserChangePassword(change.clone()))
+        pb::InternalRaftRequest { auth: Some(pb::AuthChange::UserAdd(add)), .. } => {
+            Some(Request::UserAdd(pb::AuthUserAddRequest { password: String::new(), ..add.clone() }))
         }
         _ => None,
     };

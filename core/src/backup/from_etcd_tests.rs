@@ -38,7 +38,7 @@ fn an_entry_is_applied_ignored_or_refused_by_what_it_asks_for() {
     }
     assert_eq!(of(1000, &[]), Ok(true), "users are switched on");
     assert_eq!(of(1100, &field(1, b"name")), Ok(true), "a user");
-    assert_eq!(of(1100, &field(2, b"secret")), unknown, "a password that nobody has hashed");
+    assert_eq!(of(1100, &field(2, b"secret")), Ok(true), "a plaintext password");
     assert_eq!(of(12, &[]), unknown, "what a later version may have");
     assert_eq!(of(10_000, &[]), unknown, "detcd's own");
     assert_eq!(asked(&entry(header.clone())), unknown);
@@ -48,6 +48,26 @@ fn an_entry_is_applied_ignored_or_refused_by_what_it_asks_for() {
     let conf_change = |kind| Entry { kind, ..entry(vec![1]) };
     assert_eq!(asked(&conf_change(EntryKind::ConfChange)), Ok(false));
     assert_eq!(asked(&conf_change(EntryKind::ConfChangeV2)), unknown);
+}
+
+#[test]
+fn a_plaintext_password_is_replaced_by_its_hash_or_refused() {
+    let change = |password: &str, hashed: &str| pb::InternalRaftRequest {
+        auth: Some(pb::AuthChange::UserChangePassword(pb::AuthUserChangePasswordRequest {
+            name: "u".into(),
+            password: password.into(),
+            hashed_password: hashed.into(),
+        })),
+        ..Default::default()
+    };
+    for (minor, password, hashed, expected) in
+        [(4, "pw", "", "#pw"), (4, "", "", "#"), (5, "pw", "", "#pw"), (5, "", "", ""), (5, "pw", "hash", "hash")]
+    {
+        let mut request = change(password, hashed);
+        assert_eq!(hash_password(&mut request, Some(minor), |password| Some(format!("#{password}"))), Some(()));
+        assert_eq!(request, change("", expected));
+    }
+    assert_eq!(hash_password(&mut change("pw", ""), Some(4), |_| None), None);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod inspect;
 mod read;
 mod replay;
 mod restore;
+mod source;
 mod survivor;
 #[cfg(test)]
 mod tests;
@@ -26,10 +27,15 @@ use crate::state_machine::record::Position;
 use crate::types::{LeaseId, NodeId, Revision, Term};
 
 use self::bolt::{PAGE_BYTES, Shape, Tree};
-pub use self::from_etcd::{BroughtIn, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd};
+pub use self::from_etcd::{
+    BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
+};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect};
 pub use self::read::ReadAt;
-pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
+pub use self::restore::{
+    RestoreError, RestoreWarning, Restored, Revisions, restore, restore_view, restore_with_warnings,
+};
+pub use self::source::{Source, is_unused_database, members_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member};
 

@@ -16,7 +16,7 @@
 //!   or if the version is unknown, the import is refused.
 //! - B: Up to 3.5, the import is refused.
 //!
-//! A refusal loses nothing: an etcd that is started and stopped cleanly applies its WAL itself.
+//! A refusal loses nothing: an etcd that is started, changes a key and is stopped cleanly needs its WAL no more.
 
 use crate::contract::{Caller, Status};
 use crate::proto::etcdserverpb::request_op::Request as Op;

@@ -15,8 +15,13 @@ use crate::snapshot::Assembly;
 use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::{Contents, Position};
-use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine};
-use crate::types::{LogIndex, NodeId, Revision, Term};
+use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine, StoreView};
+use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
+
+/// How to make an etcd apply its own WAL for good. A restart is not enough: 3.4 records the applied index only with a
+/// change of a key or a user.
+pub(super) const FLUSH_ADVICE: &str =
+    "start a quorum of that cluster again, put or delete one key, stop it with SIGTERM, and restore again";
 
 /// The reason why a backup cannot be restored. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +81,7 @@ impl fmt::Display for RestoreWarning {
             RestoreWarning::AssumedApplied(entries) => write!(
                 f,
                 "applied {} transaction(s), the first at WAL entry {}, that etcd 3.4.23 and 3.5.23 accept and later \
-                patch releases may reject; if that etcd was newer, start it, stop it with SIGTERM and restore again",
+                patch releases may reject; if that etcd was newer, {FLUSH_ADVICE}",
                 entries.len(),
                 entries.first().copied().unwrap_or_default()
             ),
@@ -165,6 +170,38 @@ pub fn restore_with_warnings(
     Ok(Restored { state, warnings })
 }
 
+/// Builds the initial state for the cluster in `config` from a member's state, such as [`inspect`](super::inspect())
+/// finds. The result is that of restoring a backup of `view`.
+///
+/// # Errors
+/// Fails if the bumped revision is out of range.
+pub fn restore_view(view: &StoreView, config: &NodeConfig, revisions: Revisions) -> Result<StateMachine, RestoreError> {
+    let (source, invalid) = (&view.store, || RestoreError::Damaged("invalid state"));
+    let finished = if view.is_sweeping() { -1 } else { source.mvcc.compacted() };
+    let mvcc = mvcc_at(view.revision(), (finished, source.mvcc.compacted()), revisions)?;
+    let mut auth = Auth::default();
+    if source.auth.is_used() {
+        // Unlike a clone, this has no tokens, which refer to the old log.
+        let revision = source.auth.revision().max(2);
+        auth = Auth::with_scalars(source.auth.is_enabled(), revision).ok_or_else(invalid)?;
+        for role in source.auth.roles_after(None) {
+            auth.set_role(Role::decode(&role.encode()).ok_or_else(invalid)?);
+        }
+        for user in source.auth.users_after(None) {
+            auth.set_user(User::decode(&user.encode(), revision).ok_or_else(invalid)?);
+        }
+    }
+    let mut assembly =
+        Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, auth).compressing(config);
+    for (LeaseId(id), time) in view.leases_after(None) {
+        assembly.lease(id, time.ttl_s, time.remaining_s).ok_or_else(invalid)?;
+    }
+    for record in source.mvcc.records_after(None) {
+        record.with_contents(|contents| assembly.record(contents)).ok_or_else(invalid)?;
+    }
+    assembly.finish().ok_or_else(invalid)
+}
+
 /// Returns an MVCC store without records that has the backup's current and compacted revision.
 fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreError> {
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;
@@ -181,6 +218,16 @@ fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreEr
         newest = position(key)?.0.revision;
         Ok(())
     })?;
+    mvcc_at(newest, (finished, scheduled), revisions)
+}
+
+/// Returns an MVCC store without records, given the newest revision and those of the last finished and the last
+/// scheduled compaction, which are -1 if there was none.
+fn mvcc_at(
+    newest: Revision,
+    (finished, scheduled): (Revision, Revision),
+    revisions: Revisions,
+) -> Result<Mvcc, RestoreError> {
     let revision = revisions.bumped(newest.max(finished).max(scheduled))?;
     let compacted = if revisions.mark_compacted { revision } else { finished.max(scheduled) };
     // An unfinished compaction starts over.

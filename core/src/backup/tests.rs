@@ -31,11 +31,17 @@ fn backup_of(state: &StateMachine) -> Vec<u8> {
     std::iter::from_fn(|| writer.next_piece(1)).flatten().collect()
 }
 
-fn restored(file: &[u8], revisions: Revisions) -> Restored {
+fn config() -> NodeConfig {
     let members = vec![Member { id: NodeId(9), name: "m".into(), peer_urls: vec!["http://m:1".into()] }];
-    let config = NodeConfig::with_etcd_defaults(ClusterId(3), NodeId(9), members, 1);
-    let read = |offset: u64, len: usize| file.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec);
-    let restored = restore_with_warnings(&read, &config, revisions).expect("it restores");
+    NodeConfig::with_etcd_defaults(ClusterId(3), NodeId(9), members, 1)
+}
+
+fn reader(file: &[u8]) -> impl Fn(u64, usize) -> Option<Vec<u8>> {
+    |offset, len| file.get(offset as usize..offset as usize + len).map(<[u8]>::to_vec)
+}
+
+fn restored(file: &[u8], revisions: Revisions) -> Restored {
+    let restored = restore_with_warnings(&reader(file), &config(), revisions).expect("it restores");
     assert_eq!(restored.state.digest(), restored.state.recompute_digest());
     restored
 }
@@ -224,4 +230,41 @@ fn other_entries_on_which_patch_releases_disagree_refuse_the_import() {
     assert_eq!(outcomes(&store, "root", 0, nested), [Assumed, Assumed, Ambiguous, Rejected, Ambiguous]);
     store.alarms.activate((pb::AlarmType::Corrupt.into(), NodeId(1)));
     assert_eq!(outcomes(&store, "root", 0, delete()), before_3_6(Rejected));
+}
+
+#[test]
+fn restoring_a_view_equals_restoring_its_backup() {
+    let request =
+        |request| Command::from(pb::InternalRaftRequest { header: Some(Caller::Member.header(0)), ..request });
+    let none = pb::InternalRaftRequest::default;
+    let delete = pb::DeleteRangeRequest { key: "a".into(), ..Default::default() };
+    let requests = [
+        pb::InternalRaftRequest { lease_grant: Some(pb::LeaseGrantRequest { id: -9, ttl: 60 }), ..none() },
+        pb::InternalRaftRequest { put: Some(put("a", 0, false)), ..none() },
+        pb::InternalRaftRequest { put: Some(put("b", -9, false)), ..none() },
+        pb::InternalRaftRequest { delete_range: Some(delete), ..none() },
+        pb::InternalRaftRequest { compaction: Some(pb::CompactionRequest { revision: 3, physical: false }), ..none() },
+    ];
+    for mut state in [StateMachine::genesis(ClusterId(8), &[]), StateMachine::from_store(store_with_users())] {
+        for command in requests.clone().map(request) {
+            state.apply(state.applied().next(), &command).result.expect("it is valid");
+            for revisions in [Revisions::default(), Revisions { bump: 100, mark_compacted: true }] {
+                let direct = restore_view(&state.view(), &config(), revisions).expect("it restores");
+                assert_eq!(direct.digest(), restored(&backup_of(&state), revisions).state.digest(), "{command:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_database_is_unused_only_if_it_is_intact_and_has_never_had_data() {
+    let is_unused = |file: &[u8]| is_unused_database(&reader(file));
+    let unused = backup_of(&StateMachine::genesis(ClusterId(3), &config().members));
+    assert!(is_unused(&unused) && is_unused(&file_of(&[])) && !is_unused(&unused[..PAGE_BYTES]));
+    assert_eq!(members_of_backup(&reader(&unused)).expect("it is a backup")[0].name, "m");
+    let compaction = (b"scheduledCompactRev".to_vec(), revision_key(2));
+    for (bucket, element) in [("key", record(2, "k", 0)), ("lease", lease(1, 60, 0)), ("meta", compaction)] {
+        assert!(!is_unused(&file_of(&[(bucket, vec![element])])), "{bucket}");
+    }
+    assert!(!is_unused(&backup_of(&StateMachine::from_store(store_with_users()))));
 }

@@ -23,10 +23,10 @@ use super::{NUMBER_MAX, WAL_DIR};
 pub(crate) struct EtcdsLog {
     /// The entries, with consecutive indexes.
     pub(crate) entries: Vec<Entry>,
-    /// The term of the last entry, or of the last applied one if `entries` is empty; 0 if unknown.
-    pub(crate) last_term: Term,
-    /// The member that wrote the WAL.
-    pub(crate) owner: Option<NodeId>,
+    /// The term and index of the last entry, or of the last applied one if `entries` is empty. An unknown term is 0.
+    pub(crate) last: (Term, LogIndex),
+    /// The member that wrote the WAL, and its cluster.
+    pub(crate) owner: Option<(NodeId, ClusterId)>,
 }
 
 /// The log as far as it is read.
@@ -203,8 +203,8 @@ impl Reader {
         } else if commit > last {
             format!("entry {commit} is committed, but the WAL ends at entry {last}")
         } else {
-            let last_term = entries.last().map_or(term_here.unwrap_or(term), |entry| entry.term);
-            return Ok(EtcdsLog { entries, last_term, owner: owner.map(|(id, _)| id) });
+            let last = entries.last().map_or((term_here.unwrap_or(term), after), |entry| (entry.term, entry.index));
+            return Ok(EtcdsLog { entries, last, owner });
         };
         Err(HaltReason::Foreign { what })
     }

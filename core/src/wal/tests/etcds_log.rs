@@ -90,10 +90,11 @@ fn indexes(log: &EtcdsLog) -> Vec<(u64, u64)> {
 fn what_the_log_has_behind_the_database_is_read_across_segments_and_without_what_was_overwritten() {
     let etcd = two_segments();
     let log = etcd.read(5, 1).expect("it is whole");
-    assert_eq!((indexes(&log), log.last_term), (vec![(6, 1), (7, 1), (8, 2), (9, 2)], Term(2)));
+    assert_eq!((indexes(&log), log.last.0), (vec![(6, 1), (7, 1), (8, 2), (9, 2)], Term(2)));
     assert_eq!(log.entries[0].data, Bytes::new(), "an entry without data has none");
     assert_eq!(indexes(&etcd.read(0, 0).expect("a database that was never written")).len(), 9);
-    assert_eq!(etcd.read(9, 0), Ok(EtcdsLog { entries: Vec::new(), last_term: Term(2), owner: Some(NodeId(1)) }));
+    let EtcdsLog { entries, last, owner } = etcd.read(9, 0).expect("the WAL is intact");
+    assert_eq!((entries, last, owner.map(|(id, _)| id)), (Vec::new(), (Term(2), LogIndex(9)), Some(NodeId(1))));
     let mut without_the_first = etcd;
     without_the_first.files.remove(0);
     assert_eq!(indexes(&without_the_first.read(6, 1).expect("all of that is applied")).len(), 3);
@@ -228,7 +229,7 @@ fn a_snapshot_from_the_leader_discards_a_longer_log_that_conflicts_with_it() {
     // A database before 3.5 records no term.
     for term in [0, 2] {
         let log = etcd.read(6, term).expect("the database is the snapshot");
-        assert_eq!((indexes(&log), log.last_term), (Vec::new(), Term(2)));
+        assert_eq!((indexes(&log), log.last.0), (Vec::new(), Term(2)));
     }
     etcd.entry(2, 7);
     assert_eq!(indexes(&etcd.read(6, 2).expect("the log continues from the snapshot")), [(7, 2)]);
