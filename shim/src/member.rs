@@ -127,7 +127,7 @@ impl Member {
         let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
-        let keys = Keys::load_in_background(&host, config.encryption.clone()).await.map_err(StartError::Keys)?;
+        let keys = Keys::load_in_background(&host, &config).await.map_err(StartError::Keys)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
@@ -143,7 +143,8 @@ impl Member {
         let outboxes = Outboxes::new(metrics.peers.clone());
         let observers = (observer, metrics.disk.clone());
         let node = (node, keys.for_writing()?);
-        let (published, end) = start_driver(&host, node, dir, &inbox, outboxes.clone(), observers, recorder)?;
+        let (published, end) =
+            start_driver(&host, node, Arc::clone(&dir), &inbox, outboxes.clone(), observers, recorder)?;
 
         // A member that is still loading, or that will refuse its data, talks to nobody.
         let listens = config.peer_urls_in_use();
@@ -151,6 +152,7 @@ impl Member {
         let accept = |port| host.spawn(after_loading(published.status(), links.clone().accept(port)));
         let mut tasks: Vec<Task> = peer_ports.into_iter().map(accept).collect();
         tasks.push(host.spawn(after_loading(published.status(), links.dial())));
+        tasks.push(host.spawn(after_loading(published.status(), link_watermark(dir))));
         let changes = log_changes(Arc::clone(&published), metrics.clone(), config.holds_version);
         tasks.push(host.spawn(after_loading(published.status(), changes)));
 
@@ -377,6 +379,13 @@ fn start_monitors(
     let task =
         encryption::reload(settings, keys.keyring(), Arc::clone(calls), metrics.encryption.reload_failures.clone());
     calls.host().dedicated("keys", after_loading(calls.published().status(), task))
+}
+
+/// Prepares the data directory for being copied while the member runs.
+async fn link_watermark(dir: Arc<DataDir>) {
+    if let Some(error) = dir.link_watermark().err().filter(|error| error.kind() != io::ErrorKind::Unsupported) {
+        tracing::warn!(%error, "cannot create a hard link in the WAL directory; a copy of this running member may not start");
+    }
 }
 
 /// Runs `task` once the node has loaded its data, or never if loading fails.

@@ -35,6 +35,7 @@ pub async fn run(
     mut next_signal: impl AsyncFnMut() -> Signal,
 ) -> Result<Option<Signal>, Failure> {
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
+    let advice = crate::restore::advice_for_damage(&config);
     // A join can wait long for its peers.
     let member = tokio::select! {
         biased;
@@ -62,7 +63,7 @@ pub async fn run(
     };
     let signal = tokio::select! {
         biased;
-        end = lives => return exit_result(end).map(|()| None),
+        end = lives => return exit_result(end, &advice).map(|()| None),
         signal = next_signal() => signal,
     };
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
@@ -79,14 +80,15 @@ pub async fn run(
                 tracing::warn!("next-step" = "check whether the disk hangs", "timed out stopping the server; exiting");
                 Ok(Some(signal))
             }
-            Some(end) => exit_result(Err(end)).map(|()| Some(signal)),
+            Some(end) => exit_result(Err(end), &advice).map(|()| Some(signal)),
         },
         again = next_signal() => Ok(Some(again)),
     }
 }
 
-/// Converts the node's exit reason to an error, unless the member was removed from the cluster.
-fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), Failure> {
+/// Converts the node's exit reason to an error, unless the member was removed from the cluster. `advice` is for
+/// a damaged data directory.
+fn exit_result(end: Result<std::convert::Infallible, End>, advice: &str) -> Result<(), Failure> {
     let error = match end {
         Ok(never) => match never {},
         Err(End::Halted(reason @ HaltReason::Removed)) => {
@@ -94,6 +96,7 @@ fn exit_result(end: Result<std::convert::Infallible, End>) -> Result<(), Failure
             tracing::warn!(%reason, "data-dir used by this member must be removed");
             return Ok(());
         }
+        Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {advice}"),
         Err(End::Halted(reason)) => reason.to_string(),
         Err(End::Panicked) => {
             "internal error (see the panic above); the member stopped to protect the cluster's data".into()

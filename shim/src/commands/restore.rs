@@ -1,19 +1,28 @@
-//! `detcd restore`: creates a data directory from a detcd or etcd backup, or from a stopped etcd's data directory.
+//! `detcd restore`: creates a data directory from a backup, or from the newest of the data directories of stopped
+//! members. Both may be detcd's or etcd's.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use detcd_core::NodeConfig;
-use detcd_core::backup::{self, BroughtIn, Restored, Revisions, StoppedEtcd};
+use detcd_core::backup::etcdutl::DATABASE;
+use detcd_core::backup::{self, BroughtIn, Restored, Revisions, Source, StoppedEtcd};
+use detcd_core::encryption::Keyring;
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::types::LogIndex;
+use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 use sha2::{Digest as _, Sha256};
 
+use super::newest::{Selected, Selection, names, position};
+use super::verify::Examined;
 use crate::config::Config;
 use crate::config::flags::FlagValues;
 use crate::disk::fs::{File, OpenMode, fs};
-use crate::disk::{DataDir, ReadOnlyDir, performer, wal_dir};
-use crate::encryption::Keys;
+use crate::disk::{DataDir, ReadOnlyDir, etcd_files, performer, wal_dir};
+use crate::encryption::{self, KeySource, Keys};
 use crate::runtime::host::Host;
+use crate::users::hash_imported_password;
 
 /// A backup ends with the SHA-256 of all before, which makes its length odd.
 const CHECKSUM_BYTES: u64 = 32;
@@ -23,10 +32,14 @@ const READ_BYTES: usize = 64 << 10;
 /// The arguments of `detcd restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restore {
-    /// The backup file, or the data directory of a stopped etcd.
+    /// The backup file, or the data directory of a stopped member.
     pub file: PathBuf,
-    /// The dedicated WAL directory of the stopped etcd, if it had one.
+    /// The dedicated WAL directory of that member, if it had one.
     pub source_wal_dir: Option<PathBuf>,
+    /// The data directories of other members of its cluster.
+    pub other_dirs: Vec<PathBuf>,
+    /// Their dedicated WAL directories, in the same order.
+    pub other_wal_dirs: Vec<PathBuf>,
     /// Whether to skip the checksum check. A database file copied from etcd's data directory has no checksum.
     pub skip_hash_check: bool,
     /// The values of `--bump-revision` and `--mark-compacted`.
@@ -35,7 +48,49 @@ pub struct Restore {
     pub given: FlagValues,
 }
 
-/// Creates the data directory from the backup. Returns a one-line summary and a line for each warning, or a one-line
+/// The state that was read from the source of a restore.
+struct Loaded {
+    restored: Restored,
+    /// The members of the source's cluster.
+    members: Vec<pb::Member>,
+    /// The end of the summary.
+    remark: String,
+    /// The reasons why the source may lack acknowledged writes.
+    warnings: Vec<String>,
+}
+
+/// What was read from a data directory before it was known to be the newest.
+enum Contents {
+    Detcd(Box<Examined>),
+    Etcd(ReadOnlyDir),
+}
+
+impl Restore {
+    /// Returns each source with its dedicated WAL directory, if it has one.
+    fn sources(&self) -> impl Iterator<Item = (&Path, Option<&Path>)> {
+        let mut wal_dirs = self.source_wal_dir.iter().chain(&self.other_wal_dirs).map(PathBuf::as_path);
+        std::iter::once(&self.file).chain(&self.other_dirs).map(move |dir| (dir.as_path(), wal_dirs.next()))
+    }
+
+    fn check_sources(&self) -> Result<(), String> {
+        if let Some((file, _)) = self.sources().find(|(path, _)| !fs().is_dir(path)) {
+            if !self.other_dirs.is_empty() {
+                return Err(format!(
+                    "{} is not a directory; give one backup, or only data directories",
+                    file.display()
+                ));
+            } else if self.source_wal_dir.is_some() {
+                return Err("--source-wal-dir: applies only to the data directory of a stopped member".into());
+            }
+        }
+        if self.source_wal_dir.is_some() && self.other_wal_dirs.len() != self.other_dirs.len() {
+            return Err("--source-wal-dir: give it once for each data directory, in the same order".into());
+        }
+        Ok(())
+    }
+}
+
+/// Creates the data directory from its source. Returns a one-line summary and a line for each warning, or a one-line
 /// error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
@@ -49,20 +104,28 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
         return Err(format!("--wal-dir: {} is not empty", wal.display()));
     }
-    if args.source_wal_dir.is_some() && !fs().is_dir(&args.file) {
-        return Err("--source-wal-dir: applies only to the data directory of a stopped etcd".into());
-    }
-    let keys = Keys::load(Host::start(), config.encryption.as_ref())?;
+    args.check_sources()?;
+    let is_encrypted = args.sources().any(|(dir, wal_dir)| encryption::is_encrypted(dir, wal_dir));
+    let keys = Keys::load(Host::start(), config.encryption.as_ref(), is_encrypted)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
     let node = config.node_config(0);
-    let cannot = |why: String| format!("cannot restore {}: {why}", args.file.display());
-    let (Restored { state, warnings }, remark) = if fs().is_dir(&args.file) {
-        let BroughtIn { state, last: (term, index), warnings } = stopped_etcd(args, &node).map_err(cannot)?;
-        let remark = format!("; the last entry in etcd's WAL has term {term} and index {index}");
-        (Restored { state, warnings }, remark)
-    } else {
-        (backup(args, &node).map_err(cannot)?, String::new())
-    };
+    let Loaded { restored: Restored { state, warnings: changes }, members, remark, mut warnings } =
+        if fs().is_dir(&args.file) {
+            load_newest(args, &node, &keys.keyring())?
+        } else {
+            load_backup(args, &node).map_err(cannot_restore(&args.file))?
+        };
+    let voters: Vec<_> = members.iter().filter(|member| !member.is_learner).collect();
+    if node.members.len() < voters.len() {
+        warnings.push(format!(
+            "--initial-cluster lists {} of the source's {} members ({}), so this is a separate, smaller cluster; list \
+             all of them, or keep the others stopped and add them again with empty data directories",
+            node.members.len(),
+            voters.len(),
+            names(voters)
+        ));
+    }
+    warnings.extend(changes.iter().map(ToString::to_string));
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
     let mut perform = performer(Arc::new(opened));
@@ -79,40 +142,113 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
 }
 
-/// The state in a backup.
-fn backup(args: &Restore, node: &NodeConfig) -> Result<Restored, String> {
+/// Tells the operator of a member that refuses its damaged data directory how to get the data back.
+pub(crate) fn advice_for_damage(config: &Config) -> String {
+    let quoted = |word: &str| shlex::try_quote(word).map_or_else(|_| word.to_owned(), String::from);
+    let dir = config.data_dir.components().as_path().display().to_string();
+    let urls: Vec<String> = config.advertised_peer_urls().iter().map(ToString::to_string).collect();
+    let cluster: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
+    let new = format!("{dir}.restored");
+    let [dir, new, name, cluster, urls] =
+        [&dir, &new, &config.name, &cluster.join(","), &urls.join(",")].map(|it| quoted(it));
+    let keys = match config.encryption.as_ref().map(|encryption| &encryption.source) {
+        Some(KeySource::File(file)) => format!(" --encryption-key-file {}", quoted(&file.display().to_string())),
+        // The command may contain credentials.
+        Some(KeySource::Command(_)) => " --encryption-key-command COMMAND".into(),
+        None => String::new(),
+    };
+    format!(
+        "The disk is faulty, or the directory is a copy that was made while its member was running. If other members \
+         have the data, replace this one. Otherwise, recover what is intact with `detcd restore {dir} --data-dir {new} \
+         --name {name} --initial-cluster {cluster} --initial-advertise-peer-urls {urls}{keys}`, and start on {new}"
+    )
+}
+
+fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
+    move |why| format!("cannot restore {}: {}", source.display(), why.to_string())
+}
+
+fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
     let file = fs().open(&args.file, OpenMode::Read).map_err(|error| error.to_string())?;
     let length = file.metadata().map_err(|error| error.to_string())?.len;
     check(&file, length, args.skip_hash_check).map_err(|error| error.to_string())?;
-    backup::restore_with_warnings(&|offset, bytes| read_at(&file, length, offset, bytes), node, args.revisions)
-        .map_err(|error| error.to_string())
+    let read = etcd_files::reader(&file);
+    let restored = backup::restore_with_warnings(&read, node, args.revisions).map_err(|error| error.to_string())?;
+    let members = backup::members_of_backup(&read).map_err(|error| error.to_string())?;
+    let is_etcds = |dir: &&Path| wal_dir::holds_wal(&dir.join(WAL_DIR)) && !fs().exists(&dir.join(MARKS_FILE));
+    let data_dir = args.file.ancestors().nth(3).filter(|dir| dir.join(DATABASE) == args.file).filter(is_etcds);
+    let warning = data_dir.map(|dir| {
+        format!("etcd's WAL may have writes that this database lacks; restore the directory {} instead", dir.display())
+    });
+    Ok(Loaded { restored, members, remark: String::new(), warnings: warning.into_iter().collect() })
 }
 
-/// The state that an etcd left in its data directory.
-fn stopped_etcd(args: &Restore, node: &NodeConfig) -> Result<BroughtIn, String> {
-    let dir = ReadOnlyDir::open_with_wal(&args.file, args.source_wal_dir.as_deref())?;
-    let path = args.file.display();
-    let Some(store) = &dir.etcds_store else {
-        return Err(if dir.holds_member() {
-            format!("it is a detcd data directory; run `detcd verify {path} --save FILE` to back it up")
+/// Reads all data directories, and loads the one whose log is the newest.
+fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
+    let (mut selection, mut warnings, mut are_etcds) = (Selection::new(), Vec::new(), None);
+    for (path, wal_dir) in args.sources() {
+        let dir = ReadOnlyDir::open_with_wal(path, wal_dir).map_err(cannot_restore(path))?;
+        if *are_etcds.get_or_insert(dir.etcds_store.is_some()) != dir.etcds_store.is_some() {
+            return Err(format!(
+                "only one of {} and {} is an etcd data directory",
+                args.file.display(),
+                path.display()
+            ));
+        }
+        if let Some(source) = with_etcd(&dir, Source::of_etcd) {
+            selection.add(path, source.map_err(cannot_restore(path))?, true, Contents::Etcd(dir))?;
+        } else if dir.holds_member() {
+            let examined = Examined::read(&dir, keyring).map_err(cannot_restore(path))?;
+            warnings.extend(examined.problem.iter().map(|problem| {
+                format!("{} is damaged, and its newest writes may be missing: {}", path.display(), problem.describe())
+            }));
+            let (source, is_intact) = (Source::of_member(&examined.found), examined.problem.is_none());
+            selection.add(path, source, is_intact, Contents::Detcd(Box::new(examined)))?;
         } else {
-            "the directory contains no etcd data".to_owned()
-        });
-    };
-    let length = store.metadata().map_err(|error| error.to_string())?.len;
-    let etcd = StoppedEtcd {
-        store: &|offset, bytes| read_at(store, length, offset, bytes),
+            return Err(cannot_restore(path)("the directory contains no etcd data"));
+        }
+    }
+    let (Selected { dir, source, contents }, incomplete) = selection.finish();
+    warnings.extend(incomplete);
+    let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
+    let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
+    let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
+    let restored = contents.restore(&source, node, args.revisions).map_err(cannot_restore(&dir))?;
+    Ok(Loaded { restored, members: source.members, remark, warnings })
+}
+
+impl Contents {
+    fn restore(self, source: &Source, node: &NodeConfig, revisions: Revisions) -> Result<Restored, String> {
+        match self {
+            Contents::Detcd(examined) => {
+                let newest = examined.found.newest.ok_or("no state can be recovered from this directory")?;
+                if let Some(index) = newest.unknown {
+                    return Err(detcd_core::HaltReason::Unknown { index }.to_string());
+                }
+                let state = backup::restore_view(&newest.view, node, revisions).map_err(|error| error.to_string())?;
+                Ok(Restored { state, warnings: Vec::new() })
+            }
+            Contents::Etcd(dir) => {
+                let (_, cluster_id) = source.owner.unwrap_or_default();
+                let hash = |password: &str, index: LogIndex| hash_imported_password(password, [cluster_id.0, index.0]);
+                let import =
+                    |etcd: &StoppedEtcd<'_>| backup::restore_stopped_etcd_with_passwords(etcd, node, revisions, &hash);
+                let BroughtIn { state, warnings, .. } =
+                    with_etcd(&dir, import).expect("it has a database").map_err(|error| error.to_string())?;
+                Ok(Restored { state, warnings })
+            }
+        }
+    }
+}
+
+/// Calls `work` with the files of a directory, if they are etcd's.
+fn with_etcd<T>(dir: &ReadOnlyDir, work: impl FnOnce(&StoppedEtcd<'_>) -> T) -> Option<T> {
+    let store = etcd_files::reader(dir.etcds_store.as_ref()?);
+    Some(work(&StoppedEtcd {
+        store: &store,
         listing: &dir.listing,
         read: &|file, offset, len| dir.read(file, offset, len),
-    };
-    backup::restore_stopped_etcd(&etcd, node, args.revisions).map_err(|error| error.to_string())
-}
-
-/// So many bytes from there on, if a file of this length has them.
-fn read_at(file: &File, length: u64, offset: u64, bytes: usize) -> Option<Vec<u8>> {
-    let is_there = offset.checked_add(bytes as u64).is_some_and(|end| end <= length);
-    let mut read = if is_there { vec![0; bytes] } else { return None };
-    file.read_exact_at(&mut read, offset).ok().map(|()| read)
+    }))
 }
 
 /// Compares the checksum at the end with the file.

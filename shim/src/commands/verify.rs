@@ -1,20 +1,22 @@
-//! `detcd verify`: checks a stopped member's data directory, and can save a backup of it even if it is damaged.
+//! `detcd verify`: checks the data directories of stopped members, and can save a backup of the newest one even if it
+//! is damaged.
 
 mod report;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use detcd_core::backup::{BackupWriter, Inspected, Newest, inspect};
+use detcd_core::backup::{BackupWriter, Inspected, Newest, Source, inspect};
 use detcd_core::encryption::{KeyError, Keyring};
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{HaltReason, Member, Node, NodeConfig, Trial};
 use sha2::{Digest as _, Sha256};
 
+use super::newest::{Selected, Selection, position};
 use crate::disk::fs::{OpenMode, fs};
 use crate::disk::{ReadOnlyDir, durable};
 use crate::encryption::KeySource;
-use report::{Problem, Report};
+use report::{Problem, Report, line};
 
 /// How much of a backup is made at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -24,6 +26,8 @@ const PIECE_BYTES: usize = 1 << 20;
 pub struct Verify {
     /// The data directory to check.
     pub dir: PathBuf,
+    /// The data directories of other members of its cluster.
+    pub other_dirs: Vec<PathBuf>,
     /// The directory from which to read the WAL, instead of `member/wal`.
     pub wal_dir: Option<PathBuf>,
     /// The file in which to save a backup of the newest recoverable state.
@@ -39,20 +43,87 @@ pub struct Verify {
 /// The result of `detcd verify`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// The report: lines of text, or one line of JSON.
+    /// The report: lines of text, or one line of JSON for each directory.
     pub text: String,
-    /// Whether a member started on this directory would recover all its data.
+    /// Whether a member started on any of the directories would recover all its data.
     pub is_undamaged: bool,
 }
 
-/// Checks a data directory without modifying it, and saves a backup if `args.save` is set.
+/// The contents of a detcd data directory, and what is wrong with it.
+pub(super) struct Examined {
+    pub(super) found: Inspected,
+    pub(super) problem: Option<Problem>,
+}
+
+impl Examined {
+    /// Reads a directory, and tries a member's recovery on it. Fails if a key is missing.
+    pub(super) fn read(dir: &ReadOnlyDir, keyring: &Keyring) -> Result<Examined, KeyError> {
+        let found = inspect(&dir.listing, keyring, &|file, offset, len| dir.read(file, offset, len));
+        // Without the key, a backup would silently lack data.
+        if let Some(missing) = missing_key(&found) {
+            return Err(missing.clone());
+        }
+        let problem = match (recovery_outcome(dir, keyring, &found), &found.damage) {
+            (Trial::Halts(reason), _) => Some(Problem::Refused(reason)),
+            (Trial::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
+            (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
+            (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown),
+        };
+        Ok(Examined { found, problem })
+    }
+}
+
+/// Checks data directories without modifying them, and saves a backup of the newest one if `args.save` is set.
 ///
 /// # Errors
-/// Returns a one-line message if the directory does not belong to a stopped detcd member, if a key is missing, or if
-/// the backup cannot be written. Damage is not an error: it is described in the report.
+/// Returns a one-line message if a directory does not belong to a stopped detcd member of the same cluster as the
+/// others, if a key is missing, or if the backup cannot be written. Damage is not an error: it is described in the
+/// report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
-    let path = args.dir.display();
-    let dir = ReadOnlyDir::open_with_wal(&args.dir, args.wal_dir.as_deref())?;
+    let is_alone = args.other_dirs.is_empty();
+    if args.wal_dir.is_some() && !is_alone {
+        return Err("--wal-dir: applies to one data directory; make member/wal in each a symlink to its WAL".into());
+    }
+    let paths: Vec<&PathBuf> = std::iter::once(&args.dir).chain(&args.other_dirs).collect();
+    let dirs = paths.iter().map(|path| open(path, args)).collect::<Result<Vec<_>, _>>()?;
+    let source = KeySource::of_flags(args.key_file.as_deref(), args.key_command.as_deref());
+    let source = source.map_err(|why| format!("--encryption-key-file: {why}"))?;
+    let keyring = source.map(|source| source.read()).transpose()?.map(|(keyring, _)| keyring).unwrap_or_default();
+    let format = |report: Report<'_>| match (args.as_json, is_alone) {
+        (true, _) => format!("{}\n", report.json()),
+        (false, true) => report.lines(),
+        (false, false) => line("directory", report.dir.display()) + &report.lines() + "\n",
+    };
+    // Only the newest state is kept in memory, so the others are reported at once.
+    let (mut selection, mut reports, mut is_undamaged) = (Selection::new(), Vec::new(), true);
+    for (path, dir) in paths.into_iter().zip(&dirs) {
+        let examined = Examined::read(dir, &keyring).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        let (is_intact, at) = (examined.problem.is_none(), reports.len());
+        is_undamaged &= is_intact;
+        reports.push(if is_alone { String::new() } else { format(Report::new(path, &examined)) });
+        selection.add(path, Source::of_member(&examined.found), is_intact, (at, examined))?;
+    }
+    let (Selected { dir, source, contents: (at, examined) }, incomplete) = selection.finish();
+    let saved = match (&args.save, &examined.found.newest) {
+        (Some(file), Some(newest)) => {
+            save(file, newest).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
+            Some(file.as_path())
+        }
+        _ => None,
+    };
+    let warning = incomplete.filter(|_| saved.is_some() || !is_alone);
+    reports[at] = format(Report { saved, is_newest: true, warning: warning.clone(), ..Report::new(&dir, &examined) });
+    if !args.as_json {
+        let newest = format!("{}, whose last entry has {}", dir.display(), position(source.last));
+        reports.extend((!is_alone).then(|| line("newest", newest)));
+        reports.extend(warning.map(|warning| line("warning", warning)));
+    }
+    Ok(Verified { text: reports.concat(), is_undamaged })
+}
+
+/// Opens the data directory of a stopped detcd member.
+fn open(path: &Path, args: &Verify) -> Result<ReadOnlyDir, String> {
+    let (dir, path) = (ReadOnlyDir::open_with_wal(path, args.wal_dir.as_deref())?, path.display());
     if dir.etcds_store.is_some() {
         return Err(format!("{path} is an etcd data directory; import it with `detcd restore {path} --data-dir NEW`"));
     }
@@ -62,31 +133,7 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     if let Some(file) = args.save.as_ref().filter(|file| dir.would_hold(file)) {
         return Err(format!("--save: {} must be outside the data directory", file.display()));
     }
-    let source = KeySource::of_flags(args.key_file.as_deref(), args.key_command.as_deref());
-    let source = source.map_err(|why| format!("--encryption-key-file: {why}"))?;
-    let keyring = source.map(|source| source.read()).transpose()?.unwrap_or_default();
-    let found = inspect(&dir.listing, &keyring, &|file, offset, len| dir.read(file, offset, len));
-    // Without the key, a backup would silently lack data.
-    if let Some(missing) = missing_key(&found) {
-        return Err(format!("cannot read {path}: {missing}"));
-    }
-    let problem = match (recovery_outcome(&dir, &keyring, &found), &found.damage) {
-        (Trial::Halts(reason), _) => Some(Problem::Refused(reason)),
-        (Trial::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
-        (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
-        (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown),
-    };
-    let saved = match (&args.save, &found.newest) {
-        (Some(file), Some(newest)) => {
-            save(file, newest).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
-            Some(file.as_path())
-        }
-        _ => None,
-    };
-    let is_undamaged = problem.is_none();
-    let report = Report { dir: &args.dir, found: &found, problem, saved };
-    let text = if args.as_json { format!("{}\n", report.json()) } else { report.lines() };
-    Ok(Verified { text, is_undamaged })
+    Ok(dir)
 }
 
 /// Returns the error for a master key that the WAL or the newest checkpoint needs, if it was not given.

@@ -429,7 +429,9 @@ pub fn parse(
     }
     if arguments.next_if(|first| first == "restore").is_some() {
         let file = arguments.next_if(|file| !file.starts_with('-'));
-        restore = Some(Restore { file: file.map(Into::into).unwrap_or_default(), ..Restore::default() });
+        let other_dirs =
+            std::iter::from_fn(|| arguments.next_if(|dir| !dir.starts_with('-'))).map(Into::into).collect();
+        restore = Some(Restore { file: file.map(Into::into).unwrap_or_default(), other_dirs, ..Restore::default() });
     }
     let mut check =
         arguments.next_if(|first| restore.is_none() && first == "check-certs").map(|_| CheckCerts::default());
@@ -524,8 +526,11 @@ fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
 fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
     let mut args = Verify::default();
     while let Some(argument) = arguments.next() {
-        if !argument.starts_with('-') && args.dir.as_os_str().is_empty() {
-            args.dir = argument.into();
+        if !argument.starts_with('-') {
+            match args.dir.as_os_str().is_empty() {
+                true => args.dir = argument.into(),
+                false => args.other_dirs.push(argument.into()),
+            }
             continue;
         }
         let (name, value) = flag(&argument)?;
@@ -638,8 +643,12 @@ impl Restore {
             "mark-compacted" => self.revisions.mark_compacted = boolean("mark-compacted", value.clone())?,
             "source-wal-dir" => {
                 let missing =
-                    FlagsError::MissingValue { name: "source-wal-dir", about: "The stopped etcd's --wal-dir" };
-                self.source_wal_dir = Some(value.clone().or_else(|| rest.next()).ok_or(missing)?.into());
+                    FlagsError::MissingValue { name: "source-wal-dir", about: "The stopped member's --wal-dir" };
+                let dir = value.clone().or_else(|| rest.next()).ok_or(missing)?.into();
+                match self.source_wal_dir.is_none() || self.other_dirs.is_empty() {
+                    true => self.source_wal_dir = Some(dir),
+                    false => self.other_wal_dirs.push(dir),
+                }
             }
             "bump-revision" => {
                 let (name, about) = ("bump-revision", "Amount to add to the restored revision");
@@ -693,7 +702,7 @@ const SUBCOMMANDS: &str = "Flags of detcd restore (also --name, --data-dir, --wa
   --mark-compacted 'false'
     Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize.
   --source-wal-dir ''
-    The --wal-dir of the stopped etcd whose data directory is imported, if it had one.
+    The --wal-dir of the stopped member, if it had one. Repeat it for each data directory, in the same order.
 
 Flags of detcd verify:
   --save ''
@@ -748,11 +757,13 @@ const USAGE: &str = "Usage:
   detcd [flags]
     Start a cluster member. Every flag can also be set in the environment: ETCD_NAME, ETCD_DATA_DIR and so on.
 
-  detcd restore FILE|DIR [flags]
-    Create a data directory from a backup (etcdctl snapshot save) of detcd or etcd, or from a stopped etcd's data.
+  detcd restore FILE|DIR... [flags]
+    Create a data directory from a backup (etcdctl snapshot save), or from the newest of the data directories of
+    stopped members. Both may be detcd's or etcd's.
 
-  detcd verify DIR [flags]
-    Check the data directory of a stopped member without modifying it. Exits with status 0 if it is undamaged.
+  detcd verify DIR... [flags]
+    Check the data directories of stopped members without modifying them, and name the newest. Exits with status 0 if
+    all are undamaged.
 
   detcd check-certs [flags]
     Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.

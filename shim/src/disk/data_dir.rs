@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
 use detcd_core::backup::etcdutl;
+use detcd_core::wal::{MARKS_FILE, MARKS_LINK};
 
 use super::durable;
+use super::etcd_files::has_stray_database;
 use super::fs::{File, FileKind, LockMode, OpenMode, fs};
 
 /// The folders inside a data directory, as etcd has them.
@@ -69,11 +71,19 @@ pub enum DataDirError {
     InUse(PathBuf),
     /// The directory belongs to etcd, whose on-disk format is different.
     #[error(
-        "--data-dir: {path} is an etcd data directory; nothing was written. Stop etcd, then import it with `detcd \
-        restore {path} --data-dir NEW`",
+        "--data-dir: {path} is an etcd data directory; nothing was written. Stop all members of that cluster, then \
+        import it with `detcd restore {path} OTHER-MEMBERS-DIRS... --data-dir NEW`",
         path = .0.display()
     )]
     Etcds(PathBuf),
+    /// The directory belongs to detcd, but also has an etcd database that may hold data.
+    #[error(
+        "--data-dir: {path} is an etcd database in a detcd data directory; nothing was written. If etcd has served \
+        clients here, or the file is a backup, recover its data with `detcd restore {path} --skip-hash-check \
+        --data-dir NEW`. Otherwise, move that file away",
+        path = .0.display()
+    )]
+    ForeignDatabase(PathBuf),
 }
 
 pub(super) fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataDirError + 'a {
@@ -83,9 +93,15 @@ pub(super) fn refused<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io:
 impl DataDir {
     /// Locks the data directory, creates what is missing of it and its subdirectories, and makes their names durable.
     /// Rejects an etcd data directory, unless its file names are those that `etcdutl snapshot restore` leaves.
+    /// Deletes an empty database that etcd has left in detcd's directory.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        if fs().exists(&path.join(ETCDS_STORE)) && !etcdutl::may_be_restored(&Listing { files: files_of(path)? }) {
-            return Err(DataDirError::Etcds(path.to_path_buf()));
+        let (database, mut is_stray) = (path.join(ETCDS_STORE), false);
+        if fs().exists(&database) {
+            let listing = Listing { files: files_of(path)? };
+            is_stray = has_stray_database(path, &listing)?;
+            if !is_stray && !etcdutl::may_be_restored(&listing) {
+                return Err(DataDirError::Etcds(path.to_path_buf()));
+            }
         }
         create(path)?;
         let locked = lock(path)?;
@@ -99,7 +115,12 @@ impl DataDir {
             let inner = path.join(name);
             fs().check_writable(&inner).map_err(refused("write to", &inner))?;
         }
-        Ok(DataDir { path: path.to_path_buf(), _locked: [locked, lock(&path.join("member/wal"))?] })
+        let locks = [locked, lock(&path.join("member/wal"))?];
+        if is_stray {
+            fs().remove_file(&database).map_err(refused("remove", &database))?;
+            tracing::warn!(path = %database.display(), "removed an empty database; etcd was started on this directory");
+        }
+        Ok(DataDir { path: path.to_path_buf(), _locked: locks })
     }
 
     /// Returns whether the directory contains a WAL segment, which means that a member has been started there.
@@ -144,6 +165,18 @@ impl DataDir {
             fs().remove_file(&file).map_err(refused("remove", &file))?;
         }
         sync_member(&self.path)
+    }
+
+    /// Makes [`MARKS_LINK`] a hard link to the durability watermark, unless it is one. Call it once the node has opened,
+    /// because recovery needs the link of a copy. The link need not be durable: every start restores it.
+    pub fn link_watermark(&self) -> io::Result<()> {
+        let (marks, link) = (self.path_of(MARKS_FILE), self.path_of(MARKS_LINK));
+        match fs().metadata(&link) {
+            Ok(linked) if linked.inode == fs().metadata(&marks)?.inode => return Ok(()),
+            Ok(_) => fs().remove_file(&link)?,
+            Err(_) => {}
+        }
+        fs().hard_link(&marks, &link)
     }
 
     /// Returns the full path of a file named relative to the data directory.

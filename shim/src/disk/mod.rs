@@ -7,6 +7,7 @@
 
 mod data_dir;
 pub(crate) mod durable;
+pub(crate) mod etcd_files;
 pub(crate) mod fs;
 mod os;
 mod read_only;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{DiskError, Listing};
 
-use super::data_dir::{ETCDS_STORE, files_with_wal};
+use super::data_dir::{DataDirError, ETCDS_STORE, files_with_wal};
+use super::etcd_files::has_stray_database;
 use super::fs::{File, LockMode, OpenMode, fs};
 use super::wal_dir::{check_id, holds_checkpoint, holds_wal};
 
@@ -47,11 +48,13 @@ impl ReadOnlyDir {
         if holds_wal(&wal_dir) || !holds_checkpoint(path) {
             check_id(path, &wal_dir).map_err(|error| error.to_string())?;
         }
+        // These errors name a flag that may not have been given.
+        let without_flag = |error: DataDirError| error.to_string().replacen("--data-dir: ", "", 1);
+        let listing = Listing { files: files_with_wal(path, &wal_dir).map_err(without_flag)? };
         let store = path.join(ETCDS_STORE);
-        let etcds_store = if fs().exists(&store) { Some(opened_and_locked(&store)?) } else { None };
-        // What is wrong there names a flag that may not have been given.
-        let files = files_with_wal(path, &wal_dir).map_err(|error| error.to_string().replace("--data-dir: ", ""))?;
-        Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing: Listing { files }, etcds_store, _locked: locked })
+        let is_etcds = fs().exists(&store) && !has_stray_database(path, &listing).map_err(without_flag)?;
+        let etcds_store = is_etcds.then(|| opened_and_locked(&store)).transpose()?;
+        Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing, etcds_store, _locked: locked })
     }
 
     /// Returns whether the directory contains a WAL segment or a checkpoint.

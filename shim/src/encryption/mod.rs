@@ -5,14 +5,18 @@ mod source;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_core::Input;
 use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, KeyId, Keyring, MasterKey};
+use detcd_core::{Input, wal};
 use prometheus::IntCounter;
 
+use self::format::Appearance;
 pub use self::source::KeySource;
+use crate::config::Config;
+use crate::disk::fs::fs;
 use crate::runtime::calls::Calls;
 use crate::runtime::host::Host;
 
@@ -30,18 +34,44 @@ pub struct EncryptionConfig {
     pub is_required: bool,
 }
 
+/// The occasion on which keys are loaded.
+#[derive(Clone, Copy)]
+enum Occasion<'a> {
+    /// A start or a restore. If the data is encrypted, a wrong key fails to open it.
+    Start { is_encrypted: bool },
+    /// A reload, while these keys are in use.
+    Reload(&'a Keyring),
+}
+
 impl EncryptionConfig {
-    /// Reads the keys, blocking. Unless they are the `known` ones, they are read twice: data would be lost under a key
-    /// from a half-written file, or from a command that generates a new one each time.
-    pub(crate) fn load(&self, known: Option<&Keyring>) -> Result<Keyring, String> {
-        let read = || self.source.read().map(|keyring| Keyring { rejects_plaintext: self.is_required, ..keyring });
-        let keyring = read()?;
+    /// Reads the keys, blocking. Data would be lost under a key that cannot be had again, so new keys are read twice,
+    /// which rules out a half-written file and a command that generates a key each time. Nor may they be the error
+    /// message of a key service that happens to have 32 bytes.
+    fn load(&self, occasion: Occasion<'_>) -> Result<Keyring, String> {
+        let read = || {
+            let (keyring, appearance) = self.source.read()?;
+            Ok::<_, String>((Keyring { rejects_plaintext: self.is_required, ..keyring }, appearance))
+        };
+        let (keyring, appearance) = read()?;
+        let is_suspect = match occasion {
+            Occasion::Reload(known) => appearance != Appearance::Key && keyring.active != known.active,
+            // A file still has its passphrase at the next start.
+            Occasion::Start { is_encrypted } => {
+                appearance == Appearance::Message && !is_encrypted && matches!(self.source, KeySource::Command(_))
+            }
+        };
+        if is_suspect {
+            return Err(self.source.error(
+                "the new key is text, such as an error message, and not random; nothing was encrypted with it. Check \
+                 the key service, or generate a key with `openssl rand -hex 32`",
+            ));
+        }
         if self.is_required && keyring.active.is_none() {
             return Err(self.source.error("the first line is `plaintext`, but --encryption-required is set"));
         }
-        if known != Some(&keyring) {
+        if !matches!(occasion, Occasion::Reload(known) if *known == keyring) {
             self.source.sync();
-            if read()? != keyring {
+            if read()?.0 != keyring {
                 return Err(self.source.error("two consecutive reads returned different keys"));
             }
         }
@@ -57,18 +87,17 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Loads the keys, blocking.
-    pub(crate) fn load(host: Host, config: Option<&EncryptionConfig>) -> Result<Keys, String> {
-        Ok(Keys { host, keyring: config.map(|config| config.load(None)).transpose()? })
+    /// Loads the keys, blocking. `is_encrypted` is whether they have to open data that is encrypted already.
+    pub(crate) fn load(host: Host, config: Option<&EncryptionConfig>, is_encrypted: bool) -> Result<Keys, String> {
+        Ok(Keys { host, keyring: config.map(|config| config.load(Occasion::Start { is_encrypted })).transpose()? })
     }
 
-    /// Loads the keys on a thread of their own, which does not hold up the exit of the process.
-    pub(crate) async fn load_in_background(host: &Host, config: Option<EncryptionConfig>) -> Result<Keys, String> {
-        if config.is_none() {
-            return Keys::load(host.clone(), None);
-        }
+    /// Loads a member's keys on a thread of their own, which does not hold up the exit of the process.
+    pub(crate) async fn load_in_background(host: &Host, member: &Config) -> Result<Keys, String> {
+        let Some(config) = member.encryption.clone() else { return Keys::load(host.clone(), None, false) };
+        let is_encrypted = is_encrypted(&member.data_dir, member.wal_dir.as_deref());
         let ((sender, loaded), own) = (tokio::sync::oneshot::channel(), host.clone());
-        let load = async move { drop(sender.send(Keys::load(own, config.as_ref()))) };
+        let load = async move { drop(sender.send(Keys::load(own, Some(&config), is_encrypted))) };
         host.dedicated("keys", load).map_err(|error| error.to_string())?;
         loaded.await.map_err(|error| error.to_string())?
     }
@@ -85,6 +114,13 @@ impl Keys {
     }
 }
 
+/// Returns whether a data directory belongs to a member that encrypts its files.
+pub(crate) fn is_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    let marks = data_dir.join(wal::MARKS_FILE);
+    let marks = wal_dir.zip(marks.file_name()).map(|(dir, name)| dir.join(name)).unwrap_or(marks);
+    fs().read(&marks).is_ok_and(|marks| wal::is_encrypted(&marks))
+}
+
 /// Passes each new active key to a running node. This blocks, so it needs a dedicated thread.
 pub(crate) async fn reload(config: EncryptionConfig, mut keyring: Keyring, calls: Arc<Calls>, failures: IntCounter) {
     // The keys that a restart may need.
@@ -92,10 +128,10 @@ pub(crate) async fn reload(config: EncryptionConfig, mut keyring: Keyring, calls
     let mut last_error = None;
     while !config.reload_interval.is_zero() && calls.status().phase.takes_part() {
         calls.host().pause(config.reload_interval).await;
-        let loaded = config.load(Some(&keyring));
+        let loaded = config.load(Occasion::Reload(&keyring));
         if let Some(new) = loaded.as_ref().ok().filter(|new| **new != keyring) {
             calls.host().pause(SETTLE_TIME).await;
-            if config.load(Some(new)) != loaded {
+            if config.load(Occasion::Reload(new)) != loaded {
                 continue;
             }
         }

@@ -9,12 +9,14 @@ use detcd_core::encryption::Keyring;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 
+use super::format::Appearance;
 use crate::disk::durable::sync_ancestors;
 use crate::disk::fs::{FileKind, OpenMode, fs};
 
 /// The limit on the size of a key file, and on a command's output.
 const BYTES_MAX: u64 = 64 << 10;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const SHELL: &str = "/bin/sh";
 
 /// Where master keys come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,10 +54,12 @@ impl KeySource {
     }
 
     /// Reads the keys. This blocks, and must not be called from an async task.
-    pub(crate) fn read(&self) -> Result<Keyring, String> {
+    pub(crate) fn read(&self) -> Result<(Keyring, Appearance), String> {
         let bytes = match self {
             KeySource::File(path) => read_file(path),
-            KeySource::Command(command) => run(command, COMMAND_TIMEOUT),
+            KeySource::Command(command) => {
+                words(command, fs().exists(Path::new(SHELL))).and_then(|words| run(&words, COMMAND_TIMEOUT))
+            }
         };
         let parsed = bytes.map_err(|error| error.to_string()).and_then(|bytes| super::format::parse(&bytes));
         parsed.map_err(|why| self.error(&why))
@@ -70,12 +74,33 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     fs().read(path)
 }
 
-/// Runs a shell command, and returns its output. Its stderr is discarded, because a shell trace would show the key.
-fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
+/// Returns the program and the arguments that run `command`. Without a shell, as in the container image, it must be one
+/// program with literal arguments.
+fn words(command: &str, has_shell: bool) -> io::Result<Vec<String>> {
+    if has_shell {
+        return Ok([SHELL, "-c", command].map(String::from).into());
+    }
+    let mut outside_single_quotes = command.trim().split('\'').step_by(2);
+    let needs_shell = outside_single_quotes.any(|part| part.contains(|it| "|&;<>()$`\n".contains(it)));
+    shlex::split(command).filter(|words| !needs_shell && !words.is_empty()).ok_or_else(|| {
+        io::Error::other(format!(
+            "there is no {SHELL}, so it must be one program with its arguments; put special characters in single quotes"
+        ))
+    })
+}
+
+/// Runs a program, and returns its output. Its stderr is discarded, because a shell trace would show the key.
+fn run(words: &[String], timeout: Duration) -> io::Result<Vec<u8>> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let mut shell = tokio::process::Command::new("/bin/sh");
-        shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = shell.process_group(0).spawn()?;
+        let mut program = tokio::process::Command::new(&words[0]);
+        program.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = program.process_group(0).spawn().map_err(|error| match words[0].as_str() {
+            SHELL => io::Error::other(format!("cannot run {SHELL}: {error}")),
+            _ => io::Error::other(format!(
+                "cannot run its program: {error}; there is no {SHELL}, so it cannot be a shell script, and its \
+                 libraries must be installed"
+            )),
+        })?;
         let output = async {
             let mut bytes = Vec::new();
             child.stdout.take().expect("it is piped").take(BYTES_MAX + 1).read_to_end(&mut bytes).await?;
@@ -102,10 +127,21 @@ mod tests {
 
     #[test]
     fn a_command_is_bounded_and_must_succeed() {
+        let run = |command, timeout| run(&words(command, true).unwrap(), timeout);
         let error = |command, timeout| run(command, timeout).unwrap_err().to_string();
         assert_eq!(run("printf key", COMMAND_TIMEOUT).unwrap(), b"key");
         assert!(error("printf key; exit 3", COMMAND_TIMEOUT).contains("exit status: 3"));
         assert!(error("yes", COMMAND_TIMEOUT).contains("exceeds"));
         assert!(error("sleep 600 | cat", Duration::from_millis(10)).contains("timed out"));
+    }
+
+    #[test]
+    fn without_a_shell_a_command_is_one_program_with_literal_arguments() {
+        let run = |command| words(command, false).and_then(|words| run(&words, COMMAND_TIMEOUT));
+        assert_eq!(run("printf '%s|' \"a b\" 'c&$d' e\\ f\n").unwrap(), b"a b|c&$d|e f|");
+        for command in ["", "printf a | cat", "printf $SECRET", "printf 'a", "SECRET=1 printf a", "/no/such/program"] {
+            let error = run(command).unwrap_err().to_string();
+            assert!(error.contains("there is no /bin/sh") && !error.contains("SECRET"), "{command}: {error}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use detcd_wire::Peer;
 use sha2::{Digest, Sha256};
 
 pub use self::jwt::{Jwt, JwtConfig, JwtError};
-pub(crate) use self::passwords::Password;
+pub(crate) use self::passwords::{Password, hash_imported_password};
 
 use self::cache::Cache;
 use self::passwords::Passwords;

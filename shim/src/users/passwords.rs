@@ -34,6 +34,17 @@ impl From<String> for Password {
     }
 }
 
+/// Hashes a password from the WAL of a stopped etcd, with the default cost. Each member imports the WAL for itself and
+/// must get the same hash, so the salt is not drawn, but is a pair of numbers that identifies the entry.
+pub fn hash_imported_password(password: &str, entry: [u64; 2]) -> String {
+    let salt = (u128::from(entry[0]) << 64 | u128::from(entry[1])).to_le_bytes();
+    encode(&bcrypt::hash_with_salt(password, COST_USUAL, salt).expect("the cost is valid"))
+}
+
+fn encode(hash: &bcrypt::HashParts) -> String {
+    BASE64_STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA))
+}
+
 /// With whom one waits.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
@@ -85,7 +96,7 @@ impl Passwords {
         }
         let (cost, salt) = (self.cost, self.host.entropy().expect("there was entropy at the start"));
         let hashed = self.in_turn(from, "", move || bcrypt::hash_with_salt(password, cost, salt)).await?;
-        Ok(BASE64_STANDARD.encode(hashed.expect("the cost is checked").format_for_version(bcrypt::Version::TwoA)))
+        Ok(encode(&hashed.expect("the cost is checked")))
     }
 
     /// Returns whether `password` matches `hash`. Without a hash it takes just as long to return false, so that timing

@@ -1,6 +1,6 @@
 //! Formats the report of `detcd verify` as text or JSON.
 
-use std::fmt::Write as _;
+use std::fmt::Display;
 use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, read};
@@ -9,6 +9,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{HaltReason, StoreView};
 use serde_json::{Value, json};
+
+use super::Examined;
 
 /// A problem found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +34,26 @@ pub struct Report<'a> {
     pub problem: Option<Problem>,
     /// The path of the backup, if one was saved.
     pub saved: Option<&'a Path>,
+    /// Whether it is the newest of the directories that were given.
+    pub is_newest: bool,
+    /// Why it may still lack acknowledged writes.
+    pub warning: Option<String>,
+}
+
+/// Formats a line of the text report.
+pub fn line(subject: &str, what: impl Display) -> String {
+    format!("{subject:<12}{what}\n")
 }
 
 impl Problem {
+    /// Describes the problem, with its file and offset.
+    pub fn describe(&self) -> String {
+        match self.location() {
+            (Some((file, offset)), what) => format!("{file} at offset {offset}: {what}"),
+            (None, what) => what,
+        }
+    }
+
     /// File and offset, if it is one place; and what is wrong there.
     fn location(&self) -> (Option<(&str, u64)>, String) {
         match self {
@@ -67,7 +86,12 @@ fn listed(things: impl IntoIterator<Item = String>) -> String {
     if things.is_empty() { "none".to_owned() } else { things }
 }
 
-impl Report<'_> {
+impl<'a> Report<'a> {
+    /// Creates the report on a directory of which no backup was saved.
+    pub(super) fn new(dir: &'a Path, Examined { found, problem }: &'a Examined) -> Report<'a> {
+        Report { dir, found, problem: problem.clone(), saved: None, is_newest: false, warning: None }
+    }
+
     /// The member whose directory it is, as far as that is known.
     fn own(&self) -> Option<(NodeId, Option<&pb::Member>)> {
         let (id, _) = self.found.log.owner?;
@@ -78,9 +102,7 @@ impl Report<'_> {
     /// Formats the report as text, with a label at the start of each line.
     pub fn lines(&self) -> String {
         let mut text = String::new();
-        let mut line = |subject: &str, what: String| {
-            writeln!(text, "{subject:<12}{what}").expect("a string grows");
-        };
+        let mut line = |subject: &str, what: String| text += &line(subject, what);
         if let Some((id, member)) = self.own() {
             let name = member.map(|member| member.name.as_str()).filter(|name| !name.is_empty());
             line("member", format!("{} ({id})", name.unwrap_or("unnamed")));
@@ -141,12 +163,7 @@ impl Report<'_> {
             None => {
                 line("ok", "no damage found; a member started on this directory recovers all of the above".to_owned())
             }
-            Some(problem) => {
-                let (location, what) = problem.location();
-                let location =
-                    location.map(|(file, offset)| format!("{file} at offset {offset}: ")).unwrap_or_default();
-                line("damaged", format!("{location}{what}"));
-            }
+            Some(problem) => line("damaged", problem.describe()),
         }
         if let Some(Problem::Repairable(_)) = self.problem {
             line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
@@ -217,7 +234,8 @@ impl Report<'_> {
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
-            "saved": self.saved,
+            "saved": self.saved, "directory": self.dir.display().to_string(), "newest": self.is_newest,
+            "warning": self.warning,
         })
     }
 }
@@ -232,7 +250,8 @@ mod tests {
     #[test]
     fn each_kind_of_damage_is_told_with_its_place_and_what_becomes_of_it() {
         let found = inspect(&Listing::default(), &Default::default(), &|_, _, _| Err(DiskError::NoSpace));
-        let report = |problem| Report { dir: Path::new("m1.etcd"), found: &found, problem: Some(problem), saved: None };
+        let examined = Examined { found, problem: None };
+        let report = |problem| Report { problem: Some(problem), ..Report::new(Path::new("m1.etcd"), &examined) };
         let damage = HaltReason::Damaged { file: "f".into(), offset: 7, what: "it is torn".into() };
         let refused = report(Problem::Refused(damage.clone()));
         assert!(refused.lines().starts_with("damaged     f at offset 7: it is torn\nintact      nothing"));

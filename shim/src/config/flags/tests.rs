@@ -104,7 +104,8 @@ fn verify_takes_a_directory_and_its_own_flags() {
     assert_eq!(error("verify"), FlagsError::NoDirectory);
     assert_eq!(error("verify d --save").to_string(), "--save needs a value: Path of the backup file to write");
     assert_eq!(error("verify d -w yaml").to_string(), "--write-out must be simple or json, got \"yaml\"");
-    assert_eq!(error("verify d e").exit_status(), 2);
+    let several = parse(words("verify d --save f e"), []);
+    assert!(matches!(several, Ok(Command::Verify(args)) if args.other_dirs == [std::path::Path::new("e")]));
     assert_eq!(error("verify d --data-dir e"), FlagsError::Unknown("data-dir".into()));
     assert_eq!(parse(words("verify --help"), []), Ok(Command::Help));
 }

@@ -105,8 +105,13 @@ pub fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
 
 /// What `detcd restore` says, and whether it did it.
 fn restore(cluster: &Cluster, place: usize, file: &Path, more: &[&str]) -> (bool, String) {
+    restore_from(cluster, place, &[file.to_str().expect("a name")], more)
+}
+
+/// Like [`restore`], from several sources.
+fn restore_from(cluster: &Cluster, place: usize, sources: &[&str], more: &[&str]) -> (bool, String) {
     let flags = founding(cluster, place);
-    let output = Command::new(launch::detcd()).arg("restore").arg(file).args(flags).args(more).output();
+    let output = Command::new(launch::detcd()).arg("restore").args(sources).args(flags).args(more).output();
     let output = output.expect("it starts");
     let said = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(said).expect("text"))

@@ -1,7 +1,8 @@
-//! Tests importing the data directory of an etcd that was killed during writes. detcd must have every acknowledged
-//! write, and the same state as that etcd after a restart.
+//! Tests restoring from the data directories of stopped members, such as an etcd that was killed during writes. detcd
+//! must have every acknowledged write, and the same state as that etcd after a restart.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Txn, TxnOp};
 use tokio::sync::Semaphore;
 
-use super::{fill, restore, sole, told, told_by_all};
+use super::{fill, restore, restore_from, run, sole, told, told_by_all};
 
 /// How many clients write at once.
 const WRITERS: usize = 8;
@@ -124,17 +125,96 @@ fn expect_written(cluster: &Cluster, written: &[(String, i64)]) {
 fn of_three_members_that_were_killed_the_one_whose_log_ends_last_has_all_that_was_acknowledged() {
     let Some(server) = etcd::peer("the data of a killed cluster of etcd in detcd") else { return };
     let (_cluster, left, written) = killed(&server, 3);
-    let restored = left.iter().map(|left| {
-        let other = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
-        let (is_done, said) = restore(&other, 0, left, &[]);
-        assert!(is_done, "{said}");
-        let (_, end) = said.trim_end().split_once(" has term ").expect("it says where");
-        let numbers: Vec<u64> = end.split(" and index ").map(|number| number.parse().expect("a number")).collect();
-        (numbers, other)
+    let mut restored = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
+    for place in 0..3 {
+        let [first, second] = [1, 2].map(|next| left[(place + next) % 3].to_str().expect("a name"));
+        let (is_done, said) =
+            restore_from(&restored, place, &[left[place].to_str().expect("a name"), first, second], &[]);
+        assert!(is_done && said.contains(", the newest, has term ") && !said.contains("warning"), "{said}");
+    }
+    restored.start_all().expect("they open it");
+    expect_written(&restored, &written);
+    assert!(told_by_all(&restored).windows(2).all(|pair| pair[0] == pair[1]));
+
+    let alone = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let (is_done, said) = restore(&alone, 0, &left[0].join("member/snap/db"), &["--skip-hash-check"]);
+    assert!(is_done && said.contains("warning: etcd's WAL may have writes that this database lacks"), "{said}");
+    let alone = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let (is_done, said) = restore(&alone, 0, &left[0], &[]);
+    assert!(is_done && said.contains("warning: the other members (m2, m3) may have acknowledged newer"), "{said}");
+    assert!(said.contains("warning: --initial-cluster lists 1 of the source's 3 members (m1, m2, m3)"), "{said}");
+}
+
+#[test]
+fn of_stopped_detcd_members_the_newest_is_restored_and_saved() {
+    let mut cluster = Cluster::start(&ClusterOptions::three(launch::detcd())).expect("it comes up");
+    cluster.terminate(0).expect("it stops");
+    let written = block_on(async {
+        let mut client = Client::connect([&cluster.endpoints()[1]], None).await.expect("it serves");
+        let put = client.put("late", "v", None).await.expect("two are a quorum");
+        [("late".to_owned(), put.header().expect("it has one").revision())]
     });
-    let (_, mut best) = restored.max_by(|(one, _), (other, _)| one.cmp(other)).expect("three");
-    best.start_all().expect("it opens");
-    expect_written(&best, &written);
+    (1..3).for_each(|place| cluster.kill(place));
+    let dirs: Vec<String> = cluster.members().iter().map(|it| it.data_dir().display().to_string()).collect();
+    let (dirs, backup) = ([&*dirs[0], &dirs[1]], cluster.folder().join("backup.db").display().to_string());
+    let said = run(&launch::detcd(), &["verify", dirs[0], dirs[1], "--save", &backup]);
+    assert!(said.contains(&format!("\nnewest      {}, ", dirs[1])) && !said.contains("warning"), "{said}");
+    for sources in [&dirs[..], &[&backup]] {
+        let mut restored = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+        let (is_done, said) = restore_from(&restored, 0, sources, &[]);
+        assert!(is_done && said.lines().count() == 2 && said.contains("lists 1 of the source's 3"), "{said}");
+        restored.start_all().expect("it opens");
+        expect_written(&restored, &written);
+    }
+    let said = run(&launch::detcd(), &["verify", dirs[0], "--save", &format!("{backup}.stale")]);
+    assert!(said.contains("\nwarning     the other members ("), "{said}");
+}
+
+/// etcd 3.4 keeps plaintext passwords in its WAL, and does not record that it has applied a request that it rejects.
+#[test]
+fn an_old_etcd_is_imported_after_rejected_requests_or_after_following_the_advice() {
+    let Some(ctl) = etcd::etcdctl("the data of an old etcd") else { return };
+    let Some(server) = etcd::program("old_etcd") else {
+        return etcd::skipped("the data of an old etcd: DETCD_OLD_ETCD_BIN is not set; `.ci/run formats` sets it");
+    };
+    let succeeds = |cluster: &Cluster, words: &str| {
+        let mut command = Command::new(&ctl);
+        command.envs(etcd::ETCDCTL_ENV).args(["--endpoints", &cluster.endpoints()[0]]).args(words.split(' '));
+        command.output().expect("it starts").status.success()
+    };
+    let import = |old: &Cluster| {
+        let mut new = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
+        for place in 0..3 {
+            let (is_done, said) = restore(&new, place, &old.members()[0].data_dir(), &[]);
+            is_done.then_some(()).ok_or(said)?;
+        }
+        new.start_all().expect("they open it");
+        Ok::<_, String>(new)
+    };
+    let mut old = Cluster::start(&sole(&server)).expect("it comes up");
+    for words in ["put k v", "role add r", "user add root:first", "user grant-role root root", "auth enable"] {
+        assert!(succeeds(&old, words), "{words}");
+    }
+    assert!(!succeeds(&old, "--user root:first user add root:other"));
+    assert!(succeeds(&old, "--user root:first user add late:second"));
+    assert!(succeeds(&old, "--user root:first user grant-role late root"));
+    old.kill(0);
+    let new = import(&old).expect("it is imported");
+    assert!(["root:first", "late:second"].iter().all(|user| succeeds(&new, &format!("--user {user} put k new"))));
+    assert!(!succeeds(&new, "--user root:other get k"));
+
+    old.restart(0).expect("etcd starts again");
+    // Patch releases disagree on whether an empty range is valid.
+    succeeds(&old, "--user root:first role grant-permission r read b a");
+    succeeds(&old, "--user root:first role grant-permission missing read b a");
+    old.kill(0);
+    if let Err(said) = import(&old) {
+        assert!(said.contains("put or delete one key, stop it with SIGTERM"), "{said}");
+        old.restart(0).expect("etcd starts again");
+        assert!(succeeds(&old, "--user root:first put k again"));
+        old.terminate(0).expect("it stops");
+        import(&old).expect("the advice works");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests how real members start on existing data directories.
 
+mod other_tools;
 mod refused;
 mod released;
 mod repair;

@@ -112,6 +112,42 @@ fn encryption_is_turned_on_rotated_and_turned_off_in_a_running_cluster() {
     assert!([1, 2].iter().all(|key| !contains(&cluster.members()[0].log_path(), &line(*key)[..16])));
 }
 
+/// docs/security.md, "Encryption at rest".
+#[test]
+fn an_error_message_never_becomes_the_key_but_opens_data_that_it_has_encrypted() {
+    const MESSAGE: &str = r#"{"errors":["permission denied"]}"#;
+    let mut cluster = prepare(1, &[]);
+    let path = cluster.folder().join("keys");
+    let set_text = |text: &str| {
+        fs::write(path.with_extension("new"), text).and_then(|()| fs::rename(path.with_extension("new"), &path))
+    };
+    let command = format!("--encryption-key-command=cat '{}'", path.display());
+    let by_command = [&command, "--encryption-key-command-interval=50ms"];
+    set_text(MESSAGE).unwrap();
+    set_flags(&mut cluster, &by_command);
+    assert_refused(&mut cluster, "the new key is text");
+
+    // As release 1d3b3d0 would have written it.
+    set_flags(&mut cluster, &[&format!("--encryption-key-file={}", path.display())]);
+    cluster.start_all().unwrap();
+    write(&cluster);
+    set_flags(&mut cluster, &by_command);
+    restart_and_read(&mut cluster);
+    let hex: String = MESSAGE.bytes().map(|byte| format!("{byte:02x}")).collect();
+    set_text(&format!("{}\n{hex}\n", line(1))).unwrap();
+    wait_for_key(&cluster, 1);
+
+    for text in [MESSAGE, &hex, &line(2)[..32]] {
+        let failures = || metric(&cluster, 0, "detcd_encryption_key_reload_failures_total", &[]);
+        set_text(text).unwrap();
+        // One reload may have read the previous text.
+        let before = failures();
+        wait_for("failed reloads", || failures() > before + 1.0);
+    }
+    write_keys(&cluster, &[1]);
+    restart_and_read(&mut cluster);
+}
+
 #[test]
 fn only_the_right_key_starts_verifies_and_restores_a_member() {
     let wal = tempfile::tempdir().unwrap();

@@ -32,7 +32,7 @@ fn start(members: usize, flags: &[String]) -> Cluster {
     cluster
 }
 
-fn wait_for(what: &str, is_so: impl Fn() -> bool) {
+pub fn wait_for(what: &str, is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < Duration::from_secs(60), "waited in vain for: {what}");
