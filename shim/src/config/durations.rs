@@ -17,10 +17,10 @@ const UNITS: [(&str, u128); 8] = [
 /// Parses a Go duration. Returns `None` if it is malformed, negative, or longer than Go's limit of about 292 years. A
 /// plain `0` needs no unit.
 pub fn parse(text: &str) -> Option<Duration> {
-    if text == "0" {
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest == "0" {
         return Some(Duration::ZERO);
     }
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest.is_empty() {
         return None;
     }

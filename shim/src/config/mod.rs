@@ -185,7 +185,7 @@ impl Config {
         let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
         Ok(Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
-            users: security::users(given)?,
+            users: security::users(given, &mut adjustments)?,
             record: record(given)?,
             encryption: security::encryption(given)?,
             token_ttl: security::token_ttl(given)?,

@@ -133,8 +133,8 @@ fn pair(given: &FlagValues, flags @ [certificate, key]: [&'static str; 2]) -> Re
     }
 }
 
-/// Reads the authentication settings.
-pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
+/// Reads the authentication settings, and adds the options that have no effect to `adjustments`.
+pub(super) fn users(given: &FlagValues, adjustments: &mut Vec<super::Adjustment>) -> Result<UsersConfig, ConfigError> {
     const FLAG: &str = "auth-token";
     let value = text(given, FLAG);
     let jwt = match value.split_once(',').unwrap_or((value, "")) {
@@ -142,6 +142,8 @@ pub(super) fn users(given: &FlagValues) -> Result<UsersConfig, ConfigError> {
         ("jwt", options) => Some(JwtConfig::parse(options).map_err(|what| invalid(FLAG, what))?),
         _ => return Err(invalid(FLAG, "must be simple, or jwt followed by its options")),
     };
+    let warnings = jwt.iter().flat_map(|jwt| &jwt.warnings);
+    adjustments.extend(warnings.map(|why| super::Adjustment { flag: FLAG, why: why.clone() }));
     let bcrypt_cost = u32_of(number(given, "bcrypt-cost", 0, u32::MAX.into())?);
     Ok(UsersConfig { jwt, bcrypt_cost, by_certificate: switch(given, CLIENTS.wants_certificates)? })
 }

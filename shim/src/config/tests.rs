@@ -251,3 +251,12 @@ fn log_destinations_and_rotation_are_read_as_in_etcd() {
     let local = config(r#"--log-outputs=a --enable-log-rotation --log-rotation-config-json={"localtime":true}"#);
     assert!(local.expect("valid").adjustments[0].why.contains("UTC"));
 }
+
+#[test]
+fn an_unknown_jwt_option_is_reported_without_its_value() {
+    let unknown = config("--auth-token jwt,sign-method=HS256,priv-key=a,secret=hunter2").expect("valid").adjustments;
+    assert!(
+        matches!(&unknown[..], [it] if it.why.contains("\"secret\"") && !it.why.contains("hunter2")),
+        "{unknown:?}"
+    );
+}

@@ -51,30 +51,41 @@ pub struct JwtConfig {
     private: Option<PathBuf>,
     public: Option<PathBuf>,
     ttl: Duration,
+    /// What the operator should be told about options that do not take effect as given.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl JwtConfig {
-    /// Parses the comma-separated options `sign-method`, `priv-key`, `pub-key` and `ttl`.
+    /// Parses the comma-separated options `sign-method`, `priv-key`, `pub-key` and `ttl`. As in etcd, other options of
+    /// the form `NAME=VALUE` are ignored.
     ///
     /// # Errors
     /// Returns a message that names the invalid option and what it accepts.
     pub fn parse(options: &str) -> Result<JwtConfig, String> {
         let (mut method, mut private, mut public, mut ttl) = (None, None, None, Duration::from_secs(300));
+        let mut warnings = Vec::new();
         for option in options.split(',').filter(|option| !option.is_empty()) {
             match option.split_once('=') {
                 Some(("sign-method", name)) => method = METHODS.iter().find(|(known, _)| *known == name),
                 Some(("priv-key" | "pub-key" | "ttl", "")) => {}
                 Some(("priv-key", path)) => private = Some(path.into()),
                 Some(("pub-key", path)) => public = Some(path.into()),
+                Some(("ttl", time)) if time.strip_prefix('-').and_then(durations::parse).is_some() => {
+                    ttl = Duration::ZERO;
+                    warnings.push("ttl is negative, so tokens have expired when they are issued".into());
+                }
                 Some(("ttl", time)) => {
                     ttl = durations::parse(time).ok_or(format!("ttl must be a duration such as 5m, got {time:?}"))?
                 }
-                _ => return Err(format!("unknown jwt option {option:?}; use sign-method, priv-key, pub-key, ttl")),
+                Some((name, _)) => warnings.push(format!(
+                    "unknown JWT option {name:?} is ignored; the options are sign-method, priv-key, pub-key and ttl"
+                )),
+                None => return Err(format!("a jwt option must be NAME=VALUE, got {option:?}")),
             }
         }
         let method =
             *method.ok_or(format!("sign-method must be one of {}", METHODS.map(|(name, _)| name).join(", ")))?;
-        Ok(JwtConfig { method, private, public, ttl })
+        Ok(JwtConfig { method, private, public, ttl, warnings })
     }
 }
 
@@ -113,14 +124,12 @@ impl Jwt {
     pub fn load(host: Host, config: &JwtConfig) -> Result<Jwt, JwtError> {
         let (name, method) = config.method;
         let read = |path: &PathBuf| fs().read(path).map_err(|why| JwtError(format!("{}: {why}", path.display())));
-        let private = config.private.as_ref().map(read).transpose()?;
-        let public = config.public.as_ref().map(read).transpose()?;
+        // As in etcd, an empty file counts as none.
+        let private = config.private.as_ref().map(read).transpose()?.filter(|key| !key.is_empty());
+        let public = config.public.as_ref().map(read).transpose()?.filter(|key| !key.is_empty());
         let lacks = |option: &str| JwtError(format!("{option} must be the path of a key file for {name}"));
         let keys = match method {
-            Method::Secret(algorithm) => {
-                let secret = private.filter(|secret| !secret.is_empty()).ok_or(lacks("priv-key"))?;
-                Keys::Secret(hmac::Key::new(*algorithm, &secret))
-            }
+            Method::Secret(algorithm) => Keys::Secret(hmac::Key::new(*algorithm, &private.ok_or(lacks("priv-key"))?)),
             Method::Pair(algorithm) => {
                 let private = private.map(|pem| PrivateKey::from_pem(&pem)).transpose();
                 let private = private.map_err(|why| JwtError(format!("priv-key: {why}")))?;
@@ -239,6 +248,29 @@ mod tests {
             let signature = [&start[..], &vec![7; width - 2]].concat().repeat(2);
             assert_eq!(ecdsa_from_der(&ecdsa_to_der(&signature, width).expect("it fits"), width), signature);
             assert_eq!(ecdsa_to_der(&signature[1..], width), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn options_with_which_etcd_starts_are_accepted() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [key, empty] = ["key", "empty"].map(|name| folder.path().join(name).display().to_string());
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+        std::fs::write(&key, pair.serialize_pem()).expect("written");
+        std::fs::write(&empty, "").expect("written");
+        for (more, warnings, is_valid) in [
+            ("expiry=10m,=", 2, true),
+            (&format!("pub-key={empty}"), 0, true),
+            ("ttl=-5m", 1, false),
+            ("ttl=+0", 0, false),
+        ] {
+            let config = JwtConfig::parse(&format!("sign-method=ES256,priv-key={key},{more}")).expect(more);
+            let jwt = Jwt::load(Host::start(), &config).expect(more);
+            let caller = jwt.caller(jwt.issue("a", 1).expect("a token").as_bytes());
+            assert_eq!((config.warnings.len(), caller.is_some()), (warnings, is_valid), "{more}");
+        }
+        for options in ["sign-method=ES256,ttl", "sign-method=ES256,ttl=5", "sign-method=none", "Sign-Method=ES256"] {
+            assert!(JwtConfig::parse(options).is_err(), "{options}");
         }
     }
 }
