@@ -9,9 +9,10 @@ use bytes::Bytes;
 use detcd_wire::frame::{self, HEAD_BYTES, Head, PREFACE, flag, kind};
 use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{
-    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Part, Peer, Pieces, Report, RequestCount,
-    Server, Service,
+    Body, Call, CallResponse, ConnectionConfig, Memory, Messages, Method, Part, Peer, Pieces, Protocol, Report,
+    RequestCount, Server, Service, Socket, Upgrade,
 };
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -116,6 +117,10 @@ impl Service for Echo {
         async move {
             let words = match path.as_str() {
                 "/mirror" => return http::Response::new(request.into_body()),
+                "/upgrade" => {
+                    let response = http::Response::builder().status(101).extension(Upgrade(Arc::new(LastWord)));
+                    return response.body(request.into_body()).expect("a response");
+                }
                 "/large" => "l".repeat(200_000),
                 "/panics" => panic!("a bug in the service"),
                 _ => format!("{path}: {} bytes", request.into_body().collect().await.expect("a body").to_bytes().len()),
@@ -130,6 +135,15 @@ impl Service for Echo {
 
     fn ended(&self, report: Report) {
         self.ended.lock().expect("nobody panics with it").push(report);
+    }
+}
+
+/// A protocol that ends without reading anything.
+struct LastWord;
+
+impl Protocol for LastWord {
+    fn serve<'a>(&'a self, socket: &'a mut dyn Socket) -> BoxFuture<'a, std::io::Result<()>> {
+        Box::pin(socket.write_all(b"bye"))
     }
 }
 
@@ -654,4 +668,30 @@ async fn a_stalled_reader_stays_connected_for_as_long_as_the_service_waits_for_i
     waits.store(false, Ordering::SeqCst);
     tokio::time::sleep(Duration::from_secs(40)).await;
     assert!(older_task.is_finished() && newer.task.is_finished());
+}
+
+/// A write to a closed `DuplexStream` fails where TCP would reset the connection (RFC 9112, section 9.6).
+#[tokio::test(start_paused = true)]
+async fn input_after_the_last_response_is_discarded_until_the_client_is_done_or_the_server_stops() {
+    const LAST: &str = "GET /large HTTP/1.1\r\nconnection: close\r\n\r\n";
+    // The request, the milliseconds between writes and until the server stops, and the second in which a write fails.
+    for (request, pause_ms, stop_ms, expected) in [
+        (LAST, 30_000, u128::MAX, 630),
+        ("GET /upgrade HTTP/1.1\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n", 30_000, u128::MAX, 630),
+        (LAST, 80_000, u128::MAX, 80),
+        (LAST, 300, 10_000, 11),
+        ("GET / HTTP/1.1\r\nno header\r\n\r\n", 300, u128::MAX, 1),
+        ("POST /mirror HTTP/1.1\r\ncontent-length: 5\r\n\r\n", 300, 0, 2),
+    ] {
+        let served = Served::new();
+        let (mut client, _task) = served.dial(1 << 20);
+        let begun = tokio::time::Instant::now();
+        let mut bytes = request.as_bytes();
+        while client.write_all(bytes).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            served.stop.send_replace(begun.elapsed().as_millis() >= stop_ms);
+            bytes = b"p";
+        }
+        assert_eq!(begun.elapsed().as_secs(), expected, "{request} {pause_ms} {stop_ms}");
+    }
 }

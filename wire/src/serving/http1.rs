@@ -2,10 +2,11 @@
 
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -156,21 +157,35 @@ where
     builder.keep_alive(server.service.takes_calls());
     let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
     let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
-    tokio::select! {
+    let mut stopping = pin!(stopping);
+    let (served, is_stopping) = tokio::select! {
         biased;
-        served = &mut connection => served.map_err(io::Error::other)?,
-        () = stopping => {
+        served = &mut connection => (served, false),
+        () = &mut stopping => {
             Pin::new(&mut connection).graceful_shutdown();
-            return connection.await.map_err(io::Error::other);
+            // An idle connection ends at once, and must not delay the shutdown.
+            if let Some(served) = (&mut connection).now_or_never() {
+                return served.map_err(io::Error::other);
+            }
+            ((&mut connection).await, true)
         }
-    }
+    };
+    // A malformed request has got a response, too.
+    let served = match served {
+        Err(error) if !error.is_parse() => return Err(io::Error::other(error)),
+        served => served.map_err(io::Error::other),
+    };
     let http1::Parts { io: begun, read_buf, .. } = connection.into_parts();
     let mut begun = begun.into_inner();
+    if served.is_err() || is_stopping {
+        linger(begun, std::future::ready(())).await;
+        return served;
+    }
     if let Some(Upgrade(protocol)) = upgrade.get() {
         begun.preface = [&read_buf[..], &begun.preface].concat();
         protocol.serve(&mut begun).await?;
     }
-    // A client may still be sending what it has been refused.
-    linger(begun).await;
+    // A client may still be sending pings, or a request that has been refused.
+    linger(begun, stopping).await;
     Ok(())
 }

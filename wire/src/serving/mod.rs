@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub use self::http1::{Protocol, Socket, Upgrade};
 pub use self::panics::catching_panics;
@@ -21,9 +21,13 @@ use crate::limits::{ConnectionConfig, STALL_TIMEOUT};
 use crate::memory::Memory;
 use crate::service::{Peer, Service, Transport};
 
-/// How long to keep reading from a connection after shutting it down. Closing a socket that has unread data resets it,
-/// and the client could lose the last bytes sent to it.
+/// How long to keep reading from a connection after shutting it down, if it has failed or the server stops. Input on a
+/// closed socket resets the connection, and the client loses what it has not read yet.
 const LINGER: Duration = Duration::from_secs(1);
+/// After a complete response, the kernel may hold megabytes for a slow client. The server then keeps reading until the
+/// client closes, is silent for longer than the usual ping intervals, or has had `LINGER_MAX` in all.
+const LINGER_SILENCE: Duration = Duration::from_secs(75);
+const LINGER_MAX: Duration = Duration::from_secs(600);
 
 /// What clients of HTTP/1 begin with.
 const METHODS: [&[u8]; 9] =
@@ -98,18 +102,30 @@ impl<S: Service> Server<S> {
             true => http2::serve(self, &preface, &mut io, peer, transport, stopping).await,
             false => Err(io::Error::other("the client sent neither HTTP/1 nor HTTP/2")),
         };
-        linger(io).await;
+        // An HTTP/2 connection ends well only if the client has closed it or the server stops.
+        linger(io, std::future::ready(())).await;
         served
     }
 }
 
-/// Shuts down the sending side, and discards input for up to [`LINGER`], so that the client receives the last bytes.
-async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin) {
-    let _ = timeout(LINGER, async {
-        io.shutdown().await?;
-        tokio::io::copy(&mut io, &mut tokio::io::sink()).await
-    })
-    .await;
+/// Shuts down the sending side and discards input, so that the client receives the last bytes (RFC 9112, section 9.6).
+/// Ends [`LINGER`] after `hurry` at the latest.
+async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, hurry: impl Future<Output = ()>) {
+    let discard = async {
+        timeout(LINGER_SILENCE, io.shutdown()).await??;
+        let mut buffer = vec![0; 8 << 10];
+        while timeout(LINGER_SILENCE, io.read(&mut buffer)).await?? > 0 {}
+        io::Result::Ok(())
+    };
+    let deadline = async {
+        let _ = timeout(LINGER_MAX, hurry).await;
+        sleep(LINGER).await;
+    };
+    tokio::select! {
+        biased;
+        () = deadline => {}
+        _ = discard => {}
+    }
 }
 
 /// Reads until it is clear which protocol the client speaks.
