@@ -42,7 +42,7 @@ pub fn accept(gateway: Arc<Gateway>, mut head: Parts) -> Response {
     if head.method != Method::GET {
         return refuse(StatusCode::METHOD_NOT_ALLOWED);
     }
-    let has_version = field(header::SEC_WEBSOCKET_VERSION).split(',').any(|version| version.trim() == VERSION);
+    let has_version = items(&head.headers, header::SEC_WEBSOCKET_VERSION, b',').any(|version| version == VERSION);
     if head.version != Version::HTTP_11 || !has_version || !STANDARD.decode(key).is_ok_and(|key| key.len() == 16) {
         return refuse(StatusCode::BAD_REQUEST);
     }
@@ -50,7 +50,7 @@ pub fn accept(gateway: Arc<Gateway>, mut head: Parts) -> Response {
     let fields =
         [(header::UPGRADE, "websocket"), (header::CONNECTION, "Upgrade"), (header::SEC_WEBSOCKET_ACCEPT, &proof)];
     let mut response = (StatusCode::SWITCHING_PROTOCOLS, fields).into_response();
-    if field(header::SEC_WEBSOCKET_PROTOCOL).starts_with(BEARER) {
+    if items(&head.headers, header::SEC_WEBSOCKET_PROTOCOL, b',').any(|protocol| protocol == BEARER) {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
     if let Some(token) = browser_token(&head.headers) {
@@ -72,10 +72,17 @@ fn browser_token(fields: &HeaderMap) -> Option<HeaderValue> {
     let values = |name| fields.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     let is_own = |origin: &str| values(header::HOST).any(|host| origin.ends_with(&format!("://{host}")));
     let is_same_origin = values(header::ORIGIN).all(is_own);
-    let mut cookies = values(header::COOKIE).filter(|_| is_same_origin).flat_map(|line| line.split(';'));
-    let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token=")).map(|token| token.trim_matches('"'));
-    let subprotocol = || values(header::SEC_WEBSOCKET_PROTOCOL).find_map(|line| Some(line.split_once("Bearer,")?.1));
-    HeaderValue::from_str(cookie.or_else(subprotocol)?.trim()).ok()
+    let mut cookies = items(fields, header::COOKIE, b';').filter(|_| is_same_origin);
+    let cookie = cookies.find_map(|cookie| cookie.strip_prefix("token=")).map(|token| token.trim_matches('"'));
+    let subprotocol = || items(fields, header::SEC_WEBSOCKET_PROTOCOL, b',').skip_while(|it| *it != BEARER).nth(1);
+    HeaderValue::from_str(cookie.or_else(subprotocol)?).ok()
+}
+
+/// Returns the items of a list, which may span several header lines. One that is not text does not hide the others.
+fn items(fields: &HeaderMap, name: header::HeaderName, separator: u8) -> impl Iterator<Item = &str> {
+    let lines = fields.get_all(name).into_iter().map(HeaderValue::as_bytes);
+    let items = lines.flat_map(move |line| line.split(move |byte| *byte == separator));
+    items.filter_map(|item| str::from_utf8(item.trim_ascii()).ok())
 }
 
 impl Protocol for Session {
@@ -137,9 +144,15 @@ mod tests {
             ("mytoken=c.1", "Bearer, p.2", Some("p.2")),
             ("", "Bearer,p.2", Some("p.2")),
             ("a=b", "chat", None),
+            ("city=Zürich; token=c.1", "", Some("c.1")),
+            ("", "chat, Bearer, p.2, other", Some("p.2")),
+            ("", "Bearer\np.2", Some("p.2")),
+            ("", "NoBearer, p.2", None),
         ] {
-            let fields = [(header::COOKIE, cookie), (header::SEC_WEBSOCKET_PROTOCOL, protocols)];
-            let fields = fields.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
+            let lines = protocols.lines().map(|line| (header::SEC_WEBSOCKET_PROTOCOL, line));
+            let fields = lines.chain([(header::COOKIE, cookie)]);
+            let fields =
+                fields.map(|(name, value)| (name, HeaderValue::from_bytes(value.as_bytes()).expect("valid"))).collect();
             assert_eq!(browser_token(&fields), expected.map(HeaderValue::from_static), "{cookie} {protocols}");
         }
     }

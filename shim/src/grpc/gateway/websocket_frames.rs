@@ -31,6 +31,8 @@ pub enum Close {
     Normal = 1000,
     /// The client sent an invalid frame.
     ProtocolError = 1002,
+    /// The client sent text that is not UTF-8.
+    InvalidText = 1007,
     /// The call has failed, with the error in the last message.
     Failed = 1011,
 }
@@ -86,7 +88,8 @@ pub async fn receive(
     writer: &Writer<impl AsyncWrite + Unpin>,
     chunks: mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
-    let mut is_in_message = false;
+    // `text` is `None` in a binary message.
+    let (mut is_in_message, mut text) = (false, None);
     loop {
         let [first, second] = socket.read_u16().await?.to_be_bytes();
         // The reserved bits are left in the opcode, which they make invalid.
@@ -105,17 +108,23 @@ pub async fn receive(
             127 => socket.read_u64().await?,
             short => short.into(),
         };
+        if left > i64::MAX.unsigned_abs() {
+            return writer.close(Close::ProtocolError).await;
+        }
         let mut mask = socket.read_u32().await?.to_be_bytes();
         if opcode >= CLOSE {
             let mut payload = vec![0; marker.into()];
             socket.read_exact(&mut payload).await?;
             unmask(&mut payload, &mut mask);
             match opcode {
-                CLOSE => return writer.frame(CLOSE, payload.get(..2).unwrap_or_default()).await,
+                CLOSE => return writer.frame(CLOSE, &close_reply(&payload)).await,
                 PING => writer.frame(PONG, &payload).await?,
                 _ => {}
             }
             continue;
+        }
+        if opcode != CONTINUATION {
+            text = (opcode == TEXT).then(Utf8::default);
         }
         while left > 0 {
             let mut chunk = Vec::with_capacity(left.min(CHUNK_BYTES) as usize);
@@ -124,12 +133,48 @@ pub async fn receive(
             }
             left -= chunk.len() as u64;
             unmask(&mut chunk, &mut mask);
+            if text.as_mut().is_some_and(|text| !text.accept(&chunk)) {
+                return writer.close(Close::InvalidText).await;
+            }
             drop(chunks.send(chunk.into()).await);
         }
         is_in_message = !is_final;
         if is_final {
+            if text.as_ref().is_some_and(|text| !text.unfinished.is_empty()) {
+                return writer.close(Close::InvalidText).await;
+            }
             drop(chunks.send(Bytes::from_static(b"\n")).await);
         }
+    }
+}
+
+/// Returns the payload of the reply to a close frame: the same status code, if the frame is valid (sections 5.5.1 and
+/// 7.4, and IANA's codes up to 1014).
+fn close_reply(payload: &[u8]) -> Vec<u8> {
+    let code = match payload.split_first_chunk().map(|(code, reason)| (u16::from_be_bytes(*code), reason)) {
+        None if payload.is_empty() => return Vec::new(),
+        Some((code @ (1000..=1003 | 1007..=1014 | 3000..=4999), reason)) => {
+            str::from_utf8(reason).map_or(Close::InvalidText as u16, |_| code)
+        }
+        _ => Close::ProtocolError as u16,
+    };
+    code.to_be_bytes().into()
+}
+
+/// Checks that a text message is UTF-8 (section 8.1), while it arrives in chunks.
+#[derive(Default)]
+struct Utf8 {
+    /// The beginning of a character at the end of the last chunk.
+    unfinished: Vec<u8>,
+}
+
+impl Utf8 {
+    /// Takes the next chunk, and returns whether the message can still be valid.
+    fn accept(&mut self, chunk: &[u8]) -> bool {
+        let bytes = [&std::mem::take(&mut self.unfinished), chunk].concat();
+        let Err(error) = str::from_utf8(&bytes) else { return true };
+        self.unfinished = bytes[error.valid_up_to()..].to_vec();
+        error.error_len().is_none()
     }
 }
 
@@ -171,7 +216,9 @@ mod tests {
     async fn invalid_frames_close_the_connection_with_a_protocol_error() {
         let (unmasked, long_ping) = (b"\x81\x05Hello".to_vec(), vec![0x89, 0xfe, 1, 0]);
         let nested = [hello(0x01), hello(0x81)].concat();
-        for input in [unmasked, long_ping, nested, hello(0x80), hello(0xc1), hello(0x83), hello(0x09)] {
+        let negative_length = [&[0x81, 0xff][..], &[0x80; 12]].concat();
+        for input in [unmasked, long_ping, nested, negative_length, hello(0x80), hello(0xc1), hello(0x83), hello(0x09)]
+        {
             assert_eq!(exchange(&input).await.1, b"\x88\x02\x03\xea", "{input:x?}");
         }
     }
@@ -183,6 +230,33 @@ mod tests {
             let (writer, text) = (Writer::new(Vec::new()), vec![b'a'; length]);
             writer.text(&text).await.expect("written to memory");
             assert!(writer.0.into_inner().into_inner() == [&[0x81], head, &text].concat(), "{length}");
+        }
+    }
+
+    /// A short frame with a mask of zeros.
+    fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+        [&[first, MASKED | payload.len() as u8, 0, 0, 0, 0], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn a_close_frame_is_echoed_only_if_it_is_valid() {
+        let reply = async |payload: &[u8]| exchange(&frame(0x88, payload)).await.1[2..].to_vec();
+        for code in [0, 999, 1004, 1005, 1006, 1015, 2999, 5000u16] {
+            assert_eq!(reply(&code.to_be_bytes()).await, 1002u16.to_be_bytes(), "{code}");
+        }
+        assert_eq!(reply(b"").await, b"");
+        assert_eq!(reply(b"\x03").await, 1002u16.to_be_bytes());
+        assert_eq!(reply(b"\x0f\xa0bye").await, 4000u16.to_be_bytes());
+        assert_eq!(reply(b"\x03\xe8\xff").await, 1007u16.to_be_bytes());
+    }
+
+    #[tokio::test]
+    async fn text_must_be_utf_8_as_a_whole_message() {
+        let euro = "€".as_bytes();
+        let valid = [frame(0x01, &euro[..1]), frame(0x8a, b"\xff"), frame(0x80, &euro[1..]), frame(0x82, b"\xff")];
+        assert_eq!(exchange(&valid.concat()).await, ([euro, b"\n\xff\n"].concat(), Vec::new()));
+        for invalid in [frame(0x01, b"\xff"), frame(0x81, &euro[..2]), frame(0x81, b"\xed\xa0\x80")] {
+            assert_eq!(exchange(&invalid).await.1, b"\x88\x02\x03\xef", "{invalid:x?}");
         }
     }
 }
