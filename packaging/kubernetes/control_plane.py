@@ -1,22 +1,26 @@
 """Tests detcd as the store of a control plane that kubeadm has set up:
 
-    unshare --net python3 control_plane.py BINARY KUBERNETES DIR
+    unshare --net python3 control_plane.py BINARY KUBERNETES ETCD DIR
 
 KUBERNETES is a directory with kubeadm and kube-apiserver. kubeadm generates certificates and static pods under DIR. Its
-etcd pod must equal etcd.yaml except for the image, and must pass its probes. Then a kube-apiserver runs on three such
-members while their leader is killed. The node's address is on the loopback interface of a private network namespace.
+etcd pod must equal etcd.yaml except for the image, and must pass its probes. Then a kube-apiserver creates objects
+while three such members are migrated from the etcd in the directory ETCD, and while their leader is killed. The node's
+address is on the loopback interface of a private network namespace.
 """
 
 import base64
+import concurrent.futures
 import contextlib
 import copy
 import http.client
 import itertools
 import json
+import os
 import re
 import ssl
 import subprocess
 import sys
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -64,13 +68,22 @@ def with_flags(spec: dict[str, Any], flags: dict[str, str]) -> dict[str, Any]:
     return spec
 
 
+def peer_url(number: int) -> str:
+    return f"https://{NODE}:2380{number}"
+
+
+def first_members(count: int) -> str:
+    return ",".join(f"etcd-{number}={peer_url(number)}" for number in NUMBERS[:count])
+
+
 def one_of_three(spec: dict[str, Any], number: int, node: Path) -> Pod:
-    """Returns one of three members. They share the node, so each appends its number to its ports."""
+    """Returns one of three members, as `kubeadm join` sets it up. They share the node, so their ports differ."""
     spec = json.loads(re.sub(r"\b(2379|2380|2381)\b", rf"\g<1>{number}", json.dumps(spec)))
     name = f"etcd-{number}"
-    founders = ",".join(f"etcd-{founder}=https://{NODE}:2380{founder}" for founder in NUMBERS)
-    flags = {"--name": name, "--data-dir": f"/var/lib/etcd/{name}", "--initial-cluster": founders}
-    return Pod(name, NODE, with_flags(spec, flags), node)
+    flags = {"--name": name, "--data-dir": f"/var/lib/etcd/{name}", "--initial-cluster": first_members(number)}
+    return Pod(
+        name, NODE, with_flags(spec, flags | {"--initial-cluster-state": "existing"} if number > 1 else flags), node
+    )
 
 
 def leads(member: Pod) -> bool:
@@ -88,6 +101,7 @@ class Administrator:
         self.tls = ssl.create_default_context(cafile=node / "etc/kubernetes/pki/ca.crt")
         self.tls.load_cert_chain(pair)
         self.created: list[str] = []
+        self.watched = 0
         revision = self.listed()["metadata"]["resourceVersion"]
         self.watch = self.request(f"labelSelector=tried&watch=true&resourceVersion={revision}")
 
@@ -122,9 +136,10 @@ class Administrator:
         begin = time.monotonic()
         for _ in range(OBJECTS_OF_A_STEP):
             self.create()
-        for name in self.created[-OBJECTS_OF_A_STEP:]:
+        for name in self.created[self.watched :]:
             event = json.loads(self.watch.readline() or sys.exit(f"the watch ended before {name}"))
             assert event["type"] == "ADDED" and event["object"]["metadata"]["name"] == name, f"for {name}: {event}"
+        self.watched = len(self.created)
         listed = [item["metadata"]["name"] for item in self.listed()["items"]]
         assert listed == self.created, f"the list has {listed}"
         print(f"{when}: {OBJECTS_OF_A_STEP} objects created, watched and listed in {time.monotonic() - begin:.1f} s")
@@ -142,19 +157,73 @@ def alone(programs: Path, node: Path) -> None:
         member.stop()
 
 
-def survive_leader_crash(programs: Path, kubernetes: Path, node: Path) -> None:
+def join(members: list[Pod], etcd: Path, node: Path) -> None:
+    """Starts etcd's members one after the other."""
+    pki = node / "etc/kubernetes/pki/etcd"
+    tls = [f"--cacert={pki}/ca.crt", f"--cert={pki}/peer.crt", f"--key={pki}/peer.key"]
+    add = [f"{etcd}/etcdctl", f"--endpoints=https://{NODE}:23791", *tls, "member", "add"]
+    for number, member in zip(NUMBERS, members):
+        end = time.monotonic() + TIMEOUT_S
+        command = [*add, member.name, f"--peer-urls={peer_url(number)}"]
+        while number > 1 and (added := subprocess.run(command, capture_output=True, check=False)).returncode:
+            assert time.monotonic() < end, added.stderr
+            time.sleep(0.5)
+        member.start(etcd)
+        member.wait_for("readinessProbe")
+
+
+def migrate(members: list[Pod], programs: Path, node: Path, administrator: Administrator) -> None:
+    """Follows the steps of README.md, with its command, while objects are being created."""
+    readme = Path(__file__).parent.with_name("README.md").read_text()
+    (recipe,) = (block for block in readme.split("```") if block.startswith("\ndetcd restore "))
+    old, is_done = node / "var/lib/etcd-old", threading.Event()
+
+    def write() -> None:
+        while not is_done.wait(0.02):
+            administrator.create()
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            old.mkdir()
+            for member in members:
+                # The first one to stop must lack objects.
+                count = len(administrator.created)
+                while member is not members[-1] and len(administrator.created) < count + 5 and not writer.done():
+                    time.sleep(0.05)
+                member.stop()
+                (node / "var/lib/etcd" / member.name).rename(old / member.name)
+            for number, member in zip(NUMBERS, members):
+                command = recipe.replace("/var/lib/etcd ", f"/var/lib/etcd/{member.name} ").replace(
+                    "/var", f"{node}/var"
+                )
+                variables = {"NAME": member.name, "PEER_URL": peer_url(number), "CLUSTER": first_members(len(NUMBERS))}
+                variables["PATH"] = f"{programs}:{os.environ['PATH']}"
+                said = subprocess.check_output(command, shell=True, env=variables, text=True)
+                assert "warning" not in said, said
+            for member in members:
+                member.start(programs)
+            for member in members:
+                member.wait_for("readinessProbe")
+        finally:
+            is_done.set()
+        writer.result()
+
+
+def survive_migration_and_leader_crash(programs: Path, kubernetes: Path, etcd: Path, node: Path) -> None:
     members = [one_of_three(static_pod(node, "etcd")["spec"], number, node) for number in NUMBERS]
     flags = {"--etcd-servers": ",".join(f"https://{NODE}:2379{number}" for number in NUMBERS)}
     server = Pod("kube-apiserver", NODE, with_flags(static_pod(node, "kube-apiserver")["spec"], flags), node)
     with contextlib.ExitStack() as at_the_end:
         for member in members:
-            at_the_end.enter_context(contextlib.closing(member)).start(programs)
-        for member in members:
-            member.wait_for("readinessProbe")
+            at_the_end.enter_context(contextlib.closing(member))
+        join(members, etcd, node)
         at_the_end.enter_context(contextlib.closing(server)).start(kubernetes)
         server.wait_for("readinessProbe")
         administrator = Administrator(node)
-        administrator.work("with three members")
+        administrator.work("with three members of etcd")
+        migrate(members, programs, node, administrator)
+        administrator.work("after the migration to detcd")
         (leader,) = filter(leads, members)
         leader.close()
         administrator.work(f"after killing the leader {leader.name}")
@@ -164,13 +233,13 @@ def survive_leader_crash(programs: Path, kubernetes: Path, node: Path) -> None:
         administrator.work("after its restart")
 
 
-def main(binary: Path, kubernetes: Path, data: Path) -> None:
+def main(binary: Path, kubernetes: Path, etcd: Path, data: Path) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["ip", "address", "add", NODE, "dev", "lo"], check=True)
     programs, node = image(binary, data), data / "node"
     set_up(kubernetes / "kubeadm", node)
     alone(programs, node)
-    survive_leader_crash(programs, kubernetes, node)
+    survive_migration_and_leader_crash(programs, kubernetes, etcd, node)
 
 
 if __name__ == "__main__":
