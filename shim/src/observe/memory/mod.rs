@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use self::probe::Probe;
 use crate::disk::fs::fs;
+use crate::observe::member_status::MemoryStatus;
 use crate::observe::metrics::MemoryMetrics;
 use crate::runtime::calls::Calls;
 use crate::runtime::host::Host;
@@ -41,7 +42,7 @@ const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
 /// limit. `flag` is `--memory-limit-bytes`.
 pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
     let read = |path: &Path| Some(String::from_utf8_lossy(&fs().read(path).ok()?).into_owned());
-    let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::new(&read).measure(&read, flag) else { return };
+    let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::default().measure(&read, flag) else { return };
     node.log_bytes_max = log_bytes_max(node.log_bytes_max, limit_bytes);
     if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
         && host.simulated().is_none()
@@ -66,7 +67,7 @@ pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: Memor
         });
         Some(String::from_utf8_lossy(&bytes.ok()?).into_owned())
     };
-    let (probe, host) = (Probe::new(&read), calls.host());
+    let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
     while calls.status().phase.takes_part() {
         // A limit that could not be read must not pass for no limit.
@@ -76,6 +77,7 @@ pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: Memor
         calls.enqueue(Input::Memory(memory));
         let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
         let with_reserve = memory.with_reserve(calls.view().deletion_bytes());
+        MemoryStatus::publish(calls.published(), memory, with_reserve);
         for (gauge, bytes) in [
             (&metrics.limit, memory.limit_bytes),
             (&metrics.used, memory.used_bytes),
