@@ -50,7 +50,7 @@ pub(super) struct LogFile {
     /// `None` while the file cannot be created. Each line tries again.
     file: Option<File>,
     /// The last file that was rotated, whose mode and owner the next one gets.
-    previous: Option<Metadata>,
+    previous: Option<Box<Metadata>>,
     /// Whether a failed write has left part of a line.
     is_in_line: bool,
     /// The size limit, and the channel that wakes the cleanup thread. `None` if the file is not rotated.
@@ -84,14 +84,14 @@ impl LogFile {
             let metadata = file.metadata()?;
             if metadata.len() > 0 && metadata.len() + u64::from(self.is_in_line) + line.len() as u64 > *bytes_max {
                 rotate(&self.path)?;
-                (self.file, self.previous, self.is_in_line) = (None, Some(metadata), false);
+                (self.file, self.previous, self.is_in_line) = (None, Some(metadata.into()), false);
                 // If the channel is full, a cleanup is due anyway.
                 let _ = wake.try_send(());
             }
         }
         let file = match &mut self.file {
             Some(file) => file,
-            None => self.file.insert(create(&self.path, self.previous.as_ref())?),
+            None => self.file.insert(create(&self.path, self.previous.as_deref())?),
         };
         write_line(file, line, &mut self.is_in_line)
     }
