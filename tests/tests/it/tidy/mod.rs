@@ -9,6 +9,7 @@ mod marks;
 mod sizes;
 mod source;
 mod targets;
+mod versions;
 mod words;
 
 /// Fails with one line for each offence.
