@@ -102,7 +102,8 @@ convert!(previous -> today, Instant, |at| To::from_nanos(at.as_nanos()));
 convert_variants!(today -> previous, Input:
     Wakeup, Peer { from, frame }, Link { peer, up }, Removed { by }, Call { call, deadline, request },
     CallBy { caller, call, deadline, request }, Cancel { call }, Stream { stream, op }, DiskDone { op, result },
-    HandOn, Stop);
+    Memory(memory), HandOn, Stop);
+convert_fields!(today -> previous, MemoryUse { used_bytes, limit_bytes });
 convert_variants!(today -> previous, StreamOp:
     Open, Request(request), RequestBy(caller, request), Credit(bytes), Close);
 convert_variants!(today -> previous, DiskReply: Done, Data(bytes));
@@ -131,7 +132,7 @@ convert_variants!(previous -> today, DiskAction:
     Remove { file }, Sync { file }, SyncDir { dir });
 convert_variants!(previous -> today, HaltReason:
     Disk { what, error }, Damaged { file, offset, what }, Foreign { what }, Bootstrapped { by }, Unknown { index },
-    Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what });
+    TooOld { what }, Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what });
 
 // Notes and status.
 convert_variants!(previous -> today, Note:
@@ -139,6 +140,8 @@ convert_variants!(previous -> today, Note:
     Applied { index, term, state }, Installing { index, term }, Installed { index, term, state },
     Configured { index, conf }, Durable { index, term, vote }, ReadConfirmed { call, term },
     LeaseGranted { lease, index }, LeaseExpired { lease, term }, LeaseGone { lease, index },
+    LeaseRenewed { lease }, LeaseCheckpointProposed { lease, remaining_s }, LeaseProposalPostponed,
+    LeaseCheckpointed { lease, remaining_s, index }, Scanned { keys }, Deleted { keys },
     Judged { index, revision, entry, refusal }, CompactionProposed { revision, request },
     Compacted { revision, proposer, request }, MembersDiffer { revision, corrupt }, StateDiffers { member },
     Damaged(reason), Phase(phase), Mark(text));
@@ -148,8 +151,12 @@ convert_variants!(previous -> today, log::EntryKind: Normal, ConfChange, ConfCha
 convert_fields!(previous -> today, log::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave });
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
-    is_disk_full
-} and default encryption);
+    is_disk_full, encryption
+});
+convert!(previous -> today, encryption::EncryptionStatus, |status| {
+    assert_eq!(status, From::default(), "members have no keys with mixed versions");
+    To::default()
+});
 convert_variants!(previous -> today, Phase: Loading { read_bytes, total_bytes }, Repairing, Serving, Stopping, Halted);
 convert_variants!(previous -> today, Role: Follower, PreCandidate, Candidate, Leader);
 convert_variants!(previous -> today, Readiness: CatchingUp, CaughtUp, Ready);

@@ -5,7 +5,7 @@
 
 use detcd_core::log::Entry;
 use detcd_core::snapshot::SnapshotLoader;
-use detcd_core::state_machine::{Asker, Command, LeaseChange, StateMachine};
+use detcd_core::state_machine::{Asker, Command, StateMachine};
 use detcd_core::{Note, StoreView};
 use previous::log::SnapshotMeta;
 use previous::snapshot::SnapshotWriter;
@@ -24,10 +24,10 @@ impl Mirror {
         self.state.view()
     }
 
-    /// Follows a note of the node, and appends to `notes` what today's node would report in its place.
+    /// Follows a note of the node, and appends it to `notes` unless only the mirror has asked for it.
     pub fn follow(&mut self, note: Note, notes: &mut Vec<Note>) {
         match &note {
-            Note::Applying(entry) if self.is_in_sync => return notes.extend(self.apply(entry)),
+            Note::Applying(entry) if self.is_in_sync => return self.apply(entry),
             Note::Applying(_) => return,
             Note::Applied { index, state, .. } if self.is_in_sync => {
                 assert_eq!(self.state.digest(), *state, "the two releases apply entry {index} differently");
@@ -38,16 +38,9 @@ impl Mirror {
         notes.push(note);
     }
 
-    /// Applies an entry, and returns the notes about it that the previous release lacks.
-    fn apply(&mut self, entry: &Entry) -> Vec<Note> {
+    fn apply(&mut self, entry: &Entry) {
         let command = Command::decode(entry.kind, &entry.data).expect("today's release decodes the entry");
-        let note = |change| match change {
-            LeaseChange::Checkpointed { id, remaining_s } => {
-                Some(Note::LeaseCheckpointed { lease: id, remaining_s, index: entry.index })
-            }
-            LeaseChange::Granted { .. } | LeaseChange::Gone { .. } => None,
-        };
-        self.state.apply_for(entry.index, &command, Asker::IsElsewhere).leases.into_iter().filter_map(note).collect()
+        self.state.apply_for(entry.index, &command, Asker::IsElsewhere);
     }
 
     /// Copies the node's store at the end of a step, unless the notes have led to it.

@@ -32,7 +32,7 @@ pub(crate) fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut
 
 impl PreviousNode {
     fn take_outputs(&mut self, out: &mut Outputs) {
-        let previous::Outputs { effects, notes } = std::mem::take(&mut self.outputs);
+        let previous::Outputs { effects, notes, .. } = std::mem::take(&mut self.outputs);
         notes.into_iter().for_each(|note| self.mirror.follow(note.convert(), &mut out.notes));
         self.mirror.catch_up(self.node.view());
         out.effects.extend(effects.into_iter().filter_map(|effect| self.effect(effect)));

@@ -94,11 +94,6 @@ impl Plan {
         self.templates.iter().any(|fault| fault.kind == crate::scenario::FaultKind::KeyChange)
     }
 
-    /// Returns whether every leader limits the scans and the growth that entries cause. The previous release does not.
-    pub(crate) fn limits_work(&self) -> bool {
-        self.rollout.releases.is_none()
-    }
-
     /// Returns an upper bound on the number of keys that exist at the same time.
     pub(crate) fn keys_max(&self) -> u64 {
         let Workload { keys, txn_writes, locks, .. } = &self.workload;

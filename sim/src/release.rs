@@ -17,7 +17,7 @@ pub trait Core {
     fn status(&self) -> NodeStatus;
 
     /// Returns the node if it is of this release. Only then are its timers, queues and checkpoints checked: another
-    /// release schedules its work by other rules, and does not report it.
+    /// release may schedule its work by other rules.
     fn current(&self) -> Option<&Node> {
         None
     }

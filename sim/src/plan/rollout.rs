@@ -61,7 +61,7 @@ impl Rollout {
         let draw = weather.choose(Choice::Releases, []);
         let releases = Releases {
             previous_permille: spec.previous_permille.pick(nth(draw, 0)),
-            previous_version: if has_users { USERS_SINCE } else { spec.previous_version.pick(nth(draw, 1)) },
+            previous_version: spec.previous_version.pick(nth(draw, 1)).max(if has_users { USERS_SINCE } else { 0 }),
             upgrade_permille: spec.upgrade_permille.pick(nth(draw, 2)),
             rollback_permille: spec.rollback_permille.pick(nth(draw, 3)),
             finalize_permille: spec.finalize_permille.pick(nth(draw, 4)),

@@ -91,11 +91,6 @@ impl Configurations {
         self.hosts[machine].quiet_since = now;
     }
 
-    /// Returns whether any member has applied a membership change.
-    pub fn have_changed(&self, plan: &Plan) -> bool {
-        self.newest.0 > LogIndex(plan.founders as u64)
-    }
-
     /// Takes whether the member on `machine` is expected to repair its disk, if that is known.
     pub fn take_repairable(&mut self, machine: MachineId) -> Option<bool> {
         self.hosts[machine].is_repairable.take()

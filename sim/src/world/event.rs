@@ -167,7 +167,6 @@ pub(super) enum Event {
     PowerReturns { machine: MachineId },
     Join { machine: MachineId },
     Dismissed { machine: MachineId, by: MachineId },
-    Upgrade { machine: MachineId, boot: u32 },
     Heal,
     Check,
 }

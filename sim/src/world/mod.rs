@@ -117,7 +117,7 @@ impl<'a> World<'a> {
             },
         };
         check::all(&world.check_config()).into_iter().for_each(|checker| world.add_checker(checker));
-        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes.filter(|_| world.run.plan.limits_work()) {
+        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes {
             world.add_checker(Box::new(quota_bound::QuotaBound::new(quota_bytes)));
         }
         world.prepare();
@@ -236,7 +236,6 @@ impl<'a> World<'a> {
             Event::PowerReturns { machine } => self.power_returns(machine),
             Event::Join { machine } => self.join(machine),
             Event::Dismissed { machine, by } => self.dismissed(machine, by),
-            Event::Upgrade { machine, boot } => self.upgrade_is_due(machine, boot),
             Event::Heal => self.heal(),
             Event::Check => self.check_convergence(),
         }

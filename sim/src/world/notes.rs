@@ -29,7 +29,7 @@ impl World<'_> {
             let detail = format!("{machine} deleted {deleted_keys} keys in one step, with slices of {slice_keys}");
             self.run.fail(ViolationKind::Liveness, "work", detail);
         }
-        if scanned_keys == 0 || !self.run.plan.limits_work() {
+        if scanned_keys == 0 {
             return;
         }
         // A step stops once it has reached the limit, and its last entry may scan as much again.

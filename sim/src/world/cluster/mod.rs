@@ -113,11 +113,6 @@ impl Cluster {
             .max_by_key(|machine| status(machine).term)
     }
 
-    /// Returns whether any voter has the previous release installed.
-    pub fn has_previous_voter(&self) -> bool {
-        self.membership.voters.iter().any(|voter| self[*voter].has_previous_release())
-    }
-
     /// Returns whether `machine` has the previous release, and that does not support the cluster version.
     pub fn is_too_old(&self, machine: MachineId) -> bool {
         self[machine].previous_release.is_some_and(|supported| supported < self.version)

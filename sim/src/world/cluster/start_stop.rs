@@ -117,11 +117,7 @@ impl World<'_> {
 
     /// The member says that it must not go on. It may, if its disk has failed.
     pub(in crate::world) fn halted(&mut self, machine: MachineId, reason: &HaltReason) {
-        // Release 0.1.0 cannot read the watermarks of a member with compressed checkpoints or a NOMEMORY alarm.
-        let is_fenced = matches!(reason, HaltReason::Damaged { file, .. } if file == detcd_core::wal::MARKS_FILE)
-            && self.cluster.is_too_old(machine);
         if let HaltReason::Damaged { file, offset, .. } = reason
-            && !is_fenced
             && self.cluster[machine].drive.damages.are_there()
         {
             self.refused(machine, reason, (file, *offset));
@@ -140,11 +136,7 @@ impl World<'_> {
         if matches!(reason, HaltReason::EncryptionHeld { .. }) && self.run.plan.nodes[machine].holds_version {
             return self.withdraw_key(machine);
         }
-        let is_too_old = match reason {
-            HaltReason::Unknown { .. } => self.cluster.is_too_old(machine),
-            other => is_fenced || matches!(other, HaltReason::TooOld { .. }),
-        };
-        if is_too_old && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
+        if matches!(reason, HaltReason::TooOld { .. }) && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
             return self.replace_old_release(machine);
         }
         let is_told = matches!(reason, HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. });

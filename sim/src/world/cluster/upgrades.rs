@@ -3,7 +3,6 @@
 use detcd_core::api::Request;
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
-use detcd_core::time::nanos;
 use detcd_core::types::NodeId;
 use detcd_core::wal::WAL_DIR;
 
@@ -14,9 +13,8 @@ use crate::mark::Mark;
 use crate::plan::Plan;
 use crate::release::{Open, open_current};
 use crate::scenario::FaultKind;
-use crate::weather::{Domain, below, nth, permille};
+use crate::weather::{Domain, permille};
 use crate::world::World;
-use crate::world::event::Event;
 
 /// A member ID that no simulated member has.
 pub(super) const UNKNOWN_ID: u64 = 1_000;
@@ -45,10 +43,6 @@ impl World<'_> {
             false => 0,
         };
         let is_previous = permille(draw, previous_permille);
-        if (was_previous || is_previous) && self.configurations.have_changed(&self.run.plan) {
-            // The previous release neither stores nor reads the membership from which a repair is decided.
-            self.configurations.take_repairable(machine);
-        }
         if !is_previous {
             self.upgrade(machine);
             return open_current;
@@ -59,9 +53,6 @@ impl World<'_> {
         self.cluster[machine].previous_release = Some(releases.previous_version);
         let config = &mut self.run.plan.nodes[machine];
         (config.version, config.holds_version) = (releases.previous_version, false);
-        if self.cluster.is_too_old(machine) {
-            self.plan_upgrade(machine, boot + 1);
-        }
         self.previous_release.expect("a scenario with `[releases]` requires `RunOptions::previous_release`")
     }
 
@@ -91,7 +82,7 @@ impl World<'_> {
         }
     }
 
-    /// Records that a member has applied this cluster version, and plans the upgrades that it makes necessary.
+    /// Records that a member has applied this cluster version.
     pub(super) fn note_cluster_version(&mut self, version: u64) {
         if version <= self.cluster.version {
             return;
@@ -101,26 +92,8 @@ impl World<'_> {
         if (before..version).contains(&releases.previous_version) {
             self.run.mark(Mark::VersionCrossed);
         }
-        for machine in self.cluster.machines() {
-            if self.cluster.is_too_old(machine) {
-                self.plan_upgrade(machine, self.cluster[machine].process.boot);
-                self.core_changes();
-            }
-        }
-    }
-
-    /// The previous release does not halt when its peers reject it as too old, so an operator has to notice.
-    fn plan_upgrade(&mut self, machine: MachineId, boot: u32) {
-        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), boot.into(), 3]);
-        let timeouts = if self.run.now() < self.run.plan.heal_at && permille(nth(draw, 0), 300) { 10 } else { 1 };
-        let wait_ns = below(draw, timeouts * nanos(self.run.plan.nodes[machine].election_timeout));
-        self.run.after(wait_ns, Event::Upgrade { machine, boot });
-    }
-
-    pub(in crate::world) fn upgrade_is_due(&mut self, machine: MachineId, boot: u32) {
-        if self.cluster[machine].process.is_running_as(boot) {
-            self.run.begin(30, Some(machine));
-            self.replace_old_release(machine);
+        if self.cluster.machines().any(|machine| self.cluster.is_too_old(machine)) {
+            self.core_changes();
         }
     }
 
@@ -169,16 +142,13 @@ impl World<'_> {
         let expected = match listed().map(|member| plan.nodes[member].version).min() {
             _ if plan.rollout.holds_version || view.members().any(waits_for) => 1,
             Some(lowest) if is_complete => lowest,
-            _ if listed().any(|member| self.cluster[member].has_previous_release()) => 1,
             _ => 2,
         };
-        // The previous release chooses an incarnation ID only when it raises the cluster version itself.
-        let is_led_by_previous = self.cluster.leader().is_some_and(|it| self.cluster[it].has_previous_release());
         if view.version() < expected {
             return Some("has a lower cluster version than the members support");
         } else if view.version() == 1 {
             return None;
-        } else if is_complete && view.founding() == 0 && !is_led_by_previous {
+        } else if is_complete && view.founding() == 0 {
             return Some("has no cluster incarnation ID");
         }
         // A member does without a directory ID if it has no space for the file.

@@ -16,7 +16,7 @@ impl World<'_> {
     /// Passes a measurement to the member on `machine`, and plans the next one, for as long as this incarnation runs.
     pub(in crate::world) fn measure_memory(&mut self, machine: MachineId, boot: u32) {
         let host = &self.cluster[machine];
-        if !host.process.is_running_as(boot) || host.has_previous_release() {
+        if !host.process.is_running_as(boot) {
             return;
         }
         let draw = self.run.weather.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);

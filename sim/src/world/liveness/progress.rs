@@ -154,11 +154,9 @@ fn is_calm(now: u64, cluster: &Cluster, nemesis: &Nemesis) -> bool {
     nemesis.present().all(harmless) && cluster.hosts.iter().all(is_calm)
 }
 
-/// Returns whether full disks are the only fault, in a cluster that can recover from them. That needs
-/// each voter to report its full disk, which the previous release does not.
+/// Returns whether full disks are the only fault, in a cluster that can recover from them.
 fn has_only_full_disks(cluster: &Cluster, nemesis: &Nemesis) -> bool {
     nemesis.present().all(|struck| matches!(struck, ActiveFault::FullDisk(_)))
         && cluster.membership.voters.len() % 2 == 1
-        && !cluster.has_previous_voter()
         && cluster.is_ring_like()
 }
