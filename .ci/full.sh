@@ -1,8 +1,9 @@
 # The sections that only `.ci/run full` runs. Sourced by .ci/run.
 
-# The last released main, from which `upgrade` starts, and the first one, which has cluster version 1.
+# The released mains from which `upgrade` starts: the last one, and the newest of cluster versions 1 and 4. Only an
+# older cluster version can be held and finalized.
 released=$(cat mixed/previous)
-older=7734d587b4784d24a1f6df5f57977fe5b81a3820
+older="7734d587b4784d24a1f6df5f57977fe5b81a3820 404a566028d6cb6fc24a8fc3fc486540e1240f4b"
 
 # Two planted bugs are found and shrunk, and the report of one is checked in a browser.
 section_zoo() {
@@ -53,10 +54,11 @@ section_mixed() {
         --at-least "mark:releases: a held upgrade was rolled back=1" \
         --at-least "mark:releases: a finalized upgrade was rolled back=1"
     mixed/run sim run mixed-swarm --seeds 0..4 --verify-determinism --out $out
+    # One seed in six finds the rarer of them.
     for bug in mixed/bugs/*.patch; do
         heading "mixed: $bug"
         bug=$(basename "$bug" .patch) status=0
-        mixed/run --bug "$bug" sim run mixed-swarm --seeds 0..10 --out "$out/$bug" >$out/log || status=$?
+        mixed/run --bug "$bug" sim run mixed-swarm --seeds 0..50 --out "$out/$bug" >$out/log || status=$?
         compgen -G "$out/$bug/*.json" || { cat $out/log; echo "not found; exit status $status"; return 1; }
     done
     mixed/run cargo clippy --no-deps -- -D warnings
@@ -95,6 +97,13 @@ section_differential() {
 # More generated backups, crash states and certificates than in `test`, judged by etcd's programs.
 section_formats() {
     needs_etcd
+    # Debian's etcd is unpacked, because installing it would start its service.
+    local -x DETCD_OLD_ETCD_BIN=$PWD/target/ci/old-etcd/usr/bin/etcd
+    if [ ! -x "$DETCD_OLD_ETCD_BIN" ]; then
+        mkdir -p target/ci/old-etcd
+        as_root apt-get update -qq
+        (cd target/ci/old-etcd && apt-get download -qq etcd-server && dpkg-deb --extract etcd-server_*.deb .)
+    fi
     DETCD_ROUND_TRIPS=100 DETCD_CONVERSION_CRASHES=100 integration backups::
     DETCD_CERTIFICATES=200 integration security::certificate_verdicts::generated
 }
@@ -109,7 +118,7 @@ section_upgrade() {
             git cat-file -e $commit || { echo "commit $commit is missing; try git fetch --unshallow"; return 1; }
             mkdir -p $tree
             git archive $commit | tar --extract --touch --directory $tree
-            # Both get the profiles of $released, which end the file. Those of $older optimise every dependency.
+            # All get the profiles of $released, which end the file. Those of 7734d58 optimise every dependency.
             sed -i '/^\[profile/,$d' $tree/Cargo.toml
             git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml
             (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir ../target)
@@ -131,6 +140,7 @@ integration() {
 needs_browser() {
     local missing=()
     command -v chromium >/dev/null || missing+=(chromium)
+    command -v openssl >/dev/null || missing+=(openssl)
     command -v npm >/dev/null || missing+=(nodejs npm)
     apt_install "${missing[@]}"
 }
@@ -206,6 +216,12 @@ section_docs() {
         --bin zoo --bin config --bin leader --bin lock --bin services
 }
 
+# Nothing in the Rust API of the last release is broken. It reuses the dependencies that `lint` has checked.
+section_api() {
+    command -v python3 >/dev/null || apt_install python3
+    api/run
+}
+
 # Bans, licences and sources of all dependencies. Advisories are left out: they change without a commit.
 section_deny() {
     local -x PATH=$PATH:$PWD/target/ci/deny/bin
@@ -220,10 +236,11 @@ section_deny() {
     cargo deny --locked check bans licenses sources
 }
 
-# mypy on the Python that is not a test, and the tests and lints of the coverage and mutation tools.
+# mypy on the Python that is not a test, and the tests and lints of the coverage, mutation and API tools.
 section_types() {
     packaging/typecheck
     scenarios/reach/run check
+    api/run check
 }
 
 # The members under madsim, and one pass of the benchmark that compares simulator hosts. madsim simulates only in a

@@ -14,6 +14,9 @@ use crate::restarts::rolling::{count, under_load};
 use crate::restarts::{WITHIN, block_on, wait_for};
 use crate::security::encryption::{assert_refused, contains, set_flags, set_keys, wait_for_key};
 
+/// The first cluster version whose release reads encrypted files (docs/security.md, "Encryption at rest").
+const ENCRYPTION_SINCE: u64 = 5;
+
 /// The hash of everything on each member, while nobody writes.
 async fn hashes(urls: &[String]) -> Vec<u32> {
     let mut hashes = Vec::new();
@@ -92,23 +95,17 @@ fn an_upgraded_member_is_encrypted_in_place_and_the_earlier_release_leaves_it_al
         return etcd::skipped("encryption after an upgrade: DETCD_RELEASED_BIN names no earlier detcd");
     };
     let mut cluster = Cluster::start(&ClusterOptions::three(released.clone())).expect("three members come up");
-    settled_version(&cluster);
+    let knows_encryption = settled_version(&cluster) >= ENCRYPTION_SINCE;
     block_on(async { Client::connect(cluster.endpoints(), None).await?.put("k", "planted", None).await })
         .expect("a put");
     let (dir, before) = (cluster.members()[0].data_dir(), block_on(hashes(&cluster.endpoints())));
     cluster.set_program(launch::detcd());
     cluster.terminate(0).expect("it stops");
     let flag = set_keys(&mut cluster, &[1]);
-    let arguments = cluster.members()[0].arguments().to_vec();
-    set_flags(&mut cluster, &[&flag, "--hold-cluster-version"]);
-    assert_refused(&mut cluster, "cannot enable encryption");
-    cluster.set_arguments(0, arguments);
-    cluster.restart(0).expect("it has its data");
-    wait_for("a warning", || cluster.members()[0].log().contains("encryption is blocked"));
-    for at in 1..3 {
-        assert!(contains(&dir, "planted"));
-        cluster.terminate(at).expect("it stops");
-        cluster.restart(at).expect("it has its data");
+    if knows_encryption {
+        cluster.restart(0).expect("it has its data");
+    } else {
+        upgrade_while_encryption_is_blocked(&mut cluster, &flag);
     }
     wait_for_key(&cluster, 1);
     assert!(!contains(&dir, "planted"));
@@ -118,8 +115,28 @@ fn an_upgraded_member_is_encrypted_in_place_and_the_earlier_release_leaves_it_al
     let files = image(&dir).expect("readable");
     cluster.set_program(released);
     set_flags(&mut cluster, &[]);
-    assert_refused(&mut cluster, "durable.marks");
+    assert_refused(&mut cluster, if knows_encryption { "no key was given" } else { "durable.marks" });
     assert!(image(&dir).expect("readable") == files);
+    if knows_encryption {
+        set_flags(&mut cluster, &[&flag]);
+        cluster.restart(0).expect("the earlier release reads what this one has encrypted");
+        assert_eq!(block_on(hashes(&cluster.endpoints())), before);
+    }
+}
+
+/// Starts the stopped first member with the key in `flag`, and upgrades the others. It must write plaintext until then.
+fn upgrade_while_encryption_is_blocked(cluster: &mut Cluster, flag: &str) {
+    let arguments = cluster.members()[0].arguments().to_vec();
+    set_flags(cluster, &[flag, "--hold-cluster-version"]);
+    assert_refused(cluster, "cannot enable encryption");
+    cluster.set_arguments(0, arguments);
+    cluster.restart(0).expect("it has its data");
+    wait_for("a warning", || cluster.members()[0].log().contains("encryption is blocked"));
+    for at in 1..3 {
+        assert!(contains(&cluster.members()[0].data_dir(), "planted"));
+        cluster.terminate(at).expect("it stops");
+        cluster.restart(at).expect("it has its data");
+    }
 }
 
 /// Restarts the members one by one with `program`, and with `--hold-cluster-version` if that is the current build.
@@ -164,12 +181,14 @@ fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_load() {
         assert!(cluster.versions().all(|version| version == earlier), "the version is held");
     }
     assert_eq!(is_held(), earlier < CLUSTER_VERSION);
-    let report = under_load(&mut cluster, "finalization", |cluster| {
-        ctl(&["downgrade", "cancel"]);
-        assert!(!is_held());
-        wait_for("the newer version", || cluster.versions().all(|version| version == CLUSTER_VERSION));
-    });
-    expect_no_disruption("finalization", &report.expect("the client was found before"), false);
+    if earlier < CLUSTER_VERSION {
+        let report = under_load(&mut cluster, "finalization", |cluster| {
+            ctl(&["downgrade", "cancel"]);
+            assert!(!is_held());
+            wait_for("the newer version", || cluster.versions().all(|version| version == CLUSTER_VERSION));
+        });
+        expect_no_disruption("finalization", &report.expect("the client was found before"), false);
+    }
     let all = block_on(hashes(&cluster.endpoints()));
     assert!(all.iter().all(|hash| *hash == all[0]), "{all:?}");
 }
