@@ -22,6 +22,7 @@ use crate::bootstrap::initial_cluster;
 use crate::bootstrap::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::config::urls::Url;
+use crate::disk::marks_link::MarksLink;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
@@ -381,10 +382,16 @@ fn start_monitors(
     calls.host().dedicated("keys", after_loading(calls.published().status(), task))
 }
 
-/// Prepares the data directory for being copied while the member runs.
+/// Keeps the data directory ready for being copied, until the member stops.
 async fn link_watermark(dir: Arc<DataDir>) {
-    if let Some(error) = dir.link_watermark().err().filter(|error| error.kind() != io::ErrorKind::Unsupported) {
-        tracing::warn!(%error, "cannot create a hard link in the WAL directory; a copy of this running member may not start");
+    let link = MarksLink::create(&dir);
+    drop(dir);
+    match link {
+        Ok(_link) => std::future::pending().await,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+        Err(error) => {
+            tracing::warn!(%error, "cannot create a hard link in member/wal; a copy of this member may not start");
+        }
     }
 }
 

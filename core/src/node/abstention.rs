@@ -8,7 +8,7 @@ use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, HaltReason};
 use crate::input::{DiskError, DiskReply, Listing};
 use crate::types::DiskOp;
-use crate::wal::WAL_DIR;
+use crate::wal::{ABSTENTION_FILE, WAL_DIR};
 
 /// Creates and removes the marker file.
 pub(super) struct AbstentionMarker {
@@ -24,15 +24,10 @@ enum Stage {
     Idle,
 }
 
-fn file() -> String {
-    format!("{WAL_DIR}/abstains")
-}
-
 impl AbstentionMarker {
     /// Looks for the marker in the listing of a data directory.
     pub(super) fn find(listing: &Listing) -> AbstentionMarker {
-        let marker = file();
-        AbstentionMarker { exists: listing.files.iter().any(|(name, _)| *name == marker), stage: Stage::Idle }
+        AbstentionMarker { exists: listing.files.iter().any(|(name, _)| name == ABSTENTION_FILE), stage: Stage::Idle }
     }
 
     /// Returns whether the marker exists, and is not being removed.
@@ -43,7 +38,7 @@ impl AbstentionMarker {
     /// Starts creating or removing the marker if it disagrees with `abstains`, unless a change is in progress.
     pub(super) fn update(&mut self, abstains: bool, disk: &mut DiskQueue) {
         if self.exists != abstains && matches!(self.stage, Stage::Idle) {
-            let file = file().into();
+            let file = ABSTENTION_FILE.into();
             let action =
                 if abstains { DiskAction::Allocate { file, size_bytes: 0 } } else { DiskAction::Remove { file } };
             self.stage = Stage::Changing(disk.issue(action));
@@ -71,7 +66,7 @@ impl AbstentionMarker {
                 Stage::Idle
             }
             (Err(DiskError::NoSpace), _) => Stage::Idle,
-            (Err(error), _) => return Err(HaltReason::of_disk(format!("create or remove {}", file()), error)),
+            (Err(error), _) => return Err(HaltReason::of_disk(format!("create or remove {ABSTENTION_FILE}"), error)),
         };
         Ok(true)
     }

@@ -10,7 +10,7 @@
 //!   etcd data directories can read them. The second number is the first entry index that the segment may contain.
 //! - `member/wal/durable.marks`: the watermark, in two checksummed slots. It also records the first live segment, the
 //!   number of boots, the highest term in which the member may have acted, and whether its peers can repair it.
-//! - [`MARKS_LINK`]: an optional hard link to the watermark file, which the driver maintains. See below.
+//! - `member/wal/0…0-0…0.{boot}.marks`: an optional hard link to the watermark file, which the driver maintains.
 //! - `member/wal/*.tmp`: files in preparation. They are never read, and are removed at startup.
 //!
 //! # Distinguishing a torn tail from corruption
@@ -54,8 +54,12 @@
 //! A tool that copies the files in name order, as `kubeadm upgrade` does, reads the watermark after the segments. The
 //! copied watermark then lies beyond the copied log, exactly as if the disk had lost fsynced records. The link tells
 //! the two apart: its name sorts before the segments, and on the member's own disk both names always have the same
-//! bytes. If the link has an older watermark of the same boot, the directory is such a copy, and the segments must
-//! reach that older watermark. A member that its peers can rebuild is still held to the newer one.
+//! bytes. If the link has an older watermark of the same boot, the directory is such a copy. The segments must reach
+//! that older watermark, and any gap after it ends the log, because the writer may have overtaken the copier. A member
+//! that its peers can rebuild is still held to the newer watermark.
+//!
+//! The link is named after its boot, and is removed at a shutdown. A copy that is written back over the member's files
+//! thus keeps both contents.
 //!
 //! # Call order
 //!
@@ -93,7 +97,7 @@ pub use crate::types::WriteId;
 pub(crate) use recover::{Anew, read_failed};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub(crate) use watermark::Membership;
-pub use watermark::is_encrypted;
+pub use watermark::{is_marks_link, is_plaintext, marks_link};
 pub use writer::{Claim, Progress, Writer, WriterStart};
 
 /// The WAL directory, relative to the data directory.
@@ -103,9 +107,11 @@ pub const WAL_DIR: &str = "member/wal";
 /// segments, so that WAL writes do not wait for it.
 pub const MARKS_FILE: &str = "member/wal/durable.marks";
 
-/// A second name of [`MARKS_FILE`] that sorts before all segments. A driver should make it a hard link to that file
-/// whenever the node has opened, so that a copy of the running member's files can be recovered. It is only read.
-pub const MARKS_LINK: &str = "member/wal/0000000000000000-0000000000000000.marks";
+/// The marker of a member that may have been wiped, which the node keeps beside its WAL.
+pub(crate) const ABSTENTION_FILE: &str = "member/wal/abstains";
+
+/// How the links to [`MARKS_FILE`] begin. With what follows, they sort before all segments.
+const LINK_PREFIX: &str = "member/wal/0000000000000000-0000000000000000.";
 
 /// The sector size assumed when detecting torn writes (contract, section 7).
 const SECTOR_BYTES: u64 = 512;

@@ -25,7 +25,7 @@ use super::sealed::header_overhead_bytes;
 use super::segment::{SegmentName, segments_of};
 use super::watermark::{WATERMARK_FILE_BYTES, Watermark, WatermarksRead, read_watermarks, watermark_file};
 use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
-use super::{MARKS_LINK, WAL_DIR, WalConfig};
+use super::{WAL_DIR, WalConfig, is_marks_link};
 
 pub(crate) use anew::Anew;
 use decryption::Decryption;
@@ -47,8 +47,8 @@ pub struct Recovery {
     released: Vec<SegmentName>,
     segments: Vec<(SegmentName, u64)>,
     watermarks: Option<WatermarksRead>,
-    /// The watermarks under their other name.
-    link: Option<WatermarksRead>,
+    /// The links to the watermark file.
+    links: Vec<String>,
     is_live_copy: bool,
     /// A gap among the segments. It is reported after the first header is read, because a rebuild needs its IDs.
     gap: Option<HaltReason>,
@@ -62,10 +62,10 @@ pub struct Recovery {
 
 #[derive(Debug)]
 enum RecoveryStage {
-    /// The link to the watermark file is being read.
-    Link,
     /// The watermark file is being read.
     Watermarks,
+    /// The link to these watermarks is being read.
+    Link(WatermarksRead),
     /// This one of the segments is read.
     Segment(usize, Box<SegmentReader>),
     /// Nothing is left to read; if no crash can have left the end as it is, why.
@@ -170,7 +170,7 @@ impl Recovery {
         let mut leftovers: Vec<FileName> = files.clone().filter(is_leftover).map(FileName::from).collect();
         leftovers.sort();
         let has_watermark_file = files.clone().any(|file| *file == *watermark_file());
-        let has_link = has_watermark_file && files.clone().any(|file| file == MARKS_LINK);
+        let links = files.clone().filter(|file| is_marks_link(file)).map(String::from).collect();
         let segments = segments_of(listing);
         let log = LogBuilder { decryption: Decryption::new(config.keyring.clone()), ..LogBuilder::default() };
         let mut recovery = Recovery {
@@ -179,17 +179,17 @@ impl Recovery {
             released: Vec::new(),
             segments,
             watermarks: None,
-            link: None,
+            links,
             is_live_copy: false,
             gap: None,
             log,
-            stage: if has_link { RecoveryStage::Link } else { RecoveryStage::Watermarks },
+            stage: RecoveryStage::Watermarks,
             asked: None,
             read_bytes: 0,
             total_bytes: 0,
         };
         if has_watermark_file {
-            recovery.total_bytes = WATERMARK_FILE_BYTES * (1 + u64::from(has_link));
+            recovery.total_bytes = WATERMARK_FILE_BYTES;
         }
         recovery.total_bytes += recovery.segments.iter().map(|(_, size_bytes)| size_bytes).sum::<u64>();
         if !has_watermark_file {
@@ -204,7 +204,7 @@ impl Recovery {
             return None;
         }
         let (file, range) = match &self.stage {
-            RecoveryStage::Link => (MARKS_LINK.into(), 0..WATERMARK_FILE_BYTES),
+            RecoveryStage::Link(watermarks) => (watermarks.link().into(), 0..WATERMARK_FILE_BYTES),
             RecoveryStage::Watermarks => (watermark_file(), 0..WATERMARK_FILE_BYTES),
             RecoveryStage::Segment(at, reader) => {
                 (self.segments[*at].0.file(), reader.next_range(self.config.read_bytes_max))
@@ -225,9 +225,9 @@ impl Recovery {
             self.check_owner(&bytes)?;
         }
         match &mut self.stage {
-            RecoveryStage::Link => {
-                (self.link, self.stage) = (read_watermarks(&bytes), RecoveryStage::Watermarks);
-                Ok(())
+            &mut RecoveryStage::Link(mut watermarks) => {
+                self.is_live_copy = read_watermarks(&bytes).is_some_and(|link| watermarks.rewind_to_copy(&link));
+                self.start_segments(watermarks)
             }
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
@@ -261,20 +261,37 @@ impl Recovery {
         matches!(self.stage, RecoveryStage::Done(..))
     }
 
+    /// Returns whether the files were copied while their member wrote to them. Reads only the watermarks.
+    pub(crate) fn is_live_copy(listing: &Listing, read: ReadFile<'_>) -> bool {
+        let watermarks_in = |file: &str| read_watermarks(&read(file, 0, WATERMARK_FILE_BYTES).ok()?);
+        let Some(mut watermarks) = watermarks_in(&watermark_file()) else { return false };
+        let link = watermarks.link();
+        let is_listed = listing.files.iter().any(|(file, _)| *file == link);
+        is_listed && watermarks_in(&link).is_some_and(|link| watermarks.rewind_to_copy(&link))
+    }
+
     /// Returns the bytes read so far and an upper bound on the total. The unused end of the last segment is not read.
     pub fn progress(&self) -> (u64, u64) {
         (self.read_bytes, self.total_bytes)
     }
 
     fn take_watermarks(&mut self, bytes: &Bytes) -> Result<(), HaltReason> {
-        let Some(mut watermarks) = read_watermarks(bytes) else {
+        let Some(watermarks) = read_watermarks(bytes) else {
             return Err(damaged(&watermark_file(), 0, "both durability watermark slots are corrupt"));
         };
         // Before any segment is read: damage may hide its key record, and must not start a repair with a wrong key.
         if let Some(Err(error)) = watermarks.newest.key.map(|key| self.config.keyring.get(key)) {
             return Err(HaltReason::Encryption { file: WAL_DIR.into(), offset: 0, error });
         }
-        self.is_live_copy = self.link.is_some_and(|link| watermarks.rewind_to_copy(&link));
+        if !self.links.contains(&watermarks.link()) {
+            return self.start_segments(watermarks);
+        }
+        self.total_bytes += WATERMARK_FILE_BYTES;
+        self.stage = RecoveryStage::Link(watermarks);
+        Ok(())
+    }
+
+    fn start_segments(&mut self, watermarks: WatermarksRead) -> Result<(), HaltReason> {
         self.watermarks = Some(watermarks);
         self.drop_released(watermarks.newest.first_segment);
         match self.check_names(&watermarks.newest) {
@@ -321,7 +338,11 @@ impl Recovery {
             self.log.begin(name);
         }
         let is_last = at + 1 == self.segments.len();
-        let watermark = self.watermarks.map(|watermarks| watermarks.newest);
+        // A gap in a live copy may be followed by records at any distance, all of which have to be zeroed.
+        let watermark = self.watermarks.map(|WatermarksRead { newest, is_rewound, .. }| match is_rewound {
+            true => Watermark { in_flight_bytes_max: u64::MAX, ..newest },
+            false => newest,
+        });
         let reader = SegmentReader::new(name, size_bytes, at == 0, is_last, watermark);
         self.stage = RecoveryStage::Segment(at, Box::new(reader));
     }
@@ -369,6 +390,7 @@ impl Recovery {
             newest: Watermark::default(),
             next_boot: 1,
             is_one_lost: false,
+            is_rewound: false,
         });
         let fresh = segments.is_empty();
         let recorded_state = self.log.hard_state;

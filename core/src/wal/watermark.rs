@@ -19,7 +19,7 @@ use crate::effect::FileName;
 use crate::encryption::KeyId;
 use crate::types::{LogIndex, Term};
 
-use super::{MARKS_FILE, NUMBER_MAX};
+use super::{LINK_PREFIX, MARKS_FILE, NUMBER_MAX};
 
 /// The offset of the second slot. It is on its own page, so that a torn write cannot affect both slots.
 const SLOT_STRIDE_BYTES: u64 = 4096;
@@ -205,6 +205,8 @@ pub(super) struct WatermarksRead {
     pub(super) next_boot: u64,
     /// Whether one slot was written but is invalid. It may have been the newer one.
     pub(super) is_one_lost: bool,
+    /// Whether `newest` has the position at which a copy of the running member began.
+    pub(super) is_rewound: bool,
 }
 
 /// Decodes the watermark file. Returns `None` if neither slot is valid.
@@ -219,15 +221,30 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let may_be_first = newest.durable.last_index == LogIndex(0);
     let is_unwritten = |slot: &[u8]| may_be_first && slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
     let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));
-    Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost })
+    Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost, is_rewound: false })
 }
 
-/// Returns whether the contents of [`MARKS_FILE`] are those of a member that encrypts its files.
-pub fn is_encrypted(marks: &[u8]) -> bool {
-    read_watermarks(marks).is_some_and(|read| read.newest.key.is_some())
+/// Returns whether the contents of [`MARKS_FILE`] are valid, and those of a member that does not encrypt its files.
+pub fn is_plaintext(marks: &[u8]) -> bool {
+    read_watermarks(marks).is_some_and(|read| read.newest.key.is_none())
+}
+
+/// Returns the name of the link to [`MARKS_FILE`], given that file's contents. A driver should create this hard link
+/// when the node has opened, and remove it at a shutdown, so that a copy of the running member can be recovered.
+pub fn marks_link(marks: &[u8]) -> Option<String> {
+    Some(read_watermarks(marks)?.link())
+}
+
+/// Returns whether `file` is the link of some boot.
+pub fn is_marks_link(file: &str) -> bool {
+    file.starts_with(LINK_PREFIX) && file.ends_with(".marks")
 }
 
 impl WatermarksRead {
+    pub(super) fn link(&self) -> String {
+        format!("{LINK_PREFIX}{}.marks", self.newest.boot)
+    }
+
     /// Compares the watermark file with `link`, its other name, and returns whether they were copied from a running
     /// member at different times. If so, and no peer can rebuild the member, only the earlier position is required.
     pub(super) fn rewind_to_copy(&mut self, link: &WatermarksRead) -> bool {
@@ -236,6 +253,7 @@ impl WatermarksRead {
         if is_copy && late.membership.is_some_and(|membership| !membership.is_repairable) {
             let Watermark { durable, first_segment, membership, .. } = early;
             self.newest = Watermark { durable, first_segment, membership, ..late };
+            self.is_rewound = true;
         }
         is_copy
     }

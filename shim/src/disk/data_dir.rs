@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
 use detcd_core::backup::etcdutl;
-use detcd_core::wal::{MARKS_FILE, MARKS_LINK};
 
 use super::durable;
 use super::etcd_files::has_stray_database;
@@ -165,18 +164,6 @@ impl DataDir {
             fs().remove_file(&file).map_err(refused("remove", &file))?;
         }
         sync_member(&self.path)
-    }
-
-    /// Makes [`MARKS_LINK`] a hard link to the durability watermark, unless it is one. Call it once the node has opened,
-    /// because recovery needs the link of a copy. The link need not be durable: every start restores it.
-    pub fn link_watermark(&self) -> io::Result<()> {
-        let (marks, link) = (self.path_of(MARKS_FILE), self.path_of(MARKS_LINK));
-        match fs().metadata(&link) {
-            Ok(linked) if linked.inode == fs().metadata(&marks)?.inode => return Ok(()),
-            Ok(_) => fs().remove_file(&link)?,
-            Err(_) => {}
-        }
-        fs().hard_link(&marks, &link)
     }
 
     /// Returns the full path of a file named relative to the data directory.

@@ -9,6 +9,7 @@ mod data_dir;
 pub(crate) mod durable;
 pub(crate) mod etcd_files;
 pub(crate) mod fs;
+pub(crate) mod marks_link;
 mod os;
 mod read_only;
 mod reclaim;

@@ -39,7 +39,7 @@ impl Recovery {
     /// in which the member may have acted. If the WAL's metadata is unreadable, the configured IDs are used; should
     /// those be wrong, the peers reject the member.
     pub(crate) fn anew(&self) -> Option<Anew> {
-        let WatermarksRead { newest: watermark, next_boot, is_one_lost } = self.watermarks?;
+        let WatermarksRead { newest: watermark, next_boot, is_one_lost, .. } = self.watermarks?;
         let (last, _) = self.segments.last()?;
         (!is_one_lost).then_some(Anew {
             owner: self.log.owner.unwrap_or((self.config.node_id, self.config.cluster_id)),

@@ -5,13 +5,16 @@
 
 use detcd_core::api::Request;
 use detcd_core::encryption::Keyring;
-use detcd_core::wal::{MARKS_FILE, MARKS_LINK};
+use detcd_core::wal::{MARKS_FILE, marks_link};
 use detcd_core::{Node, Trial};
 
 use super::cluster::{Cluster, ELECTION_TICKS, between, put};
 use super::damage::{Files, disk_of, files_of, kept_puts, key};
 use crate::faults::swarm::one_of;
-use crate::weather::nth;
+use crate::weather::{nth, permille};
+
+/// The offset up to which the copier has read a long segment when the writer overtakes it.
+const OVERTAKEN_AT: usize = 96 << 10;
 
 /// A sole member, and the number of its acknowledged puts.
 struct Source {
@@ -51,7 +54,8 @@ impl Source {
 /// Copies the files of a sole member between its writes, and starts it on that copy.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let cluster = Cluster::start(1, nth(draw, 0), |config| {
-        config.wal_segment_bytes = one_of(nth(draw, 1), &[2 << 10, 4 << 10, 32 << 10]);
+        config.wal_segment_bytes = one_of(nth(draw, 1), &[2 << 10, 4 << 10, 128 << 10]);
+        (config.wal_write_bytes_max, config.wal_writes_in_flight_max, config.request_bytes_max) = (1 << 10, 1, 1 << 10);
     })?;
     let mut source = Source { cluster, puts: 0 };
     source.write(between(nth(draw, 2), 1, 20), nth(draw, 3))?;
@@ -61,14 +65,19 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     for (number, (file, bytes)) in (10..).zip(copy.iter_mut().filter(|(file, _)| file.ends_with(".wal"))) {
         source.write(between(nth(draw, number), 0, 3), nth(draw, 3))?;
         *bytes = source.files().remove(file).ok_or(format!("{file} is removed without a checkpoint"))?;
+        // The writer may overtake the copier, by more than a crash can leave.
+        if bytes.len() > OVERTAKEN_AT && permille(nth(draw, 5), 300) {
+            source.write(500, nth(draw, 3))?;
+            bytes[OVERTAKEN_AT..].copy_from_slice(&source.files()[file][OVERTAKEN_AT..]);
+        }
     }
     source.write(between(nth(draw, 4), 1, 10), nth(draw, 3))?;
     let late = source.files()[MARKS_FILE].clone();
     source.restart()?;
     let next_boot = source.files()[MARKS_FILE].clone();
     let with = |link: &[u8], marks: &[u8]| {
-        let marks = [(MARKS_LINK, link), (MARKS_FILE, marks)].map(|(file, bytes)| (file.into(), bytes.into()));
-        copy.clone().into_iter().chain(marks).collect::<Files>()
+        let link = marks_link(marks).map(|name| (name, link.into()));
+        copy.clone().into_iter().chain(link).chain([(MARKS_FILE.into(), marks.into())]).collect::<Files>()
     };
     for (link, marks, what) in [(&late, &late, "an intact link"), (&early, &next_boot, "a link of an earlier boot")] {
         if source.starts_on(&with(link, marks)) {

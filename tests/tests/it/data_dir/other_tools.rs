@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use detcd_core::wal::{MARKS_FILE, MARKS_LINK};
+use detcd_core::wal::MARKS_FILE;
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, etcd, launch};
 use etcd_client::Client;
@@ -50,7 +50,7 @@ fn detcd<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> (
 /// put and records that in its watermark. Returns the copy, which must have the key `before`.
 fn copy_live(cluster: &Cluster, sort: impl Fn(&mut [PathBuf])) -> PathBuf {
     let (dir, copy) = (cluster.members()[0].data_dir(), cluster.folder().join("copy"));
-    wait_for("the link", || fs::metadata(dir.join(MARKS_LINK)).is_ok_and(|link| link.nlink() == 2));
+    wait_for("the link", || fs::metadata(dir.join(MARKS_FILE)).is_ok_and(|marks| marks.nlink() == 2));
     put(cluster, "before");
     let mut files: Vec<PathBuf> = files_in(cluster, "member/snap").chain(files_in(cluster, "member/wal")).collect();
     files.retain(|file| !has_extension(file, "tmp"));
@@ -76,17 +76,30 @@ fn replace_data(cluster: &mut Cluster, by: &Path) {
     fs::remove_dir_all(&dir).and_then(|()| fs::rename(by, &dir)).expect("it is replaced");
 }
 
-/// Contract, section 7.
+/// Contract, section 7. Some versions of kubeadm write the copy back over the member's files.
 #[test]
-fn a_sole_member_starts_on_a_copy_in_name_order_and_can_be_copied_again() {
+fn a_sole_member_starts_on_a_copy_in_name_order_also_if_that_is_written_over_its_files() {
     let mut cluster = sole_member(&[]);
-    for _ in 0..2 {
+    for way in ["replaced", "overwritten after a stop", "overwritten after a restart and a kill"] {
         let copy = copy_live(&cluster, <[PathBuf]>::sort);
-        assert!(detcd(["verify".as_ref(), copy.as_os_str()]).0);
-        replace_data(&mut cluster, &copy);
-        cluster.restart(0).expect("it starts on the copy");
-        assert!(has(&cluster, "before"));
-        assert!(cluster.members()[0].log().contains("a copy of a running member"));
+        let (is_intact, said) = detcd(["verify".as_ref(), copy.as_os_str()]);
+        assert!(is_intact && said.contains("it was copied while its member was running"), "{said}");
+        if way == "replaced" {
+            replace_data(&mut cluster, &copy);
+        } else {
+            if way.ends_with("kill") {
+                cluster.kill(0);
+                cluster.restart(0).expect("it starts");
+                cluster.kill(0);
+            } else {
+                cluster.terminate(0).expect("it stops");
+            }
+            let (from, to) = (copy.join("member"), cluster.members()[0].data_dir());
+            assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("cp runs").success());
+            fs::remove_dir_all(copy).expect("it is removed");
+        }
+        cluster.restart(0).expect(way);
+        assert!(has(&cluster, "before") && cluster.members()[0].log().contains("a copy of a running member"), "{way}");
     }
 }
 
@@ -99,7 +112,10 @@ fn a_copy_in_another_order_is_refused_with_a_command_that_recovers_it() {
     let log = cluster.members()[0].log();
     let command = log.split('`').find_map(|quoted| quoted.strip_prefix("detcd restore ")).expect("a command");
     let (is_done, said) = detcd(["restore"].into_iter().chain(command.split(' ').map(|word| word.trim_matches('\''))));
-    assert!(is_done && said.contains("\nwarning: ") && said.contains(" is damaged"), "{said}");
+    assert!(
+        is_done && said.contains("\nwarning: ") && said.contains("may lack acknowledged writes: it is damaged"),
+        "{said}"
+    );
     let restored = format!("{}.restored", cluster.members()[0].data_dir().display());
     replace_data(&mut cluster, restored.as_ref());
     cluster.restart(0).expect("it starts on the result");
