@@ -5,6 +5,7 @@
 //! limit, because etcd writes it only with the next entry. Among several members, the one with the most up-to-date log,
 //! by Raft's election rule, has every acknowledged write.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prost::Message;
@@ -22,6 +23,7 @@ use crate::fields::{BYTES, NUMBER, Tag, delimited, key, varint};
 use crate::input::Listing;
 use crate::log::{Entry, EntryKind};
 use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::state_machine::StateMachine;
 use crate::state_machine::alarm::Alarms;
 use crate::state_machine::record::Position;
@@ -143,8 +145,10 @@ fn import(
     let (known, log) = etcd.read_log()?;
     let mut store = Store::clone(&state.view().store);
     drop(state);
-    // What an etcd refused for an alarm has to be refused again.
-    known.alarms.iter().for_each(|alarm| store.alarms.activate(*alarm));
+    // What an etcd refused for an alarm has to be refused again. The database of 3.4 may already lack an alarm that
+    // the WAL disarms, because that version records the applied index only with a change of a key or a user.
+    let disarmed = known.minor_version.is_some_and(|minor| minor < 5).then(|| disarmed_alarms(&log.entries));
+    known.alarms.iter().copied().chain(disarmed.into_iter().flatten()).for_each(|alarm| store.alarms.activate(alarm));
     let auth_offset = store.auth.revision() - known.auth_revision;
     let mut replay = Replay::new(store, known.minor_version);
     for entry in &log.entries {
@@ -163,6 +167,18 @@ fn import(
     store.alarms = Alarms::default();
     bump_revision(&mut store, revisions).map_err(StoppedEtcdError::Store)?;
     Ok(BroughtIn { state: StateMachine::from_store(store), last: log.last, warnings })
+}
+
+/// Returns the alarms that must have been active before `entries`, because these disarm them without raising them.
+fn disarmed_alarms(entries: &[Entry]) -> Vec<(i32, NodeId)> {
+    let requests = entries.iter().filter(|entry| entry.kind == EntryKind::Normal);
+    let mut first_actions = BTreeMap::new();
+    for alarm in requests.filter_map(|entry| pb::InternalRaftRequest::decode(entry.data.clone()).ok()?.alarm) {
+        if alarm.action() != AlarmAction::Get {
+            first_actions.entry((alarm.alarm, NodeId(alarm.member_id))).or_insert(alarm.action());
+        }
+    }
+    first_actions.into_iter().filter(|(_, action)| *action == AlarmAction::Deactivate).map(|(alarm, _)| alarm).collect()
 }
 
 /// Replaces a plaintext password in `request` by its hash. etcd 3.4 hashes passwords, even empty ones, only when it

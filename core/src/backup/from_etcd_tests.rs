@@ -71,6 +71,17 @@ fn a_plaintext_password_is_replaced_by_its_hash_or_refused() {
 }
 
 #[test]
+fn an_alarm_was_active_if_the_wal_disarms_it_before_raising_it() {
+    use AlarmAction::{Activate, Deactivate, Get};
+    let entries =
+        [(Get, 1), (Activate, 2), (Deactivate, 1), (Deactivate, 2), (Activate, 1)].map(|(action, member_id)| {
+            let alarm = pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Nospace.into() };
+            entry(pb::InternalRaftRequest { alarm: Some(alarm), ..Default::default() }.encode_to_vec())
+        });
+    assert_eq!(disarmed_alarms(&entries), [(pb::AlarmType::Nospace.into(), NodeId(1))]);
+}
+
+#[test]
 fn a_short_lease_lives_as_long_as_etcd_lets_it() {
     let grant = pb::InternalRaftRequest {
         lease_grant: Some(pb::LeaseGrantRequest { id: 7, ttl: 1 }),

@@ -20,8 +20,10 @@ use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
 
 /// How to make an etcd apply its own WAL for good. A restart is not enough: 3.4 records the applied index only with a
 /// change of a key or a user.
-pub(super) const FLUSH_ADVICE: &str =
-    "start a quorum of that cluster again, put or delete one key, stop it with SIGTERM, and restore again";
+pub(super) const FLUSH_ADVICE: &str = concat!(
+    "start a quorum of that cluster again, change one key (during an alarm, delete one), ",
+    "stop it with SIGTERM, and restore again"
+);
 
 /// The reason why a backup cannot be restored. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,10 +9,12 @@ use super::from_etcd::{StoppedEtcd, StoppedEtcdError};
 use super::inspect::Inspected;
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, auth_scalars, each};
+use crate::input::Listing;
 use crate::log::EntryKind;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{MemberAction, MemberChange};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
+use crate::wal::{ABSTENTION_FILE, ReadFile, Recovery};
 
 /// The data directory of a stopped detcd or etcd member, as a candidate for a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +38,15 @@ impl Source {
         let (view, owner) = (&newest.view, found.log.owner);
         let members = view.members().cloned().collect();
         Source { owner, incarnation: view.founding(), last: (newest.term, view.applied()), members }
+    }
+
+    /// Returns why a detcd data directory may lack entries that its member acknowledged, although it is not damaged.
+    pub fn doubt(listing: &Listing, read: ReadFile<'_>) -> Option<&'static str> {
+        if Recovery::is_live_copy(listing, read) {
+            return Some("it was copied while its member was running");
+        }
+        let abstains = listing.files.iter().any(|(file, _)| file == ABSTENTION_FILE);
+        abstains.then_some("its member may have been wiped, and has not caught up since")
     }
 
     /// Describes an etcd data directory.

@@ -1,6 +1,6 @@
 //! Picks the newest of several members' data directories, and tells whether it has every acknowledged write.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::Source;
@@ -9,8 +9,8 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 
 /// The directories that have been read so far, and what was read from the newest one.
 pub(super) struct Selection<T> {
-    /// The members whose logs are known in full.
-    compared: BTreeSet<NodeId>,
+    /// The members whose logs are intact, with the term of their last entry.
+    compared: BTreeMap<NodeId, Term>,
     /// The first directory with a cluster incarnation ID, or else with a cluster ID.
     reference: Option<(PathBuf, Source)>,
     newest: Option<Selected<T>>,
@@ -25,7 +25,7 @@ pub(super) struct Selected<T> {
 
 impl<T> Selection<T> {
     pub(super) fn new() -> Selection<T> {
-        Selection { compared: BTreeSet::new(), reference: None, newest: None }
+        Selection { compared: BTreeMap::new(), reference: None, newest: None }
     }
 
     /// Adds a directory. One that is not intact may lack entries that its member acknowledged.
@@ -43,7 +43,7 @@ impl<T> Selection<T> {
             if self.reference.as_ref().is_none_or(|(_, other)| other.incarnation == 0) {
                 self.reference = Some((dir.into(), source.clone()));
             }
-            self.compared.extend(is_intact.then_some(id));
+            self.compared.extend(is_intact.then_some((id, source.last.0)));
         }
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
         let rank = |source: &Source| (source.last, source.owner);
@@ -57,17 +57,19 @@ impl<T> Selection<T> {
     ///
     /// # Panics
     /// Panics if no directory was added.
-    pub(super) fn finish(self) -> (Selected<T>, Option<String>) {
+    pub(super) fn finish(mut self) -> (Selected<T>, Option<String>) {
         let newest = self.newest.expect("there is a directory");
+        // Term 1 has no leader. A log that ends there may be that of a wiped member, which has bootstrapped again.
+        self.compared.retain(|_, term| *term > Term(1) || *term == newest.source.last.0);
         let voters = || newest.source.members.iter().filter(|member| !member.is_learner);
         let own = newest.source.owner.map(|(id, _)| id.0);
-        let missing = || voters().filter(|member| !self.compared.contains(&NodeId(member.id)));
+        let missing = || voters().filter(|member| !self.compared.contains_key(&NodeId(member.id)));
         let others: Vec<_> = missing().filter(|member| Some(member.id) != own).collect();
         let is_covered = self.compared.len() > 1 && missing().count() <= voters().count() / 2;
         let warning = (!is_covered && !others.is_empty()).then(|| {
             format!(
                 "the other members ({}) may have acknowledged newer writes, or may still be running; stop them, and \
-                 give their data directories, too",
+                 give their intact data directories, too",
                 names(others)
             )
         });
@@ -143,6 +145,13 @@ mod tests {
             let warning = select(sources).expect("they are of one cluster").1.unwrap_or_default();
             assert_eq!(warning.split(['(', ')']).nth(1).unwrap_or_default(), expected, "{given:?} of {voters}");
         }
+    }
+
+    #[test]
+    fn a_member_that_has_only_bootstrapped_does_not_count_towards_the_quorum() {
+        let warns =
+            |term| select([(source(1, 3, (term, 7)), true), (source(2, 3, (1, 3)), true)]).map(|it| it.1.is_some());
+        assert_eq!([2, 1].map(warns), [Ok(true), Ok(false)]);
     }
 
     #[test]

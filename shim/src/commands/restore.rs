@@ -105,7 +105,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
         return Err(format!("--wal-dir: {} is not empty", wal.display()));
     }
     args.check_sources()?;
-    let is_encrypted = args.sources().any(|(dir, wal_dir)| encryption::is_encrypted(dir, wal_dir));
+    let is_encrypted = args.sources().any(|(dir, wal_dir)| encryption::may_be_encrypted(dir, wal_dir));
     let keys = Keys::load(Host::start(), config.encryption.as_ref(), is_encrypted)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
     let node = config.node_config(0);
@@ -157,10 +157,12 @@ pub(crate) fn advice_for_damage(config: &Config) -> String {
         Some(KeySource::Command(_)) => " --encryption-key-command COMMAND".into(),
         None => String::new(),
     };
+    let without = if config.wal_dir.is_some() { ", without --wal-dir" } else { "" };
     format!(
         "The disk is faulty, or the directory is a copy that was made while its member was running. If other members \
          have the data, replace this one. Otherwise, recover what is intact with `detcd restore {dir} --data-dir {new} \
-         --name {name} --initial-cluster {cluster} --initial-advertise-peer-urls {urls}{keys}`, and start on {new}"
+         --name {name} --initial-cluster {cluster} --initial-advertise-peer-urls {urls}{keys}`, and start on {new}\
+         {without}"
     )
 }
 
@@ -199,10 +201,9 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
             selection.add(path, source.map_err(cannot_restore(path))?, true, Contents::Etcd(dir))?;
         } else if dir.holds_member() {
             let examined = Examined::read(&dir, keyring).map_err(cannot_restore(path))?;
-            warnings.extend(examined.problem.iter().map(|problem| {
-                format!("{} is damaged, and its newest writes may be missing: {}", path.display(), problem.describe())
-            }));
-            let (source, is_intact) = (Source::of_member(&examined.found), examined.problem.is_none());
+            let loss = examined.loss();
+            let (source, is_intact) = (Source::of_member(&examined.found), loss.is_none());
+            warnings.extend(loss.map(|why| format!("{} may lack acknowledged writes: {why}", path.display())));
             selection.add(path, source, is_intact, Contents::Detcd(Box::new(examined)))?;
         } else {
             return Err(cannot_restore(path)("the directory contains no etcd data"));

@@ -53,6 +53,8 @@ pub struct Verified {
 pub(super) struct Examined {
     pub(super) found: Inspected,
     pub(super) problem: Option<Problem>,
+    /// Why it may lack acknowledged writes even without damage.
+    doubt: Option<&'static str>,
 }
 
 impl Examined {
@@ -69,7 +71,19 @@ impl Examined {
             (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
             (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown),
         };
-        Ok(Examined { found, problem })
+        let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
+        Ok(Examined { found, problem, doubt })
+    }
+
+    /// Returns why the recoverable state may lack writes that the member has acknowledged, if it may.
+    pub(super) fn loss(&self) -> Option<String> {
+        let Some(problem) = &self.problem else { return self.doubt.map(String::from) };
+        let applied = self.found.newest.as_ref().map(|newest| newest.view.applied()).unwrap_or_default();
+        let last = self.found.log.parts.iter().filter_map(|part| part.entries.last()).map(|entry| entry.index).max();
+        let gap = last
+            .filter(|last| *last > applied)
+            .map(|last| format!("; its WAL reaches entry {last}, but nothing after entry {applied} can be recovered"));
+        Some(format!("it is damaged: {}{}", problem.describe(), gap.unwrap_or_default()))
     }
 }
 
@@ -98,8 +112,8 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     let (mut selection, mut reports, mut is_undamaged) = (Selection::new(), Vec::new(), true);
     for (path, dir) in paths.into_iter().zip(&dirs) {
         let examined = Examined::read(dir, &keyring).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-        let (is_intact, at) = (examined.problem.is_none(), reports.len());
-        is_undamaged &= is_intact;
+        let (is_intact, at) = (examined.loss().is_none(), reports.len());
+        is_undamaged &= examined.problem.is_none();
         reports.push(if is_alone { String::new() } else { format(Report::new(path, &examined)) });
         selection.add(path, Source::of_member(&examined.found), is_intact, (at, examined))?;
     }

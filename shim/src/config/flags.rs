@@ -115,7 +115,7 @@ flags! {
     "enable-grpc-gateway", "true", "Enable the JSON-over-HTTP gateway to the gRPC API";
     "enable-console", "false",
         "Serve the web console at /console/ on the client URLs, and keep the statistics for it and for `detcd top`. \
-         Pages of other origins can then call the JSON gateway only if --cors names them";
+         Pages of other origins can then call the client port only if --cors names them";
 
     "auto-compaction-mode", "periodic",
         "How to interpret --auto-compaction-retention: 'periodic' (by time) or 'revision' (by number of revisions)";

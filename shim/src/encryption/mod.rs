@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, KeyId, Keyring, MasterKey};
 use detcd_core::{Input, wal};
 use prometheus::IntCounter;
@@ -17,6 +18,7 @@ use self::format::Appearance;
 pub use self::source::KeySource;
 use crate::config::Config;
 use crate::disk::fs::fs;
+use crate::disk::wal_dir::{holds_checkpoint, holds_wal};
 use crate::runtime::calls::Calls;
 use crate::runtime::host::Host;
 
@@ -60,6 +62,12 @@ impl EncryptionConfig {
                 appearance == Appearance::Message && !is_encrypted && matches!(self.source, KeySource::Command(_))
             }
         };
+        if appearance == Appearance::Message && !is_suspect && matches!(occasion, Occasion::Start { .. }) {
+            tracing::warn!(
+                "next-step" = "check that it is no error message, keep a copy, and change to a random key",
+                "the encryption key is text"
+            );
+        }
         if is_suspect {
             return Err(self.source.error(
                 "the new key is text, such as an error message, and not random; nothing was encrypted with it. Check \
@@ -95,7 +103,7 @@ impl Keys {
     /// Loads a member's keys on a thread of their own, which does not hold up the exit of the process.
     pub(crate) async fn load_in_background(host: &Host, member: &Config) -> Result<Keys, String> {
         let Some(config) = member.encryption.clone() else { return Keys::load(host.clone(), None, false) };
-        let is_encrypted = is_encrypted(&member.data_dir, member.wal_dir.as_deref());
+        let is_encrypted = may_be_encrypted(&member.data_dir, member.wal_dir.as_deref());
         let ((sender, loaded), own) = (tokio::sync::oneshot::channel(), host.clone());
         let load = async move { drop(sender.send(Keys::load(own, Some(&config), is_encrypted))) };
         host.dedicated("keys", load).map_err(|error| error.to_string())?;
@@ -114,11 +122,13 @@ impl Keys {
     }
 }
 
-/// Returns whether a data directory belongs to a member that encrypts its files.
-pub(crate) fn is_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
-    let marks = data_dir.join(wal::MARKS_FILE);
-    let marks = wal_dir.zip(marks.file_name()).map(|(dir, name)| dir.join(name)).unwrap_or(marks);
-    fs().read(&marks).is_ok_and(|marks| wal::is_encrypted(&marks))
+/// Returns whether a directory has detcd's data, and no valid watermark says that it is plaintext.
+pub(crate) fn may_be_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+    let wal_dir = wal_dir.map_or_else(|| data_dir.join(wal::WAL_DIR), Path::to_path_buf);
+    match fs().read(&wal_dir.join(Path::new(wal::MARKS_FILE).file_name().expect("it has a name"))) {
+        Ok(marks) => !wal::is_plaintext(&marks),
+        Err(_) => holds_checkpoint(data_dir) || holds_wal(&wal_dir) && !fs().exists(&data_dir.join(DATABASE)),
+    }
 }
 
 /// Passes each new active key to a running node. This blocks, so it needs a dedicated thread.

@@ -32,6 +32,8 @@ pub struct Report<'a> {
     pub found: &'a Inspected,
     /// The problem found, if any.
     pub problem: Option<Problem>,
+    /// Why it may lack acknowledged writes even without damage.
+    pub doubt: Option<&'static str>,
     /// The path of the backup, if one was saved.
     pub saved: Option<&'a Path>,
     /// Whether it is the newest of the directories that were given.
@@ -88,8 +90,8 @@ fn listed(things: impl IntoIterator<Item = String>) -> String {
 
 impl<'a> Report<'a> {
     /// Creates the report on a directory of which no backup was saved.
-    pub(super) fn new(dir: &'a Path, Examined { found, problem }: &'a Examined) -> Report<'a> {
-        Report { dir, found, problem: problem.clone(), saved: None, is_newest: false, warning: None }
+    pub(super) fn new(dir: &'a Path, Examined { found, problem, doubt }: &'a Examined) -> Report<'a> {
+        Report { dir, found, problem: problem.clone(), doubt: *doubt, saved: None, is_newest: false, warning: None }
     }
 
     /// The member whose directory it is, as far as that is known.
@@ -165,6 +167,9 @@ impl<'a> Report<'a> {
             }
             Some(problem) => line("damaged", problem.describe()),
         }
+        if let Some(doubt) = self.doubt {
+            line("incomplete", format!("it may lack acknowledged writes: {doubt}"));
+        }
         if let Some(Problem::Repairable(_)) = self.problem {
             line("repair", "a member started on this directory will fetch the lost data from its peers".to_owned());
         }
@@ -235,7 +240,7 @@ impl<'a> Report<'a> {
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
             "saved": self.saved, "directory": self.dir.display().to_string(), "newest": self.is_newest,
-            "warning": self.warning,
+            "warning": self.warning, "incomplete": self.doubt,
         })
     }
 }
@@ -250,7 +255,7 @@ mod tests {
     #[test]
     fn each_kind_of_damage_is_told_with_its_place_and_what_becomes_of_it() {
         let found = inspect(&Listing::default(), &Default::default(), &|_, _, _| Err(DiskError::NoSpace));
-        let examined = Examined { found, problem: None };
+        let examined = Examined { found, problem: None, doubt: None };
         let report = |problem| Report { problem: Some(problem), ..Report::new(Path::new("m1.etcd"), &examined) };
         let damage = HaltReason::Damaged { file: "f".into(), offset: 7, what: "it is torn".into() };
         let refused = report(Problem::Refused(damage.clone()));

@@ -209,7 +209,7 @@ fn an_old_etcd_is_imported_after_rejected_requests_or_after_following_the_advice
     succeeds(&old, "--user root:first role grant-permission missing read b a");
     old.kill(0);
     if let Err(said) = import(&old) {
-        assert!(said.contains("put or delete one key, stop it with SIGTERM"), "{said}");
+        assert!(said.contains("change one key"), "{said}");
         old.restart(0).expect("etcd starts again");
         assert!(succeeds(&old, "--user root:first put k again"));
         old.terminate(0).expect("it stops");
