@@ -164,7 +164,8 @@ pub trait Service: Send + Sync + 'static {
 
     /// Returns whether a client may keep its connection although it has read nothing of a non-gRPC response for
     /// [`STALL_TIMEOUT`](crate::limits::STALL_TIMEOUT). Asked again after each such period. Socket buffers are large,
-    /// so a client that reads slowly can look stalled for minutes.
+    /// so a client that reads slowly can look stalled for minutes. If so, an HTTP/1 connection also stays open after
+    /// its last response until the client closes it.
     fn waits_for_slow_readers(&self) -> bool {
         false
     }

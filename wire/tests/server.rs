@@ -674,16 +674,21 @@ async fn a_stalled_reader_stays_connected_for_as_long_as_the_service_waits_for_i
 #[tokio::test(start_paused = true)]
 async fn input_after_the_last_response_is_discarded_until_the_client_is_done_or_the_server_stops() {
     const LAST: &str = "GET /large HTTP/1.1\r\nconnection: close\r\n\r\n";
+    // For this request, the service does not wait for slow readers.
+    const IMPATIENT: &str = "GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n";
     // The request, the milliseconds between writes and until the server stops, and the second in which a write fails.
     for (request, pause_ms, stop_ms, expected) in [
         (LAST, 30_000, u128::MAX, 630),
         ("GET /upgrade HTTP/1.1\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n", 30_000, u128::MAX, 630),
         (LAST, 80_000, u128::MAX, 80),
         (LAST, 300, 10_000, 11),
+        (IMPATIENT, 300, u128::MAX, 1),
         ("GET / HTTP/1.1\r\nno header\r\n\r\n", 300, u128::MAX, 1),
         ("POST /mirror HTTP/1.1\r\ncontent-length: 5\r\n\r\n", 300, 0, 2),
     ] {
         let served = Served::new();
+        let waits = request != IMPATIENT && !request.contains("upgrade");
+        served.server.service().waits_for_slow_readers.store(waits, Ordering::SeqCst);
         let (mut client, _task) = served.dial(1 << 20);
         let begun = tokio::time::Instant::now();
         let mut bytes = request.as_bytes();

@@ -177,7 +177,8 @@ where
     };
     let http1::Parts { io: begun, read_buf, .. } = connection.into_parts();
     let mut begun = begun.into_inner();
-    if served.is_err() || is_stopping {
+    // A long linger holds a connection, of which a service such as a liveness probe's may have few.
+    if served.is_err() || is_stopping || upgrade.get().is_none() && !server.service.waits_for_slow_readers() {
         linger(begun, std::future::ready(())).await;
         return served;
     }
