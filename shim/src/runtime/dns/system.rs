@@ -21,6 +21,8 @@ const NDOTS_MAX: usize = 15;
 /// three records, and does not mark the reply as truncated.
 const UDP_BYTES_MAX: u16 = 1_232;
 const HEADER_BYTES: usize = 12;
+/// How long a list of addresses that is already usable may wait for its completion.
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Resolves names as `/etc/nsswitch.conf`, `/etc/hosts` and `/etc/resolv.conf` say at the time of each call.
 pub(crate) struct System;
@@ -33,7 +35,7 @@ impl NameService for System {
             names.iter().any(|name| name.eq_ignore_ascii_case(host.trim_end_matches('.')))
         };
         if addresses.len() > 1 && !is_listed(&addresses[0]) {
-            Client::of_system().complete(host, &mut addresses);
+            Client::of_system().complete(host, &mut addresses, COMPLETION_TIMEOUT);
         }
         Ok(addresses)
     }
@@ -71,7 +73,7 @@ pub(super) fn names_in_hosts_file(text: &str, address: IpAddr) -> Vec<String> {
 }
 
 /// A DNS stub resolver, with the settings of resolv.conf(5).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Client {
     pub servers: Vec<SocketAddr>,
     pub timeout: Duration,
@@ -80,6 +82,8 @@ pub(super) struct Client {
     attempts: u32,
     only_tcp: bool,
     rotates: bool,
+    /// When to give up all queries.
+    deadline: Option<Instant>,
 }
 
 impl Client {
@@ -105,6 +109,7 @@ impl Client {
             attempts: config.attempts.max(1),
             only_tcp: config.use_vc,
             rotates: config.rotate,
+            deadline: None,
         }
     }
 
@@ -117,13 +122,15 @@ impl Client {
     }
 
     /// Adds the addresses of `host` that a name server may have left out of its reply to the C library. Only a list of
-    /// several can have been cut, and a reply with none of them shows that they came from another source.
-    pub(super) fn complete(&self, host: &str, addresses: &mut Vec<SocketAddr>) {
+    /// several can have been cut, and a reply with none of them shows that they came from another source. It gives up
+    /// after about `timeout`, of which one server may take a quarter.
+    pub(super) fn complete(&self, host: &str, addresses: &mut Vec<SocketAddr>, timeout: Duration) {
+        let client = Client { timeout: timeout / 4, deadline: Some(Instant::now() + timeout), ..self.clone() };
         for (kind, is_ipv4) in [(TYPE::A, true), (TYPE::AAAA, false)] {
             if addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).count() < 2 {
                 continue;
             }
-            let found = self.search(host, kind, |data| match data {
+            let found = client.search(host, kind, |data| match data {
                 RData::A(a) => Some(SocketAddr::from((Ipv4Addr::from(a.address), 0))),
                 RData::AAAA(aaaa) => Some(SocketAddr::from((Ipv6Addr::from(aaaa.address), 0))),
                 _ => None,
@@ -183,6 +190,7 @@ impl Client {
         let first = if self.rotates { ROTATIONS.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let mut failure = io::Error::other("no name server is configured");
         for server in (0..self.attempts).flat_map(|_| 0..count).map(|turn| self.servers[(first + turn) % count]) {
+            self.deadline.map(time_until).transpose()?;
             match self.ask(server, &question).and_then(|reply| records(reply, pick)) {
                 Ok(records) => return Ok(records),
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {

@@ -232,10 +232,21 @@ fn a_list_of_addresses_is_completed_if_it_came_from_dns() {
     let client = client(&[name_server(|_| {})]);
     let completed = |known: &[u8]| {
         let mut addresses = known.iter().map(|last| SocketAddr::from(([0, 0, 0, *last], 0))).collect();
-        client.complete("many", &mut addresses);
+        client.complete("many", &mut addresses, Duration::from_secs(60));
         addresses.len()
     };
     assert_eq!([completed(&[3, 1]), completed(&[8, 9]), completed(&[1])], [3, 2, 1]);
+}
+
+#[test]
+fn a_completion_asks_no_more_once_its_time_is_over() {
+    let silent = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let client = client(&[silent.local_addr().expect("an address"); 100]);
+    let mut addresses = [1, 2].map(|last| SocketAddr::from(([0, 0, 0, last], 0))).to_vec();
+    client.complete("many", &mut addresses, Duration::from_millis(40));
+    silent.set_nonblocking(true).expect("a socket");
+    let queries = std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok()).count();
+    assert!(queries <= 5 && addresses.len() == 2, "{queries}");
 }
 
 #[test]
