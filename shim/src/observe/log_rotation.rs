@@ -22,7 +22,7 @@ use crate::runtime::host::Host;
 
 /// The form of the time in a rotated file's name, with 0 for each digit. Such times sort as text.
 const STAMP: &str = "0000-00-00T00-00-00.000";
-/// How often the cleanup runs without a rotation: files age, and what failed may work later.
+/// How often files are deleted without a rotation: they age, and what failed may work later.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The settings of `--log-rotation-config-json`.
@@ -152,16 +152,19 @@ fn stamp(time: OffsetDateTime) -> String {
 
 /// Cleans up now, after each rotation and periodically, until the log file is dropped. Logs a lasting failure once.
 fn keep_clean(path: &Path, rotation: Rotation, woken: &mpsc::Receiver<()>) {
-    let mut reported = None;
+    let (mut reported, mut due) = (None, rotation);
     loop {
-        let failure = clean_up(path, rotation, OffsetDateTime::now_utc()).err().map(|error| error.to_string());
+        let failure = clean_up(path, due, OffsetDateTime::now_utc()).err().map(|error| error.to_string());
         if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
             tracing::warn!(path = %path.display(), %error, "failed to compress or delete rotated log files");
         }
         reported = failure;
-        if woken.recv_timeout(CLEANUP_INTERVAL) == Err(mpsc::RecvTimeoutError::Disconnected) {
-            return;
-        }
+        due = match woken.recv_timeout(CLEANUP_INTERVAL) {
+            Ok(()) => rotation,
+            // A compression that does not fit would fill the disk again each time.
+            Err(mpsc::RecvTimeoutError::Timeout) => Rotation { compresses: false, ..rotation },
+            Err(mpsc::RecvTimeoutError::Disconnected) => return,
+        };
     }
 }
 
