@@ -53,6 +53,7 @@ export function setToken(token?: string) {
   dispatchEvent(new Event("session"));
 }
 
+export const SUSPENDED = "The session was interrupted.";
 let isSuspended = false;
 
 /** Holds back the calls of a page whose session has ended. Each would be refused and audited. */
@@ -61,8 +62,7 @@ export function setSuspended(suspended: boolean) {
 }
 
 async function post(path: string, body: string, signal: AbortSignal): Promise<Response> {
-  if (isSuspended && !["session", "v3/auth/authenticate"].includes(path))
-    throw new Error("The session was interrupted.");
+  if (isSuspended && !["session", "v3/auth/authenticate"].includes(path)) throw new Error(SUSPENDED);
   const token = sessionStorage.getItem("token");
   const headers = { "Detcd-Console": "1", ...(token && { Authorization: token }) };
   const response = await fetch(`api/${path}`, { method: "POST", headers, body, signal }).catch(noResponse);

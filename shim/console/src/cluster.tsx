@@ -1,6 +1,6 @@
 // The Cluster page, and the banner that all pages share.
 
-import { type Client, type Polled, call, usePoll } from "./api";
+import { type Client, type Polled, call, usePoll, SUSPENDED } from "./api";
 import { visible } from "./bytes";
 import { Charts } from "./charts";
 import { WARNING_SHARE, memoryShare, nameOf, percent, problems } from "./problems";
@@ -55,9 +55,10 @@ export const useCluster = () =>
   }, 1000);
 
 export function Banner({ cluster: { data, error } }: { cluster: Polled<Cluster> }) {
-  const found = error
-    ? [{ isSevere: true, what: "The state of the cluster is unknown.", advice: error }]
-    : data && problems(data);
+  const found =
+    error && error !== SUSPENDED
+      ? [{ isSevere: true, what: "The state of the cluster is unknown.", advice: error }]
+      : data && problems(data);
   return found?.length ? (
     <div class="banner" role="alert" aria-label="Problems">
       {found.map(({ isSevere, what, advice }) => (

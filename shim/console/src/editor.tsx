@@ -22,6 +22,8 @@ interface Conflict {
   key: Bytes;
   current?: KeyValue;
   value: Bytes;
+  /** Whether an earlier write was not confirmed. */
+  mayApply: boolean;
 }
 
 /** Makes the writes of one draft, and keeps what became of them. */
@@ -38,7 +40,7 @@ function useWrite(draft: Draft, onWritten: (key: Bytes) => void) {
       const base = conflict?.key === key ? conflict.current : draft.base;
       const { succeeded, current } = await compareAndWrite(key, base, draft.action === "Delete" ? null : value);
       if (succeeded) onWritten(key);
-      else setConflict({ key, current, value });
+      else setConflict({ key, current, value, mayApply });
     } catch (error) {
       setError((error as Error).message);
       if (error instanceof UnknownOutcome) setMayApply(true);
@@ -84,11 +86,11 @@ export function Editor({ name, draft, onClose }: { name: Bytes; draft: Draft; on
         </label>
       )}
       {typed && <ValueField {...typed} />}
-      {conflict && <ConflictNotice {...conflict} mayApply={mayApply} />}
+      {conflict && <ConflictNotice {...conflict} isLatest={!error} />}
       {!conflict && !typed && <Diff from={atob(draft.base?.value ?? "")} to={draft.value} />}
       {losesLease && <Alert>This key had a lease. It will be written without one, and will never expire.</Alert>}
       {broken && <Alert>This is not valid JSON, so it was not saved. {broken.why}</Alert>}
-      <Alert>{mayApply && !conflict ? <Unconfirmed action={draft.action} error={error} /> : error}</Alert>
+      <Alert>{mayApply && (error || !conflict) ? <Unconfirmed action={draft.action} error={error} /> : error}</Alert>
       <div class="row">
         {/* Each button has its own place, so that a double click cannot confirm a warning. */}
         <button class="primary" disabled={isBusy || !!conflict}>
@@ -152,13 +154,15 @@ const Unconfirmed = ({ action, error }: { action: string; error: string }) => (
   </>
 );
 
-function ConflictNotice({ current, value, mayApply }: Conflict & { mayApply: boolean }) {
+function ConflictNotice({ current, value, mayApply, isLatest }: Conflict & { isLatest: boolean }) {
+  const outcome = mayApply
+    ? "Your unconfirmed attempt may have been applied; this one was not."
+    : "Nothing was changed.";
   return (
     <>
       <Alert>
         Conflict: the key was {current ? `written at revision ${current.mod_revision}` : "deleted"}.{" "}
-        {mayApply ? "Your unconfirmed attempt may have been applied; this one was not." : "Nothing was changed."} Your
-        write would now make this difference:
+        {isLatest && outcome} Your write would now make this difference:
       </Alert>
       <Diff from={atob(current?.value ?? "")} to={value} />
     </>

@@ -78,7 +78,7 @@ function Frame({ signOut }: { signOut: () => void }) {
             <>
               {!active && <Login onCancel={session.data ? () => askPassword(undefined) : undefined} />}
               {owner && (
-                <div key={JSON.stringify(owner)} class={active ? "stack" : ""} hidden={!active}>
+                <div key={owner.user} class={active ? "stack" : ""} hidden={!active}>
                   <Page name={current} query={query} isRoot={owner.root} />
                 </div>
               )}

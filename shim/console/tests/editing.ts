@@ -128,6 +128,20 @@ test("each write whose response is lost says that it may apply, and a retry does
   assert.equal(await region("Versions").getByRole("button").count(), 4);
 });
 
+test("a save that is forced after a conflict says that it may apply if its response is lost", async () => {
+  await edit("/forced", "old");
+  await field.fill("mine");
+  await client.put("/forced", "theirs");
+  await click("Save");
+  await warning("Nothing was changed").waitFor();
+  await page.route("**/kv/txn", (route) => route.fetch().then(() => route.abort("connectionreset")), { times: 1 });
+  await click("Save anyway");
+  await warning("may still apply").waitFor();
+  assert.equal(await warning(/Nothing was changed|this one was not/).count(), 0);
+  await finish("Save anyway");
+  assert.equal(await stored("/forced"), "mine");
+});
+
 test("a rejected save does not say that it may apply, but a proxy's timeout does", async () => {
   await edit("/large", "small");
   await field.fill("x".repeat(1_600_000));
