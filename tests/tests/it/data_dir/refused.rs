@@ -99,7 +99,11 @@ fn flip_a_bit(path: &Path, offset: u64) {
 #[test]
 fn the_data_of_an_etcd_is_called_what_it_is() {
     let cluster = stopped_member(true);
-    std::fs::write(cluster.members()[0].data_dir().join("member/snap/db"), "bbolt").expect("the folder is there");
+    let dir = cluster.members()[0].data_dir();
+    std::fs::write(dir.join("member/snap/db"), "bbolt").expect("the folder is there");
+    let line = refusal(&cluster, cluster.members()[0].arguments());
+    assert!(line.contains("member/snap/db is an etcd database in a detcd data directory; nothing was"), "{line}");
+    std::fs::remove_file(dir.join(detcd_core::wal::MARKS_FILE)).expect("only detcd has it");
     let line = refusal(&cluster, cluster.members()[0].arguments());
     assert!(line.contains(" is an etcd data directory; nothing was written"), "{line}");
 }
