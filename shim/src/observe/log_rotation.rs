@@ -117,7 +117,11 @@ fn write_line(file: &mut impl Write, mut line: &[u8], is_in_line: &mut bool) -> 
 /// Opens a file for appending. A new one is private, or has the mode and, if that is permitted, the owner of `model`.
 fn create(path: &Path, model: Option<&Metadata>) -> io::Result<File> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
-    let file = OpenOptions::new().append(true).create(true).mode(model.map_or(0o600, Metadata::mode)).open(path)?;
+    open_like(OpenOptions::new().append(true), path, model)
+}
+
+fn open_like(options: &mut OpenOptions, path: &Path, model: Option<&Metadata>) -> io::Result<File> {
+    let file = options.create(true).mode(model.map_or(0o600, Metadata::mode)).open(path)?;
     if let Some(model) = model {
         let _ = std::os::unix::fs::fchown(&file, Some(model.uid()), Some(model.gid()));
     }
@@ -204,12 +208,9 @@ fn clean_up(path: &Path, rotation: Rotation, now: OffsetDateTime) -> io::Result<
 /// Replaces a file by its gzip form. After a failure, no partial `.gz` file takes up space.
 fn compress(plain: &Path) -> io::Result<()> {
     let (mut source, packed) = (File::open(plain)?, plain.with_added_extension("gz"));
-    let file = create(&packed, Some(&source.metadata()?))?;
-    let written = file.set_len(0).and_then(|()| {
-        let mut encoder = GzEncoder::new(file, Compression::default());
-        io::copy(&mut source, &mut encoder)?;
-        encoder.finish()?.sync_all()
-    });
+    let file = open_like(OpenOptions::new().write(true).truncate(true), &packed, Some(&source.metadata()?))?;
+    let mut encoder = GzEncoder::new(file, Compression::default());
+    let written = io::copy(&mut source, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
     written.inspect_err(|_| drop(fs::remove_file(&packed)))?;
     durable::sync_dir(plain.parent().unwrap_or(plain))?;
     fs::remove_file(plain)

@@ -140,6 +140,12 @@ fn change(line: &Line<'_>, root: &Path) -> Option<Call> {
         }
         "mkdir" | "mkdirat" => Call::Mkdir { path: line.path(0, root)? },
         "symlink" | "symlinkat" => Call::Symlink { path: line.path(1, root)?, target: text_of(line.arguments[0]) },
+        // The disk has no hard links. Like a symlink, one is a name that may be lost, and never differs from its file.
+        "link" | "linkat" => {
+            let (original, path) = (line.path(0, root)?, line.path(1, root)?);
+            assert_eq!(split(&original).0, split(&path).0, "only a link within a directory is modelled");
+            Call::Symlink { target: split(&original).1.into(), path }
+        }
         "write" | "pwrite64" => Call::Write {
             path: line.file(0, root)?,
             offset: (line.name == "pwrite64").then(|| line.number(3)),
@@ -149,7 +155,7 @@ fn change(line: &Line<'_>, root: &Path) -> Option<Call> {
         "rename" | "renameat" | "renameat2" => Call::Rename { from: line.path(0, root)?, path: line.path(1, root)? },
         "unlink" | "unlinkat" | "rmdir" => Call::Remove { path: line.path(0, root)? },
         "writev" | "pwritev" | "ftruncate" => panic!("{} of {} is not modelled", line.name, line.file(0, root)?),
-        "link" | "linkat" | "truncate" | "creat" | "mknod" | "mknodat" => panic!("{} is not modelled", line.name),
+        "truncate" | "creat" | "mknod" | "mknodat" => panic!("{} is not modelled", line.name),
         _ => return None,
     })
 }
