@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { rmSync, writeFileSync } from "node:fs";
+import { readdirSync, rmSync, writeFileSync } from "node:fs";
 import { type TestContext, after, test } from "node:test";
 
 import type { BrowserContextOptions } from "playwright-core";
@@ -19,6 +19,9 @@ after(() => browser.close());
 async function cluster(context: TestContext, size: number, ...flags: string[]) {
   const members = await startCluster(size, ["--enable-console", ...flags]);
   context.after(() => members.forEach(({ child }) => child.kill("SIGKILL")));
+  // The first checkpoint has the cluster version, without which there is no NOMEMORY alarm and no incarnation ID.
+  for (const { dataDir } of members)
+    await until("a checkpoint", async () => readdirSync(`${dataDir}/member/snap`).some((it) => it.endsWith(".ckpt")));
   return members;
 }
 
