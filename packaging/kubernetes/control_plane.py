@@ -128,7 +128,10 @@ class Administrator:
                 if error.code == http.HTTPStatus.CONFLICT and attempt > 0:
                     break
                 assert error.code >= 500 and time.monotonic() < end, f"{name}: {error.read().decode()}"
-                time.sleep(0.1)
+            except ConnectionError as error:
+                # The kube-apiserver aborts the connection if its timeout and a response coincide.
+                assert time.monotonic() < end, f"{name}: {error}"
+            time.sleep(0.1)
         self.created.append(name)
 
     def work(self, when: str) -> None:
