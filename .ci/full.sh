@@ -2,7 +2,7 @@
 
 # The released mains from which `upgrade` starts: the last one, and the newest of cluster versions 1 and 4. Only an
 # older cluster version can be held and finalized.
-released=$(cat mixed/previous)
+released=$(cat testbed/mixed/previous)
 older="7734d587b4784d24a1f6df5f57977fe5b81a3820 404a566028d6cb6fc24a8fc3fc486540e1240f4b"
 
 # Two planted bugs are found and shrunk, and the report of one is checked in a browser.
@@ -49,19 +49,19 @@ section_servers() {
 section_mixed() {
     local out=target/ci/mixed bug status
     rm -rf $out
-    mixed/run cargo fmt --check
-    mixed/run sim run mixed-swarm --seeds 0..100 --campaign $out/campaign \
+    testbed/mixed/run cargo fmt --check
+    testbed/mixed/run sim run mixed-swarm --seeds 0..100 --campaign $out/campaign \
         --at-least "mark:releases: a held upgrade was rolled back=1" \
         --at-least "mark:releases: a finalized upgrade was rolled back=1"
-    mixed/run sim run mixed-swarm --seeds 0..4 --verify-determinism --out $out
+    testbed/mixed/run sim run mixed-swarm --seeds 0..4 --verify-determinism --out $out
     # One seed in six finds the rarer of them.
-    for bug in mixed/bugs/*.patch; do
+    for bug in testbed/mixed/bugs/*.patch; do
         heading "mixed: $bug"
         bug=$(basename "$bug" .patch) status=0
-        mixed/run --bug "$bug" sim run mixed-swarm --seeds 0..50 --out "$out/$bug" >$out/log || status=$?
+        testbed/mixed/run --bug "$bug" sim run mixed-swarm --seeds 0..50 --out "$out/$bug" >$out/log || status=$?
         compgen -G "$out/$bug/*.json" || { cat $out/log; echo "not found; exit status $status"; return 1; }
     done
-    mixed/run cargo clippy --no-deps -- -D warnings
+    testbed/mixed/run cargo clippy --no-deps -- -D warnings
 }
 
 # Kills, pauses and restarts for a minute under load; the simulator's checkers verify the history.
@@ -70,11 +70,11 @@ section_real() {
     DETCD_REAL_CLUSTER=long integration real_cluster::
     local real=(target/debug/detcd-sim real --out target/ci/failures) seed
     heading "real: detcd under every fault"
-    "${real[@]}" real/scenarios/all-faults.toml --server target/debug/detcd --seed 3
+    "${real[@]}" testbed/real/scenarios/all-faults.toml --server target/debug/detcd --seed 3
     heading "real: etcd's early lease expiry is found"
     # It is a race, which not every run hits.
     for seed in 1 2 3 4 5; do
-        "${real[@]}" real/scenarios/paused-leader.toml --server target/ci/etcd/etcd --seed $seed \
+        "${real[@]}" testbed/real/scenarios/paused-leader.toml --server target/ci/etcd/etcd --seed $seed \
             >target/ci/real.log || break
     done
     grep 'leases violated.*too early' target/ci/real.log
@@ -219,7 +219,7 @@ section_docs() {
 # Nothing in the Rust API of the last release is broken. It reuses the dependencies that `lint` has checked.
 section_api() {
     command -v python3 >/dev/null || apt_install python3
-    api/run
+    tests/api/run
 }
 
 # Bans, licences and sources of all dependencies. Advisories are left out: they change without a commit.
@@ -240,7 +240,7 @@ section_deny() {
 section_types() {
     packaging/typecheck
     scenarios/reach/run check
-    api/run check
+    tests/api/run check
 }
 
 # The members under madsim, and one pass of the benchmark that compares simulator hosts. madsim simulates only in a
@@ -263,8 +263,9 @@ section_fuzz() {
     for option in level=4 inline-8bit-counters pc-table trace-compares; do
         flags+=("-Cllvm-args=-sanitizer-coverage-$option")
     done
-    RUSTFLAGS=${flags[*]} cargo build --locked --manifest-path fuzz/Cargo.toml --target "$host" --target-dir target/fuzz
-    for source in fuzz/fuzz_targets/*.rs; do
+    RUSTFLAGS=${flags[*]} cargo build --locked --manifest-path tests/fuzz/Cargo.toml \
+        --target "$host" --target-dir target/fuzz
+    for source in tests/fuzz/fuzz_targets/*.rs; do
         name=$(basename "$source" .rs)
         "target/fuzz/$host/debug/$name" -max_total_time=5 -artifact_prefix="target/fuzz/$name-" \
             2>"target/fuzz/$name.log" || { tail -n 40 "target/fuzz/$name.log"; return 1; }

@@ -59,7 +59,7 @@ section_lint() {
     # It reuses the C libraries and proc macros of `build`.
     cargo clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
-    cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
+    cargo metadata --locked --format-version 1 --manifest-path tests/fuzz/Cargo.toml >/dev/null
     heading "lint: the bans of clippy.toml"
     local bad=target/ci/bans output banned
     mkdir -p "$bad/src"

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders whose code decides how a run goes, seen from this crate.
-const DECIDING: [&str; 4] = ["../core/src", "../substitutes", "../sim/src", "../Cargo.lock"];
+const DECIDING: [&str; 4] = ["../core/src", "../core/substitutes", "../sim/src", "../Cargo.lock"];
 
 fn main() {
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR").expect("cargo says where the crate is"));

@@ -17,7 +17,7 @@ from reach.table import percent, table
 # The exit statuses of detcd-sim for the verdicts, from ok to crash.
 VERDICTS = range(4)
 # The code that only the server level executes, with all of `backup`.
-SERVER_CODE = ["shim/src", "wire/src", "core/src/backup"]
+SERVER_CODE = ["shim/src", "shim/wire/src", "core/src/backup"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -26,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     extent.add_argument("--seeds", metavar="A..B", help="seeds to run (default: 0..200)")
     extent.add_argument("--for", dest="time", metavar="TIME", help="run random seeds for this long, such as 90s or 5m")
     extent.add_argument("--again", action="store_true", help="report on the last run, without building or running")
-    parser.add_argument("--server", action="store_true", help="measure shim, wire and core/src/backup (server-swarm)")
+    parser.add_argument("--server", action="store_true", help="measure the shim and core/src/backup (server-swarm)")
     parser.add_argument("--missed", action="store_true", help="also list the unexecuted lines, by function")
     parser.add_argument("--llvm", type=Path, metavar="DIR", help="directory of llvm-cov and llvm-profdata")
 

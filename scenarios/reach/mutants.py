@@ -18,7 +18,7 @@ from reach.scratch import HERE, Failure, Files, Scratch, digest, output, read_ch
 from reach.simulator import Run, Simulator
 
 # A change in these folders, or in the manifests at the root, makes earlier verdicts useless.
-BUILT_FROM = (".cargo/", "core/", "substitutes/", "source-digest/", "sim/", "history/", "scenarios/", "Cargo.")
+BUILT_FROM = (".cargo/", "core/", "sim/", "scenarios/", "Cargo.")
 NOT_BUILT = re.compile(r"\.md$|^[^/]+/(tests|benches|examples|bugs)/")
 BASELINE_RUN_SECONDS_MAX = 120
 

@@ -41,7 +41,7 @@ impl Extension {
 /// Returns the section of `scenario` that needs an extension, and the programs that have it.
 pub(crate) fn requirement(scenario: &Scenario) -> Option<(&'static str, &'static str)> {
     let server = ("server", "detcd-server-sim or detcd-server-replay (`cargo server-sim`, `cargo server-replay`)");
-    let releases = ("releases", "detcd-mixed-sim or detcd-mixed-replay (`mixed/run sim`, `mixed/run replay`)");
+    let releases = ("releases", "detcd-mixed-sim or detcd-mixed-replay (see `testbed/mixed/run`)");
     let program = ("program", "`detcd-sim serve`, or the Rust test that it belongs to");
     let sections = [
         (scenario.server.is_some(), server),

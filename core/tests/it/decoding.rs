@@ -1,5 +1,5 @@
-//! Tests decoding of untrusted input: arbitrary bytes, and corrupted valid messages. The targets in `fuzz/` run the
-//! same checks for as long as desired.
+//! Tests decoding of untrusted input: arbitrary bytes, and corrupted valid messages. The targets in `tests/fuzz/` run
+//! the same checks for as long as desired.
 
 use bytes::Bytes;
 use detcd_core::api::Status;

@@ -30,7 +30,7 @@ struct Cli {
     /// Scenario to simulate while searching
     #[arg(long, value_name = "SCENARIO", default_value = "swarm", default_value_if("server", "true", "server-swarm"))]
     scenario: String,
-    /// Plant the bugs of server-sim/bugs, and search at the server level, by default with server-swarm
+    /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm
     #[arg(long)]
     server: bool,
     /// First seed of each search (default: random)
@@ -71,9 +71,10 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
     let workspace = workspace()?;
     let plants = match &cli.patch {
         Some(patch) => vec![PlantedBug::undescribed(patch)?],
-        None => {
-            PlantedBug::all(&workspace.join(if cli.server { "server-sim/bugs" } else { "scenarios/bugs" }), &cli.slugs)?
-        }
+        None => PlantedBug::all(
+            &workspace.join(if cli.server { "testbed/server-sim/bugs" } else { "scenarios/bugs" }),
+            &cli.slugs,
+        )?,
     };
     let tree = Tree::of(&workspace).map_err(UsageError)?;
     let tree = if cli.server { tree.at_server_level() } else { tree };

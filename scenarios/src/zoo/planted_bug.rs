@@ -154,7 +154,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let tree = Tree::of(&root).expect("raft-rs is where cargo put it");
         let all = |directory| PlantedBug::all(&root.join(directory), &[]).expect("they are fine");
-        for plant in ["scenarios/bugs", "server-sim/bugs"].into_iter().flat_map(all) {
+        for plant in ["scenarios/bugs", "testbed/server-sim/bugs"].into_iter().flat_map(all) {
             let fits = tree.patched(&plant.patch);
             assert!(fits.is_ok(), "{}: {}", plant.slug, fits.expect_err("looked at"));
         }

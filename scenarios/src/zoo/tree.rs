@@ -35,8 +35,10 @@ pub struct Tree {
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
 /// What a build reads of the workspace, beside the manifests at its root.
-const BUILT_FROM: [&str; 9] =
-    [".cargo", "core", "substitutes", "source-digest", "sim", "history", "scenarios", "recording", "replay"];
+const BUILT_FROM: [&str; 6] = [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/"];
+
+/// What a build of the server level reads in addition.
+const SERVER_BUILT_FROM: [&str; 2] = ["shim/", "testbed/server-sim/"];
 
 /// The new text of some files; nothing for those that are removed.
 type Changes = BTreeMap<String, Option<String>>;
@@ -89,10 +91,10 @@ impl Tree {
     pub fn digest(&self) -> Result<Digest, String> {
         let mut digest = Digest::default();
         let files = files_below(&self.original).map_err(|error| format!("cannot read the workspace: {error}"))?;
-        let counts = |name: &String| match name.split_once('/') {
-            Some(("shim" | "wire" | "server-sim", _)) => self.is_server_level && !name.starts_with("server-sim/bugs/"),
-            Some((directory, _)) => BUILT_FROM.contains(&directory) && !name.starts_with("scenarios/bugs/"),
-            None => !name.ends_with(".md"),
+        let counts = |name: &String| {
+            let is_in = |folders: &[&str]| folders.iter().any(|folder| name.starts_with(folder));
+            let is_built = is_in(&BUILT_FROM) || (self.is_server_level && is_in(&SERVER_BUILT_FROM));
+            if name.contains('/') { is_built && !name.contains("/bugs/") } else { !name.ends_with(".md") }
         };
         for name in files.iter().filter(|name| counts(name)) {
             let bytes = fs::read(self.original.join(name)).map_err(|error| format!("{name}: {error}"))?;

@@ -7,8 +7,8 @@ use super::section::{check, section};
 use super::{Field, Scenario, Span};
 
 section! {
-    /// The `[releases]` section. With it, members also run the core of the previous release, and `mixed/run` runs the
-    /// scenario.
+    /// The `[releases]` section. With it, members also run the core of the previous release, and `testbed/mixed/run`
+    /// runs the scenario.
     pub struct ReleaseSpec {
         /// Out of 1,000 machines, how many have the previous release when their member first starts.
         previous_permille: Span = Span::new(600, 1_000), 0..=1_000;

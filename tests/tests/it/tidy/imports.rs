@@ -10,19 +10,19 @@ use crate::tidy::source::{CRATES, Source, tree};
 const CRATES_MAY_USE: [(&str, &[&str]); 15] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
-    ("history", &["detcd-core", "detcd-sim"]),
+    ("sim/history", &["detcd-core", "detcd-sim"]),
     ("scenarios", &["detcd-core", "detcd-history", "detcd-sim", "detcd-source-digest"]),
-    ("recording", &["detcd-core", "detcd-source-digest"]),
+    ("shim/recording", &["detcd-core", "detcd-source-digest"]),
     ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
     ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
-    ("server-sim", &["detcd", "detcd-core", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
-    ("wire", &[]),
-    ("harness", &["detcd-core"]),
-    ("real", &["detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
-    ("load", &["detcd", "detcd-core", "detcd-harness"]),
+    ("testbed/server-sim", &["detcd", "detcd-core", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
+    ("shim/wire", &[]),
+    ("testbed/harness", &["detcd-core"]),
+    ("testbed/real", &["detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
+    ("testbed/load", &["detcd", "detcd-core", "detcd-harness"]),
     ("tests", &["detcd", "detcd-core", "detcd-harness", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("examples", &[]),
-    ("source-digest", &[]),
+    ("core/source-digest", &[]),
 ];
 
 /// Further dev-dependencies that a crate may have. One on the crate itself enables a feature for its tests.
@@ -48,7 +48,8 @@ const FLOORS: [&[&str]; 10] = [
 ];
 
 /// The crates whose modules use each other in one direction only.
-const IN_ONE_DIRECTION: [&str; 7] = ["history", "real", "recording", "replay", "scenarios", "sim", "wire"];
+const IN_ONE_DIRECTION: [&str; 7] =
+    ["replay", "scenarios", "shim/recording", "shim/wire", "sim", "sim/history", "testbed/real"];
 
 /// What a module must not know although it is below, and why.
 const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
@@ -341,7 +342,7 @@ fn a_circle_is_found_with_the_uses_that_close_it() {
 /// What reaches for the world in wire outside the one module that may.
 fn worldly_protocol(tree: &[Source]) -> Vec<String> {
     let mut offences = Vec::new();
-    let is_pure = |source: &&Source| source.path.starts_with("wire/src/") && !source.path.contains("/serving/");
+    let is_pure = |source: &&Source| source.path.starts_with("shim/wire/src/") && !source.path.contains("/serving/");
     for source in tree.iter().filter(is_pure) {
         let code = source.code();
         for word in WORLDLY.into_iter().chain(["Instant", "SystemTime"]) {
@@ -354,7 +355,7 @@ fn worldly_protocol(tree: &[Source]) -> Vec<String> {
 
 #[test]
 fn the_protocol_of_wire_is_as_pure_as_core() {
-    let worldly = Source::new("wire/src/connection/mod.rs", "use tokio::time::Instant;\n");
+    let worldly = Source::new("shim/wire/src/connection/mod.rs", "use tokio::time::Instant;\n");
     assert_eq!(worldly_protocol(&[worldly]).len(), 2);
     expect_none("uses of the world", &worldly_protocol(&tree()));
 }

@@ -7,19 +7,19 @@ use std::process::Command;
 pub const CRATES: [&str; 15] = [
     "core",
     "sim",
-    "history",
+    "sim/history",
     "scenarios",
-    "recording",
+    "shim/recording",
     "replay",
     "shim",
-    "server-sim",
-    "wire",
-    "harness",
-    "real",
-    "load",
+    "testbed/server-sim",
+    "shim/wire",
+    "testbed/harness",
+    "testbed/real",
+    "testbed/load",
     "tests",
     "examples",
-    "source-digest",
+    "core/source-digest",
 ];
 
 /// One file of the tree.

@@ -7,7 +7,7 @@ use std::process::Command;
 use detcd_core::api::VERSION;
 
 /// The directory into which `.ci/run packages` builds the binaries.
-const BUILT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/ci/etcd");
+const BUILT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/ci/etcd");
 
 /// The oldest etcdctl 3.x whose output the tests can parse.
 const ETCDCTL_MINOR_MIN: u32 = 4;
@@ -107,7 +107,7 @@ mod tests {
     /// What is pinned, what detcd says to be, and what the list of known differences is for are one version.
     #[test]
     fn the_etcd_that_is_built_is_the_one_that_detcd_says_to_be() {
-        let module = include_str!("../../tests/etcd/go.mod");
+        let module = include_str!("../../../tests/etcd/go.mod");
         for program in ["server", "etcdctl", "etcdutl"] {
             let pinned = format!("go.etcd.io/etcd/{program}/v3 v{VERSION} ");
             assert!(module.contains(&pinned), "tests/etcd/go.mod does not require {pinned}");
