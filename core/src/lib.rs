@@ -35,6 +35,7 @@ mod node_status;
 #[doc(hidden)]
 pub mod peer;
 pub mod proto;
+mod released;
 #[doc(hidden)]
 pub mod seed;
 #[doc(hidden)]
@@ -56,13 +57,8 @@ pub use effect::{DiskAction, Effect, HaltReason, Note, Outputs};
 pub use input::{DiskError, DiskReply, Input, Listing, MemoryUse, StreamOp};
 pub use key_range::KeyRange;
 pub use mark::Mark;
-pub use node::{Node, Trial};
-pub use node_status::{NodeStatus, Phase, Readiness, Role, Unheard, Wakeup};
+pub use node::{Node, RecoveryOutcome};
+pub use node_status::{NodeStatus, PeerRejection, Phase, Readiness, Role, Wakeup};
+pub use released::*;
 pub use state_machine::StoreView;
 pub use time::Instant;
-
-/// The outcome of recovering from a data directory: clean, rebuild from peers, or fatal. An alias of [`Trial`].
-pub type RecoveryOutcome = Trial;
-
-/// The reason why a member rejects a peer's messages. An alias of [`Unheard`].
-pub type PeerRejection = Unheard;

@@ -63,7 +63,7 @@ pub enum Readiness {
 
 /// The reason why a member rejects a peer's messages. Also exported as [`crate::PeerRejection`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unheard {
+pub enum PeerRejection {
     /// The peer does not support the current cluster version.
     OlderVersion,
     /// The peer's data comes from another incarnation of a cluster with the same name and members (split brain).
@@ -79,14 +79,14 @@ pub enum Unheard {
     LostHistory,
 }
 
-impl fmt::Display for Unheard {
+impl fmt::Display for PeerRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Unheard::OlderVersion => "the peer does not support the cluster version",
-            Unheard::OtherFounding => "the peer has data from another incarnation of this cluster",
-            Unheard::OtherHistory => "the peer has a different data directory on record for this member",
-            Unheard::LostHistory => "the peer lacks entries that this member knows to be committed",
-            Unheard::OtherDirectory => "the peer's data directory is not the one on record",
+            PeerRejection::OlderVersion => "the peer does not support the cluster version",
+            PeerRejection::OtherFounding => "the peer has data from another incarnation of this cluster",
+            PeerRejection::OtherHistory => "the peer has a different data directory on record for this member",
+            PeerRejection::LostHistory => "the peer lacks entries that this member knows to be committed",
+            PeerRejection::OtherDirectory => "the peer's data directory is not the one on record",
         })
     }
 }
@@ -133,7 +133,7 @@ pub struct NodeStatus {
     pub state: Digest,
     /// A peer whose messages this member rejects, and the reason.
     #[doc(alias = "rejected_peer")]
-    pub unheard: Option<(NodeId, Unheard)>,
+    pub unheard: Option<(NodeId, PeerRejection)>,
     /// The cluster version, once this member has published the attributes that this version requires; 0 until it has
     /// been published for the first time.
     pub version: u64,

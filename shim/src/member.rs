@@ -10,7 +10,7 @@ use detcd_core::api::{Caller, Request};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::encryption::{Encryption, EncryptionStatus};
 use detcd_core::types::NodeId;
-use detcd_core::{Input, NodeConfig, NodeStatus, Phase, Readiness, Role, Unheard};
+use detcd_core::{Input, NodeConfig, NodeStatus, PeerRejection, Phase, Readiness, Role};
 use detcd_recording::Recorder;
 use detcd_wire::{Manners, Memory, Server};
 use futures_util::FutureExt as _;
@@ -440,10 +440,10 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version:
     }
 }
 
-fn log_rejection(published: &Published, peer: NodeId, why: Unheard) {
+fn log_rejection(published: &Published, peer: NodeId, why: PeerRejection) {
     let next_step = match why {
-        Unheard::OlderVersion => "upgrade the peer",
-        Unheard::OtherDirectory => "restore the peer's data directory, or remove the peer and add it again",
+        PeerRejection::OlderVersion => "upgrade the peer",
+        PeerRejection::OtherDirectory => "restore the peer's data directory, or remove the peer and add it again",
         _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",
     };
     let view = published.view();

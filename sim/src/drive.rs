@@ -6,7 +6,7 @@ use detcd_core::{DiskAction, DiskError};
 use crate::disk::{Completion, Damage, Disk, WalReader};
 use crate::machine::MachineId;
 use crate::plan::DiskOdds;
-use crate::weather::{Domain, Position, Weather, below, nth, permille};
+use crate::prng::{Domain, Position, Prng, below, nth, permille};
 
 /// A simulated disk together with its latency model and fault state.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Drive {
         action: DiskAction,
         now: u64,
         odds: &DiskOdds,
-        weather: Weather,
+        prng: Prng,
     ) -> (Completion, u64) {
         let is_sync = matches!(action, DiskAction::Sync { .. } | DiskAction::SyncDir { .. });
         if let DiskAction::Append { bytes, .. } = &action {
@@ -98,7 +98,7 @@ impl Drive {
         self.met.errors += u64::from(matches!(done.reply, Err(DiskError::Io(_))));
         let ms = now / 1_000_000;
         let position = self.position.next(ms);
-        let draw = weather.draw(Domain::Disk, &[machine.word(), u64::from(is_sync), ms, position]);
+        let draw = prng.draw(Domain::Disk, &[machine.word(), u64::from(is_sync), ms, position]);
         let usual_ns = if is_sync { odds.sync_ns } else { odds.access_ns };
         let tail_ns = if permille(nth(draw, 0), odds.tail_permille) { below(nth(draw, 1), odds.tail_ns) } else { 0 };
         let usually_ns = 1_000 + below(nth(draw, 2), usual_ns) + tail_ns;

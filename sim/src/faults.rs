@@ -5,8 +5,8 @@ pub(crate) mod swarm;
 pub mod targets;
 
 use crate::machine::MachineId;
+use crate::prng::{Choice, Domain, Prng, below, nth};
 use crate::scenario::{Count, Cue, FaultKind, FaultSpec};
-use crate::weather::{Choice, Domain, Weather, below, nth};
 
 /// One scheduled fault of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,15 +43,15 @@ const MS: u64 = 1_000_000;
 
 /// Draws the faults of the templates `specs` that start between `from` and `until`, sorted by start time. No fault
 /// lasts beyond `until`.
-pub fn draw(weather: Weather, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episode> {
+pub fn draw(prng: Prng, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episode> {
     let mut episodes = Vec::new();
     for (list, spec) in (0u64..).zip(specs) {
         let times = match spec.after {
             Some(_) => following(spec, specs, &episodes, until),
-            None => starts(weather, list, spec, from, until).into_iter().map(|start| (start, None)).collect(),
+            None => starts(prng, list, spec, from, until).into_iter().map(|start| (start, None)).collect(),
         };
         for (ordinal, (start, after)) in (0u64..).zip(times) {
-            let draw = weather.draw(Domain::Fault, &[list, ordinal, 1]);
+            let draw = prng.draw(Domain::Fault, &[list, ordinal, 1]);
             let end = start + spec.duration_ms.map_or(0, |span| span.pick(nth(draw, 0))) * MS;
             episodes.push(Episode {
                 id: list << 32 | ordinal,
@@ -92,24 +92,24 @@ fn following(spec: &FaultSpec, specs: &[FaultSpec], earlier: &[Episode], until: 
     others.map(|other| (start(other), Some(other.id))).filter(|(start, _)| *start < until).collect()
 }
 
-fn starts(weather: Weather, list: u64, spec: &FaultSpec, from: u64, until: u64) -> Vec<u64> {
+fn starts(prng: Prng, list: u64, spec: &FaultSpec, from: u64, until: u64) -> Vec<u64> {
     if let Some(times) = &spec.at_ms {
         return times.iter().map(|ms| from + ms * MS).filter(|start| *start < until).collect();
     }
-    let draw = weather.draw(Domain::Fault, &[list]);
+    let draw = prng.draw(Domain::Fault, &[list]);
     let per_minute = spec.per_minute.expect("checked: a rate or times").pick(nth(draw, 0));
     // Half a fault on average is one fault in every other run.
     let expected = u128::from(per_minute) * u128::from(until - from) * 1_000 / (60_000 * u128::from(MS));
     let expected = u64::try_from(expected).unwrap_or(u64::MAX);
     let count = (expected + below(nth(draw, 1), 1_000)) / 1_000;
-    let start = |n| from + below(weather.draw(Domain::Fault, &[list, n]), until - from);
+    let start = |n| from + below(prng.draw(Domain::Fault, &[list, n]), until - from);
     (0..count).map(start).collect()
 }
 
 /// Draws the fault templates of a swarm run that has no particular focus: several random kinds, each with its own rate
 /// and strength, and always one that targets the leader.
-pub fn swarm(weather: Weather, nodes: u64) -> Vec<FaultSpec> {
-    swarm::mixed(weather.choose(Choice::SwarmFaults, []), nodes)
+pub fn swarm(prng: Prng, nodes: u64) -> Vec<FaultSpec> {
+    swarm::mixed(prng.choose(Choice::SwarmFaults, []), nodes)
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
     fn a_rate_gives_as_many_faults_as_it_says_and_none_outside_its_time() {
         let count: usize = (0..200)
             .map(|seed| {
-                let episodes = draw(Weather::new(seed), &[spec(5)], 2_000 * MS, 32_000 * MS);
+                let episodes = draw(Prng::new(seed), &[spec(5)], 2_000 * MS, 32_000 * MS);
                 assert!(episodes.iter().all(|e| e.start >= 2_000 * MS && e.end <= 32_000 * MS && e.start <= e.end));
                 episodes.len()
             })
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn every_fault_has_its_own_number_and_they_come_in_order() {
-        let episodes = draw(Weather::new(1), &[spec(20), spec(20)], 0, 60_000 * MS);
+        let episodes = draw(Prng::new(1), &[spec(20), spec(20)], 0, 60_000 * MS);
         let mut ids: Vec<u64> = episodes.iter().map(|episode| episode.id).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -147,8 +147,8 @@ mod tests {
     #[test]
     fn every_swarm_strikes_a_leader_and_has_faults_of_two_kinds() {
         for seed in 0..100 {
-            let specs = swarm(Weather::new(seed), 1 + seed % 5);
-            let episodes = draw(Weather::new(seed), &specs, 0, 30_000 * MS);
+            let specs = swarm(Prng::new(seed), 1 + seed % 5);
+            let episodes = draw(Prng::new(seed), &specs, 0, 30_000 * MS);
             assert!(episodes.iter().filter(|episode| specs[episode.list()].place.of == [Group::Leader]).count() >= 2);
             assert!(episodes.len() >= 3);
         }

@@ -2,7 +2,7 @@
 
 use detcd_core::encryption::{Encryption, Entropy, KEY_BYTES, KeyId, Keyring, MasterKey};
 
-use crate::weather::nth;
+use crate::prng::nth;
 
 /// A member's key file. Keys are numbered, and all members draw from the same keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

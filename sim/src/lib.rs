@@ -7,7 +7,7 @@
 //!
 //! Every random value is a function of the seed and of what it is drawn for (purpose, location, virtual time). It never
 //! depends on how many values were drawn before, so removing one operation from a run leaves the other draws unchanged.
-//! See [`weather`], which is also available as `prng`.
+//! See [`prng`].
 //!
 //! This crate uses no sockets, real files or gRPC, and contains neither the scenario catalogue nor a command line.
 
@@ -41,23 +41,24 @@ pub mod network;
 pub mod observe;
 mod options;
 pub mod plan;
+pub mod prng;
 #[doc(hidden)]
 pub mod queue;
 pub mod record;
 #[doc(hidden)]
 pub mod release;
+mod released;
 pub mod report;
 pub mod run;
 pub mod scenario;
 mod terse;
 #[doc(hidden)]
 pub mod trail;
-pub mod weather;
 #[doc(hidden)]
 pub mod workload;
 mod world;
 
+pub use released::*;
 pub use report::{RunReport, TraceLine, Verdict};
 pub use run::{RunOptions, run, run_observed, run_traced, run_unjudged};
 pub use scenario::Scenario;
-pub use weather as prng;

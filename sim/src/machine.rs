@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::weather::below;
+use crate::prng::below;
 
 /// Identifies a simulated machine, which has a disk, a clock and network links, and hosts a member. Faults target
 /// machines. They are displayed as `m1`, `m2` and so on.

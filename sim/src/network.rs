@@ -5,7 +5,7 @@ mod topology;
 pub use topology::Topology;
 
 use crate::machine::MachineId;
-use crate::weather::{Domain, Position, Weather, below, nth, permille};
+use crate::prng::{Domain, Position, Prng, below, nth, permille};
 
 /// How many times as long as a message its second copy may travel after it.
 const ECHO_FACTOR: u64 = 100;
@@ -65,7 +65,7 @@ pub struct MessageFate {
 #[derive(Debug)]
 pub struct Network {
     /// The source of all draws.
-    pub weather: Weather,
+    pub weather: Prng,
     odds: Vec<LinkOdds>,
     /// The loss of the links that have none of their own.
     usual_loss_permille: u64,
@@ -90,16 +90,16 @@ pub struct Impairment {
 
 impl Network {
     /// Creates a network in which no link is cut.
-    pub fn new(weather: Weather, topology: &Topology) -> Network {
-        let network = Network::of_links(weather, topology.between.iter().flatten().copied().collect());
+    pub fn new(prng: Prng, topology: &Topology) -> Network {
+        let network = Network::of_links(prng, topology.between.iter().flatten().copied().collect());
         Network { usual_loss_permille: topology.usual_loss_permille, ..network }
     }
 
     /// Creates a network from a square matrix of links, with one row for each sender.
-    pub fn of_links(weather: Weather, odds: Vec<LinkOdds>) -> Network {
+    pub fn of_links(prng: Prng, odds: Vec<LinkOdds>) -> Network {
         let machines = odds.len().isqrt();
         Network {
-            weather,
+            weather: prng,
             odds,
             usual_loss_permille: 0,
             machines,
@@ -226,7 +226,7 @@ mod tests {
     };
 
     fn network() -> Network {
-        Network::of_links(Weather::new(3), vec![ODDS; 9])
+        Network::of_links(Prng::new(3), vec![ODDS; 9])
     }
 
     #[test]

@@ -16,8 +16,8 @@ use crate::faults::{self, Episode};
 use crate::machine::{MachineId, PerMachine};
 use crate::network::Topology;
 use crate::options::RunOptions;
+use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{ClockSpec, Count, DiskSpec, FaultSpec, KnobSpec, MemberSpec, Only, Scenario, Span};
-use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
 pub use rollout::Rollout;
@@ -102,7 +102,7 @@ impl Plan {
     }
 
     /// Returns the maximum number of members that `fault` can affect.
-    pub fn blows_max(&self, fault: &Episode) -> u64 {
+    pub fn targets_max(&self, fault: &Episode) -> u64 {
         if self.templates[fault.list()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
     }
 
@@ -122,64 +122,63 @@ impl Plan {
 
     /// Draws the plan of a seed.
     pub fn draw(scenario: &Scenario, seed: u64, options: &RunOptions) -> Plan {
-        let weather = Weather::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
+        let prng = Prng::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
         let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
             scenario.settled(seed);
         let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
         let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
-        let pick = |choice: Choice, span: Span| span.pick(weather.choose(choice, []));
+        let pick = |choice: Choice, span: Span| span.pick(prng.choose(choice, []));
         let nodes = nodes.min;
         let begin = pick(Choice::Warmup, scenario.phases.warmup_ms) * MS;
         let heal_at = begin + pick(Choice::FaultTime, scenario.phases.faults_ms) * MS;
-        let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(weather.choose(Choice::Changes, [2])));
+        let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(prng.choose(Choice::Changes, [2])));
 
-        let mut configs = node_configs(weather, Weather::new(seed), nodes, &knobs, members.as_ref(), joins);
+        let mut configs = node_configs(prng, Prng::new(seed), nodes, &knobs, members.as_ref(), joins);
         configs.iter_mut().for_each(|config| scenario.fit_timing_to_level(config));
-        let users = users.map(|spec| Users::draw(weather, &spec));
-        let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(weather, &clock, node)).collect();
+        let users = users.map(|spec| Users::draw(prng, &spec));
+        let clock_ppm: PerMachine<u64> = (0..nodes + joins).map(|node| clock_rate(prng, &clock, node)).collect();
         let skew_ppm = clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
-        let workload = Workload::draw(weather, load, &configs[MachineId::at(0)], skew_ppm);
+        let workload = Workload::draw(prng, load, &configs[MachineId::at(0)], skew_ppm);
         let workload = Workload { quota_bytes: small_quota_bytes(&configs), ..workload };
-        let mut faults = faults::draw(weather, &specs, begin, heal_at);
+        let mut faults = faults::draw(prng, &specs, begin, heal_at);
         faults.retain(|fault| !options.removed_faults.contains(&fault.id));
-        let mut ops = workload::draw_ops(weather, &workload, begin / 2, heal_at);
+        let mut ops = workload::draw_ops(prng, &workload, begin / 2, heal_at);
         if let Some(spec) = &load.locks {
-            ops.extend(locks::draw_sessions(weather, spec, &workload.locks, begin / 2, heal_at));
+            ops.extend(locks::draw_sessions(prng, spec, &workload.locks, begin / 2, heal_at));
             ops.sort_by_key(|op| (op.at, op.id));
         }
         if let Some(spec) = &members {
-            ops.extend(workload::draw_changes(weather, spec, workload.clients, begin, heal_at));
+            ops.extend(workload::draw_changes(prng, spec, workload.clients, begin, heal_at));
             ops.sort_by_key(|op| (op.at, op.id));
         }
         if let Some(users) = &users {
             configs.iter_mut().for_each(|config| config.token_ttl = users.token_ttl);
-            ops.extend(users.draw_ops(weather, workload.clients, begin / 2, heal_at));
+            ops.extend(users.draw_ops(prng, workload.clients, begin / 2, heal_at));
             ops.sort_by_key(|op| (op.at, op.id));
         }
         ops.retain(|op| !options.removed_ops.contains(&op.id));
         let heal_at = scenario.only.as_ref().map_or(heal_at, |only| narrow(only, &mut ops, &mut faults, heal_at));
         let founders = usize::try_from(nodes).expect("few nodes");
-        let rollout = members.as_ref().map(|spec| Rollout::draw(weather, spec, (founders, heal_at), &mut configs));
+        let rollout = members.as_ref().map(|spec| Rollout::draw(prng, spec, (founders, heal_at), &mut configs));
         let rollout = rollout.unwrap_or_default();
-        let rollout =
-            scenario.releases.as_ref().map_or(rollout, |it| rollout.with_releases(weather, it, users.is_some()));
+        let rollout = scenario.releases.as_ref().map_or(rollout, |it| rollout.with_releases(prng, it, users.is_some()));
         Plan {
             clock_ppm,
             core: match rollout.late_start {
                 Some((late, at)) if at == heal_at => PerMachine::new(configs.count(), |machine| machine != late),
-                _ => core(weather, nodes, joins, scenario.phases.minority_left_behind_permille),
+                _ => core(prng, nodes, joins, scenario.phases.minority_left_behind_permille),
             },
             founders,
             rollout,
             members,
             users,
             topology: Topology::draw(
-                weather,
+                prng,
                 (&network, &scenario.links),
                 (&scenario.racks, &load.regions),
                 configs.count(),
             ),
-            disk: disk_odds(weather, &disk, if joins > 0 { nodes.max(3) } else { nodes }),
+            disk: disk_odds(prng, &disk, if joins > 0 { nodes.max(3) } else { nodes }),
             converge_within_ns: scenario.phases.converge_within_ms * MS,
             nodes: configs,
             faults,
@@ -216,8 +215,8 @@ fn narrow(only: &Only, ops: &mut Vec<PlannedOp>, faults: &mut Vec<Episode>, heal
     moved(end)
 }
 
-fn disk_odds(weather: Weather, spec: &DiskSpec, nodes: u64) -> DiskOdds {
-    let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Disks, [number]));
+fn disk_odds(prng: Prng, spec: &DiskSpec, nodes: u64) -> DiskOdds {
+    let pick = |number: u64, span: Span| span.pick(prng.choose(Choice::Disks, [number]));
     DiskOdds {
         access_ns: pick(0, spec.access_us).max(1) * 1_000,
         sync_ns: pick(1, spec.sync_us).max(1) * 1_000,
@@ -236,15 +235,15 @@ fn disk_odds(weather: Weather, spec: &DiskSpec, nodes: u64) -> DiskOdds {
     }
 }
 
-fn clock_rate(weather: Weather, spec: &ClockSpec, node: u64) -> u64 {
-    let draw = weather.choose(Choice::ClockRate, [node]);
+fn clock_rate(prng: Prng, spec: &ClockSpec, node: u64) -> u64 {
+    let draw = prng.choose(Choice::ClockRate, [node]);
     let skew = below(nth(draw, 0), spec.skew_ppm.pick(nth(draw, 1)) + 1);
     if permille(nth(draw, 2), 500) { 1_000_000 + skew } else { 1_000_000 - skew }
 }
 
 /// All members, or a quorum of them.
-fn core(weather: Weather, nodes: u64, joins: u64, left_behind_permille: u32) -> PerMachine<bool> {
-    let draw = weather.choose(Choice::LeftBehind, []);
+fn core(prng: Prng, nodes: u64, joins: u64, left_behind_permille: u32) -> PerMachine<bool> {
+    let draw = prng.choose(Choice::LeftBehind, []);
     let machines = usize::try_from(nodes).expect("few nodes");
     let mut core: PerMachine<bool> = (0..nodes + joins).map(|_| true).collect();
     if permille(draw, u64::from(left_behind_permille)) {
@@ -257,8 +256,8 @@ fn core(weather: Weather, nodes: u64, joins: u64, left_behind_permille: u32) -> 
 }
 
 fn node_configs(
-    weather: Weather,
-    luck: Weather,
+    prng: Prng,
+    luck: Prng,
     nodes: u64,
     knobs: &KnobSpec,
     spec: Option<&MemberSpec>,
@@ -268,16 +267,16 @@ fn node_configs(
         |n: u64| Member { id: NodeId(n), name: format!("m{n}"), peer_urls: vec![format!("http://m{n}.sim:2380")] };
     let members: Vec<Member> = (1..=nodes).map(member).collect();
     let cluster = ClusterId(0x00de_7cd0);
-    let healthy_after = spec.map(|spec| spec.healthy_after_ms.pick(weather.choose(Choice::Changes, [3])));
+    let healthy_after = spec.map(|spec| spec.healthy_after_ms.pick(prng.choose(Choice::Changes, [3])));
     (1..=nodes + joins)
         .map(|n| {
             let seed = luck.draw(Domain::Node, &[n]);
             let mut config = NodeConfig::with_etcd_defaults(cluster, NodeId(n), members.clone(), seed);
             config.client_urls = vec![format!("http://m{n}.sim:2379")];
-            knobs.turn(weather, n, &mut config);
+            knobs.turn(prng, n, &mut config);
             if let Some((spec, healthy_after_ms)) = spec.zip(healthy_after) {
                 config.healthy_after = Duration::from_millis(healthy_after_ms);
-                let draw = weather.choose(Choice::Changes, [4, n]);
+                let draw = prng.choose(Choice::Changes, [4, n]);
                 config.seeks_promotion = permille(draw, spec.seeking_permille.into());
             }
             // Whom it joins it is told when it does.

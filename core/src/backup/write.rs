@@ -68,7 +68,7 @@ pub(super) fn write_state(
         }
         let mut out = Outputs::default();
         queue.drain(&mut out);
-        if writer.lacks_room() && out.effects.is_empty() {
+        if writer.lacks_space() && out.effects.is_empty() {
             return Err(HaltReason::of_disk("write the WAL".to_string(), &DiskError::NoSpace));
         }
         assert!(!out.effects.is_empty() || writer.is_stopped(), "the log waits for nothing");

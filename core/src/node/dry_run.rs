@@ -11,7 +11,7 @@ use super::Node;
 
 /// The outcome of recovery from a data directory, as predicted by [`Node::try_open`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trial {
+pub enum RecoveryOutcome {
     /// Clean: the member starts from the data in the directory.
     GoesOn,
     /// Rebuild from peers: the data has this damage, so the member starts with an empty log and fetches everything
@@ -25,7 +25,7 @@ impl Node {
     /// Returns the outcome of starting a member with `config` on the files in `listing`, without modifying them.
     ///
     /// This runs the real recovery code, with `read` serving its reads, and stops before the first write.
-    pub fn try_open(config: NodeConfig, keyring: &Keyring, listing: Listing, read: ReadFile<'_>) -> Trial {
+    pub fn try_open(config: NodeConfig, keyring: &Keyring, listing: Listing, read: ReadFile<'_>) -> RecoveryOutcome {
         let now = Instant::default();
         let mut out = Outputs::default();
         // No write is performed, so the data keys need not be random.
@@ -38,13 +38,13 @@ impl Node {
                     let result = read(&file, offset, len).map(DiskReply::Data);
                     node.step(now, Input::DiskDone { op, result }, &mut out);
                 }
-                Effect::Halt(reason) => return Trial::Halts(reason),
+                Effect::Halt(reason) => return RecoveryOutcome::Halts(reason),
                 _ => {
                     let damage = out.notes.into_iter().find_map(|note| match note {
                         Note::Damaged(reason) => Some(reason),
                         _ => None,
                     });
-                    return damage.map_or(Trial::GoesOn, Trial::BeginsAnew);
+                    return damage.map_or(RecoveryOutcome::GoesOn, RecoveryOutcome::BeginsAnew);
                 }
             }
         }

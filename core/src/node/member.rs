@@ -27,7 +27,7 @@ use crate::node::snapshots::receive::Announced;
 use crate::node::stopping::Stopping;
 use crate::node::store::Store;
 use crate::node::store::hashes::HashRequester;
-use crate::node_status::{Role, Unheard, Wakeup};
+use crate::node_status::{PeerRejection, Role, Wakeup};
 use crate::peer::{self, Body, Speaker};
 use crate::proto::detcdpeer as pb;
 use crate::state_machine::{StateMachine, StoreView};
@@ -315,23 +315,23 @@ impl Member {
 
     /// Drops a frame from a rejected peer. Where that helps the peer's operator, replies with this member's identity or
     /// with the reason for the rejection.
-    fn reject_peer(&self, speaker: &Speaker, unheard: Unheard, body: &Body, out: &mut Outputs) {
+    fn reject_peer(&self, speaker: &Speaker, unheard: PeerRejection, body: &Body, out: &mut Outputs) {
         match unheard {
-            Unheard::OlderVersion => {
+            PeerRejection::OlderVersion => {
                 out.mark(Mark::OlderMember);
                 if !matches!(body, Body::Hello(_) | Body::Unknown(_)) {
                     self.report_cluster_version(speaker.member, out);
                 }
             }
-            Unheard::OtherFounding | Unheard::OtherHistory => {
+            PeerRejection::OtherFounding | PeerRejection::OtherHistory => {
                 out.mark(Mark::OtherFounding);
                 // A peer that is not a member would not learn of it otherwise. Replying to a rejection would loop.
                 if !matches!(body, Body::Hello(_) | Body::Unknown(_)) {
                     self.ctx.send_peer(speaker.member, Body::Hello(pb::Hello::default()), out);
                 }
             }
-            Unheard::LostHistory => out.mark(Mark::LostHistory),
-            Unheard::OtherDirectory => {
+            PeerRejection::LostHistory => out.mark(Mark::LostHistory),
+            PeerRejection::OtherDirectory => {
                 out.mark(Mark::OtherDirectory);
                 // The peer may reject this member's directory, too. Replying to its rejection would loop.
                 if !matches!(body, Body::Unknown(_)) {
@@ -351,7 +351,7 @@ impl Member {
         if self.may_be_wiped() {
             self.halt(HaltReason::Bootstrapped { by: from });
         } else {
-            self.peers.record_divergence(from, Unheard::OtherHistory);
+            self.peers.record_divergence(from, PeerRejection::OtherHistory);
         }
     }
 
@@ -364,7 +364,7 @@ impl Member {
 
     /// Rejects all further frames from a leader that lacks entries which this member knows to be committed.
     fn reject_diverged_leader(&mut self, leader: NodeId, out: &mut Outputs) {
-        self.peers.record_divergence(leader, Unheard::LostHistory);
+        self.peers.record_divergence(leader, PeerRejection::LostHistory);
         out.mark(Mark::LostHistory);
     }
 
@@ -427,7 +427,7 @@ impl Member {
         if campaigns && self.peers.must_ignore_vote(view, from, self.ctx.now, lately) && grants_vote(&bytes) {
             return out.mark(Mark::EmptyVoteIgnored);
         }
-        if self.log.writer.lacks_room() && !self.log.has_space_to_receive(&bytes) {
+        if self.log.writer.lacks_space() && !self.log.has_space_to_receive(&bytes) {
             // Taking it would promise room that is not there; silence costs the leader a retry.
             self.log.has_refused_for_space = true;
             out.mark(Mark::EntriesWithoutRoom);
@@ -470,7 +470,7 @@ impl Member {
                 if progress.rotated {
                     out.mark(Mark::SegmentRotated);
                 }
-                if progress.regained_room && std::mem::take(&mut self.log.has_refused_for_space) {
+                if progress.regained_space && std::mem::take(&mut self.log.has_refused_for_space) {
                     out.mark(Mark::RoomCameBack);
                 }
                 if let Some(write) = progress.durable {

@@ -44,7 +44,7 @@ use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::LogIndex;
 
-pub use self::dry_run::Trial;
+pub use self::dry_run::RecoveryOutcome;
 use self::member::Member;
 use self::opening::{Opened, Opening};
 

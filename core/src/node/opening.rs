@@ -203,8 +203,8 @@ impl Opening {
 
     /// Returns how long to wait before retrying a WAL allocation that found the disk full, or `None` if none did.
     pub(super) fn space_retry_interval(&self) -> Option<Duration> {
-        let lacks_room = matches!(&self.stage, Stage::Writer(opening) if opening.writer.lacks_room());
-        lacks_room.then_some(self.reading.config.heartbeat_interval)
+        let lacks_space = matches!(&self.stage, Stage::Writer(opening) if opening.writer.lacks_space());
+        lacks_space.then_some(self.reading.config.heartbeat_interval)
     }
 
     /// Retries the WAL allocation that found the disk full, and continues recovery.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node_status::Unheard;
+use crate::node_status::PeerRejection;
 use crate::peer::Speaker;
 use crate::state_machine::StoreView;
 use crate::time::Instant;
@@ -23,9 +23,9 @@ struct PeerInfo {
     at: Instant,
     speaker: Speaker,
     /// Set if the peer's history is known to have diverged from this member's.
-    proven: Option<Unheard>,
+    proven: Option<PeerRejection>,
     /// Why the peer is rejected, if it is.
-    rejection: Option<Unheard>,
+    rejection: Option<PeerRejection>,
 }
 
 impl Peers {
@@ -38,7 +38,7 @@ impl Peers {
         now: Instant,
         view: &StoreView,
         speaker: &Speaker,
-    ) -> Result<(), Unheard> {
+    ) -> Result<(), PeerRejection> {
         let before = self.known.get(&speaker.member);
         let same = before.filter(|info| info.speaker.directory == speaker.directory);
         let proven = same.and_then(|info| info.proven);
@@ -48,7 +48,7 @@ impl Peers {
     }
 
     /// Rejects `member`, whose last frame showed a diverged history, for as long as it keeps its data directory.
-    pub(crate) fn record_divergence(&mut self, member: NodeId, why: Unheard) {
+    pub(crate) fn record_divergence(&mut self, member: NodeId, why: PeerRejection) {
         if let Some(info) = self.known.get_mut(&member) {
             (info.proven, info.rejection) = (Some(why), Some(why));
         }
@@ -94,7 +94,7 @@ impl Peers {
     }
 
     /// Returns a rejected peer that has sent a frame recently, with the reason, for the member's status.
-    pub(crate) fn rejected_peer(&self, now: Instant, election_timeout: Duration) -> Option<(NodeId, Unheard)> {
+    pub(crate) fn rejected_peer(&self, now: Instant, election_timeout: Duration) -> Option<(NodeId, PeerRejection)> {
         let lately = election_timeout * REPORTED_ELECTION_TIMEOUTS;
         let mut speaking = self.known.iter().filter(|(_, info)| now - info.at <= lately);
         speaking.find_map(|(member, info)| Some((*member, info.rejection?)))
@@ -102,18 +102,18 @@ impl Peers {
 }
 
 /// Returns the reason to reject a peer with this identity, if there is one.
-fn rejection_reason(view: &StoreView, speaker: &Speaker) -> Option<Unheard> {
+fn rejection_reason(view: &StoreView, speaker: &Speaker) -> Option<PeerRejection> {
     let Speaker { version, founding, directory, .. } = *speaker;
     let known_directory = view.directory_of(speaker.member);
     // A joining member has no incarnation ID, but is in the member list. An unlisted peer without one has data from
     // before the old cluster had an ID, and this member has since been forced into a new cluster.
     let is_of_none = || founding == 0 && !view.members().any(|member| member.id == speaker.member.0);
     if version < view.version() {
-        Some(Unheard::OlderVersion)
+        Some(PeerRejection::OlderVersion)
     } else if view.founding() != 0 && founding != view.founding() && (founding != 0 || is_of_none()) {
-        Some(Unheard::OtherFounding)
+        Some(PeerRejection::OtherFounding)
     } else if known_directory != 0 && directory != known_directory {
-        Some(Unheard::OtherDirectory)
+        Some(PeerRejection::OtherDirectory)
     } else {
         None
     }

@@ -274,7 +274,7 @@ impl Cluster {
                     }
                 }
                 Effect::Disk { op, action } => {
-                    let full = self.lacks_room(at, &action);
+                    let full = self.lacks_space(at, &action);
                     let done_at_ms = self.done_at_ms(at, &action);
                     let result = if full { Err(DiskError::NoSpace) } else { Ok(self.disk(at, action)) };
                     let done = Input::DiskDone { op, result };
@@ -305,7 +305,7 @@ impl Cluster {
         self.disks[at].values().map(Vec::len).sum()
     }
 
-    fn lacks_room(&self, at: usize, action: &DiskAction) -> bool {
+    fn lacks_space(&self, at: usize, action: &DiskAction) -> bool {
         let DiskAction::Allocate { file, size_bytes } = action else { return false };
         let grows = (*size_bytes as usize).saturating_sub(self.disks[at].get(&**file).map_or(0, Vec::len));
         self.full[at] || self.used_bytes(at).saturating_add(grows) > self.room_bytes

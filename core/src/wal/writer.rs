@@ -44,7 +44,7 @@ pub struct Progress {
     /// Whether the WAL switched to a new segment.
     pub rotated: bool,
     /// Whether the next segment was allocated after an earlier attempt had found the disk full.
-    pub regained_room: bool,
+    pub regained_space: bool,
 }
 
 /// The priority of a write when the disk is full. The remaining WAL space is rationed: each variant may use more of it
@@ -219,20 +219,20 @@ impl Writer {
 
     /// Returns whether there is space for new proposals. There is none if the next segment could not be allocated and
     /// the current one has less than the reserve left. [`Writer::retry_allocate`] retries the allocation.
-    pub fn has_room(&self) -> bool {
-        self.has_room_for(0, Claim::Proposal)
+    pub fn has_space(&self) -> bool {
+        self.has_space_for(0, Claim::Proposal)
     }
 
     /// Returns whether the last allocation failed because the disk is full. Appends must then fit into the current
-    /// segment; see [`Writer::has_room_for`].
-    pub fn lacks_room(&self) -> bool {
-        if self.is_ready() { self.next.lacks_room() } else { self.is_denied_opening() }
+    /// segment; see [`Writer::has_space_for`].
+    pub fn lacks_space(&self) -> bool {
+        if self.is_ready() { self.next.lacks_space() } else { self.is_denied_opening() }
     }
 
     /// Returns whether `bytes` of records may be appended in addition to those pending. If the next segment could not
     /// be allocated, they must fit into the current one and leave the reserve for higher-priority claims. The last
     /// quarter of the reserve is for votes and snapshot records, which are never rejected.
-    pub fn has_room_for(&self, bytes: u64, claim: Claim) -> bool {
+    pub fn has_space_for(&self, bytes: u64, claim: Claim) -> bool {
         if !self.is_ready() {
             return !self.is_denied_opening();
         }
@@ -242,7 +242,7 @@ impl Writer {
             Claim::Relief => self.reserve_bytes() / 4,
         };
         let room_bytes = self.current.size_bytes - self.current.offset;
-        !self.lacks_room() || room_bytes >= self.pending_bytes + bytes + reserve_bytes
+        !self.lacks_space() || room_bytes >= self.pending_bytes + bytes + reserve_bytes
     }
 
     /// Returns the space reserved in the current segment for when no next segment can be allocated.
@@ -341,7 +341,7 @@ impl Writer {
     /// survives a process crash. The write is skipped if the disk is full, and is not fsynced, so as not to delay the
     /// next entry.
     pub fn write_rest(&mut self) {
-        self.rest_is_due = !self.pending.is_empty() && !self.lacks_room();
+        self.rest_is_due = !self.pending.is_empty() && !self.lacks_space();
     }
 
     /// Returns whether a new append could be written without waiting for a write in flight or a segment rotation.
@@ -453,7 +453,7 @@ impl Writer {
         };
         let before = self.durable_id;
         let rotated = result.is_ok() && done.kind == OpKind::NextSyncDir;
-        let regained_room = result.is_ok() && done.kind == OpKind::AllocateNext && self.next.lacks_room();
+        let regained_space = result.is_ok() && done.kind == OpKind::AllocateNext && self.next.lacks_space();
         match (result, done.kind) {
             (Ok(_), kind) => self.on_done(op, kind, disk),
             (Err(DiskError::NoSpace), OpKind::AllocateNext) => self.next.deny(),
@@ -471,7 +471,7 @@ impl Writer {
             self.advance(disk);
         }
         let durable = (self.durable_id > before).then_some(self.durable_id);
-        Ok(Progress { ours: true, durable, rotated, regained_room })
+        Ok(Progress { ours: true, durable, rotated, regained_space })
     }
 
     fn on_done(&mut self, op: DiskOp, kind: OpKind, disk: &mut DiskQueue) {
@@ -535,7 +535,7 @@ impl Writer {
 
     /// Sets whether the WAL leaves the free disk space to another writer, such as a checkpoint that will free more.
     /// While set, it allocates no new segment and behaves as if the disk were full.
-    pub fn yield_room(&mut self, yields: bool) {
+    pub fn yield_space(&mut self, yields: bool) {
         self.yields = yields;
     }
 

@@ -10,7 +10,7 @@ use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entr
 use detcd_core::proto::etcdserverpb::{DowngradeRequest, PutRequest, downgrade_request::DowngradeAction};
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::wal::MARKS_FILE;
-use detcd_core::{HaltReason, Input, Node, Phase, Trial};
+use detcd_core::{HaltReason, Input, Node, Phase, RecoveryOutcome};
 
 use crate::inspect::{Disk, listing, read};
 
@@ -65,7 +65,7 @@ fn file(disk: &Disk, suffix: &str) -> String {
     disk.keys().find(|name| name.ends_with(suffix)).unwrap().clone()
 }
 
-fn try_open(cluster: &mut Cluster, keyring: &Keyring, disk: &Disk) -> Trial {
+fn try_open(cluster: &mut Cluster, keyring: &Keyring, disk: &Disk) -> RecoveryOutcome {
     let config = cluster.config_mut(0).clone();
     Node::try_open(config, keyring, listing(disk), &|file, offset, len| Ok(read(disk, file, offset, len)))
 }
@@ -134,13 +134,16 @@ fn any_change_that_keeps_the_checksum_halts_the_member() {
     }
     assert!(ranges.len() > 8);
     let strict = Keyring { rejects_plaintext: true, ..keyring(&[1]) };
-    assert_eq!(try_open(&mut cluster, &strict, &disk), Trial::GoesOn);
+    assert_eq!(try_open(&mut cluster, &strict, &disk), RecoveryOutcome::GoesOn);
     for (name, range) in ranges {
         for at in (range.start..=range.end - POLYNOMIAL.len()).step_by(3) {
             let mut forged = disk.clone();
             forged.get_mut(name).unwrap()[at..].iter_mut().zip(POLYNOMIAL).for_each(|(byte, mask)| *byte ^= mask);
             let outcome = try_open(&mut cluster, &strict, &forged);
-            assert!(matches!(outcome, Trial::Halts(HaltReason::Encryption { .. })), "{name} at {at}: {outcome:?}");
+            assert!(
+                matches!(outcome, RecoveryOutcome::Halts(HaltReason::Encryption { .. })),
+                "{name} at {at}: {outcome:?}"
+            );
         }
     }
 }
@@ -157,7 +160,7 @@ fn any_bit_flip_is_repaired_by_the_peers() {
             let mut damaged = disk.clone();
             damaged.get_mut(name).unwrap()[bit / 8] ^= 1 << (bit % 8);
             let outcome = try_open(&mut cluster, &strict, &damaged);
-            assert!(matches!(outcome, Trial::BeginsAnew(_)), "{name}, bit {bit}: {outcome:?}");
+            assert!(matches!(outcome, RecoveryOutcome::BeginsAnew(_)), "{name}, bit {bit}: {outcome:?}");
         }
     }
 }

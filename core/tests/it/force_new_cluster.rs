@@ -11,7 +11,7 @@ use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::NodeId;
 use detcd_core::wal::{Recovery, WalConfig};
 use detcd_core::{
-    DiskAction, DiskError, DiskReply, HaltReason, Listing, NodeConfig, Readiness, Role, StoreView, Unheard,
+    DiskAction, DiskError, DiskReply, HaltReason, Listing, NodeConfig, PeerRejection, Readiness, Role, StoreView,
 };
 
 fn put(cluster: &mut Cluster, at: usize, value: &str) {
@@ -134,7 +134,7 @@ fn expect_two_histories(mut cluster: Cluster) {
     assert_eq!(cluster.node(0).status().role, Role::Leader);
     assert!(cluster.halted.iter().all(Option::is_none));
     let unheard = |at: usize| cluster.node(at).status().unheard;
-    assert!(matches!(unheard(0), Some((_, Unheard::OtherFounding))), "{:?}", unheard(0));
+    assert!(matches!(unheard(0), Some((_, PeerRejection::OtherFounding))), "{:?}", unheard(0));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
     force(&mut cluster, 0, usize::MAX).expect("forcing succeeds");
     (0..2).for_each(|at| cluster.open(at));
     cluster.run_ms(5_000);
-    assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), Unheard::OtherFounding)));
+    assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), PeerRejection::OtherFounding)));
     cluster.kill(1);
     cluster.run_ms(11_000);
     assert_eq!(cluster.node(0).status().unheard, None, "who is gone is not spoken of for ever");

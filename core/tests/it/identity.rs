@@ -4,7 +4,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::Cluster;
-use detcd_core::{HaltReason, Mark, NodeConfig, Phase, Unheard};
+use detcd_core::{HaltReason, Mark, NodeConfig, PeerRejection, Phase};
 
 const ABSTENTION_MARKER: &str = "member/wal/abstains";
 
@@ -113,8 +113,12 @@ fn two_histories_of_one_name_stay_apart_and_both_sides_say_so() {
     assert_eq!(value(&mut cluster, 0), Some("first history".into()));
     assert_eq!(value(&mut cluster, 1), Some("second history".into()));
     let unheard = |at: usize| cluster.node(at).status().unheard.map(|(_, why)| why);
-    assert!(matches!(unheard(0), Some(Unheard::OtherFounding | Unheard::OtherDirectory)), "{:?}", unheard(0));
-    assert!(matches!(unheard(1), Some(Unheard::OtherFounding | Unheard::OtherHistory)), "{:?}", unheard(1));
+    assert!(
+        matches!(unheard(0), Some(PeerRejection::OtherFounding | PeerRejection::OtherDirectory)),
+        "{:?}",
+        unheard(0)
+    );
+    assert!(matches!(unheard(1), Some(PeerRejection::OtherFounding | PeerRejection::OtherHistory)), "{:?}", unheard(1));
 }
 
 #[test]
@@ -132,7 +136,7 @@ fn members_that_reject_each_others_directory_do_not_answer_the_rejections() {
     cluster.open(0);
     cluster.run_ms(10_000);
     for at in 0..2 {
-        assert!(matches!(cluster.node(at).status().unheard, Some((_, Unheard::OtherDirectory))));
+        assert!(matches!(cluster.node(at).status().unheard, Some((_, PeerRejection::OtherDirectory))));
         assert!(cluster.marks(at, Mark::OtherDirectory) < 200);
     }
 }

@@ -10,7 +10,9 @@ use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Listing, Mark, Node, NodeConfig, Note, Trial, seed};
+use detcd_core::{
+    DiskAction, DiskError, DiskReply, HaltReason, Listing, Mark, Node, NodeConfig, Note, RecoveryOutcome, seed,
+};
 
 pub type Disk = BTreeMap<String, Vec<u8>>;
 
@@ -303,12 +305,12 @@ fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_star
             match Node::try_open(config, &Default::default(), listing(&disk), &|file, offset, len| {
                 Ok(read(&disk, file, offset, len))
             }) {
-                Trial::Halts(reason) | Trial::BeginsAnew(reason) => {
+                RecoveryOutcome::Halts(reason) | RecoveryOutcome::BeginsAnew(reason) => {
                     let is_told = found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());
                     assert!(is_told, "{damage}: {reason}");
                 }
-                Trial::GoesOn if found.damage.is_some() => {}
-                Trial::GoesOn => assert_eq!(newest, Some((whole.applied(), whole.digest())), "{damage}"),
+                RecoveryOutcome::GoesOn if found.damage.is_some() => {}
+                RecoveryOutcome::GoesOn => assert_eq!(newest, Some((whole.applied(), whole.digest())), "{damage}"),
             }
         }
     }

@@ -5,7 +5,7 @@
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
-use detcd_core::{HaltReason, Mark, Unheard, seed};
+use detcd_core::{HaltReason, Mark, PeerRejection, seed};
 
 /// Whoever knows for so long that something is committed knows it in its next life, too.
 const TICK_MS: u64 = 150;
@@ -61,7 +61,7 @@ fn who_knows_what_was_lost_over_an_old_disk_keeps_it_and_says_so() {
         cluster.open(knows);
         cluster.run_ms(5_000);
         let told = cluster.node(knows).status().unheard;
-        assert!(matches!(told, Some((_, Unheard::LostHistory))), "{told:?}");
+        assert!(matches!(told, Some((_, PeerRejection::LostHistory))), "{told:?}");
         assert!(has(&mut cluster, knows, "k") && !has(&mut cluster, knows, "later 1"));
         cluster.ask(leader, put("on")).expect("the others go on");
     }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use detcd_scenarios::{interrupt, trial};
 use detcd_sim::check::Violation;
+use detcd_sim::prng::nth;
 use detcd_sim::report::RunReport;
-use detcd_sim::weather::nth;
 use indicatif::ProgressBar;
 
 use super::case::Case;

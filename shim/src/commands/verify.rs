@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use detcd_core::backup::{BackupWriter, Inspected, Newest, Source, inspect};
 use detcd_core::encryption::{KeyError, Keyring};
 use detcd_core::types::{ClusterId, NodeId};
-use detcd_core::{HaltReason, Member, Node, NodeConfig, Trial};
+use detcd_core::{HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
 use sha2::{Digest as _, Sha256};
 
 use super::newest::{Selected, Selection, position};
@@ -66,10 +66,12 @@ impl Examined {
             return Err(missing.clone());
         }
         let problem = match (recovery_outcome(dir, keyring, &found), &found.damage) {
-            (Trial::Halts(reason), _) => Some(Problem::Refused(reason)),
-            (Trial::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
-            (Trial::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
-            (Trial::GoesOn, None) => found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown),
+            (RecoveryOutcome::Halts(reason), _) => Some(Problem::Refused(reason)),
+            (RecoveryOutcome::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
+            (RecoveryOutcome::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
+            (RecoveryOutcome::GoesOn, None) => {
+                found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown)
+            }
         };
         let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
         Ok(Examined { found, problem, doubt })
@@ -160,7 +162,7 @@ fn missing_key(found: &Inspected) -> Option<&KeyError> {
 }
 
 /// Runs the member's startup recovery read-only and returns its outcome.
-fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> Trial {
+fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> RecoveryOutcome {
     let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
     let mut members: Vec<Member> =
         found.newest.iter().flat_map(|newest| newest.view.members()).map(Member::from).collect();

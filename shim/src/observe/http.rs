@@ -12,7 +12,7 @@ use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use detcd_core::types::NodeId;
-use detcd_core::{Phase, Unheard};
+use detcd_core::{PeerRejection, Phase};
 use detcd_wire::Body;
 use http_body_util::BodyExt;
 use serde_json::json;
@@ -114,7 +114,10 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     if serializable && matches!(status.phase, Phase::Loading { .. }) {
         return Ok(());
     }
-    if let Some((peer, why @ (Unheard::OtherFounding | Unheard::OtherHistory | Unheard::LostHistory))) = status.unheard
+    if let Some((
+        peer,
+        why @ (PeerRejection::OtherFounding | PeerRejection::OtherHistory | PeerRejection::LostHistory),
+    )) = status.unheard
     {
         return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
     }

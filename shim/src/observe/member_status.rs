@@ -4,7 +4,7 @@ use std::sync::PoisonError;
 
 use detcd_core::config::RELEASE;
 use detcd_core::types::NodeId;
-use detcd_core::{MemoryUse, Role, Unheard};
+use detcd_core::{MemoryUse, PeerRejection, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::driver::Published;
@@ -91,7 +91,10 @@ impl MemberStatus {
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,
                 reason: why.to_string(),
-                is_split_brain: matches!(why, Unheard::OtherFounding | Unheard::OtherHistory | Unheard::LostHistory),
+                is_split_brain: matches!(
+                    why,
+                    PeerRejection::OtherFounding | PeerRejection::OtherHistory | PeerRejection::LostHistory
+                ),
             }),
         }
     }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use detcd_core::time::nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::network::{LinkOdds, Network};
+use detcd_sim::prng::Prng;
 use detcd_sim::queue::Queue;
-use detcd_sim::weather::Weather;
 
 use crate::member::{CAMPAIGN_AT, DELAY_MIN, DELAY_SPREAD, LOAD_AT, Load, Member, Outcome, Sent, TICK};
 
@@ -45,7 +45,7 @@ pub fn run(load: Load) -> Outcome {
         duplicate_permille: 0,
         bandwidth_kbit: None,
     };
-    let network = Network::of_links(Weather::new(load.seed), vec![odds; load.members * load.members]);
+    let network = Network::of_links(Prng::new(load.seed), vec![odds; load.members * load.members]);
     let mut kernel = Kernel { now: 0, queue: Queue::default(), network };
     let mut members: Vec<Member> = (0..load.members).map(|place| Member::new(place, &load)).collect();
     for place in 0..load.members {

@@ -12,7 +12,7 @@ use detcd_core::effect::FileName;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Disk, SECTOR_BYTES};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 pub(super) const WAL_DIR: &str = "member/wal/";
 const SNAP_DIR: &str = "member/snap/";

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
 pub use loss::{Loss, LostChange};
@@ -146,7 +146,7 @@ pub struct Disk {
 
 impl Disk {
     /// Simulates other programs filling the disk. If `reuses` is true, the member can allocate again the space that it
-    /// frees. Otherwise that space is taken, too. The limit applies to actions that are issued with `has_room` false.
+    /// frees. Otherwise that space is taken, too. The limit applies to actions that are issued with `has_space` false.
     pub fn fill(&mut self, reuses: bool) {
         self.quota_bytes = if reuses { self.used_bytes() } else { 0 };
     }
@@ -167,15 +167,15 @@ impl Disk {
     }
 
     /// Starts an action. Reads see its effect immediately, but an fsync makes data durable only when [`Disk::complete`]
-    /// is called. If `has_room` is false, the disk is full and an allocation may fail.
-    pub fn issue(&mut self, action: DiskAction, has_room: bool) -> Completion {
+    /// is called. If `has_space` is false, the disk is full and an allocation may fail.
+    pub fn issue(&mut self, action: DiskAction, has_space: bool) -> Completion {
         self.issued += 1;
         if let Some(failed) = self.fail(&action) {
             return failed;
         }
         let mut durable = None;
         let reply = match action {
-            DiskAction::Allocate { file, size_bytes } if !has_room && !self.fits(&file, size_bytes) => {
+            DiskAction::Allocate { file, size_bytes } if !has_space && !self.fits(&file, size_bytes) => {
                 Err(DiskError::NoSpace)
             }
             DiskAction::Allocate { file, size_bytes } => {

@@ -1,7 +1,7 @@
 //! Crashes with an explicitly chosen outcome, for sweeps over all disk states that a crash can leave.
 
 use super::{Change, Disk, apply, pieces};
-use crate::weather::nth;
+use crate::prng::nth;
 
 /// The outcome of a crash: one bit mask for each unsynced change, in the order of [`Disk::unsynced`]. A set bit means
 /// that the corresponding block survives. If a change has more than 64 blocks, every 64th block shares a bit.

@@ -2,8 +2,8 @@
 
 use super::Episode;
 use crate::machine::{MachineId, PerMachine};
+use crate::prng::{below, nth, permille};
 use crate::scenario::FaultKind;
-use crate::weather::{below, nth, permille};
 
 /// Returns the time until a flapping partition flips again: 0.5 to 1.5 times the fault's interval.
 pub fn flap_ns(fault: &Episode, flips: u64) -> u64 {

@@ -1,8 +1,8 @@
 //! Draws the fault templates of swarm runs.
 
 use crate::machine::MachineId;
+use crate::prng::{below, nth, permille};
 use crate::scenario::{After, Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, Span, When};
-use crate::weather::{below, nth, permille};
 
 /// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
 /// that targets the leader.
@@ -11,7 +11,7 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
         return held_partition(nth(draw, 3), nodes);
     }
     let kinds = 3 + below(nth(draw, 0), 5);
-    let mut specs = vec![certain_blow(nth(draw, 1), nodes)];
+    let mut specs = vec![certain_fault(nth(draw, 1), nodes)];
     let mut pool: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_core_level()).collect();
     // These come from `low_memory` and `key_changes`.
     pool.retain(|kind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange));
@@ -38,7 +38,7 @@ pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
         let pick = nth(draw, 10 + n);
         template(one_of(pick, if n % 2 == 0 { &own } else { &all }), nth(pick, 0))
     });
-    let mut specs: Vec<FaultSpec> = drawn.chain([certain_blow(nth(draw, 1), nodes)]).collect();
+    let mut specs: Vec<FaultSpec> = drawn.chain([certain_fault(nth(draw, 1), nodes)]).collect();
     specs.extend(permille(nth(draw, 2), 150).then(|| low_memory(nth(draw, 3))));
     specs.extend(permille(nth(draw, 4), 300).then(|| key_changes(nth(draw, 5))));
     specs
@@ -47,7 +47,7 @@ pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 /// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.
 pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
-    let mut specs = vec![certain_blow(nth(draw, 1), 1)];
+    let mut specs = vec![certain_fault(nth(draw, 1), 1)];
     let aimed = |kind, n: u64| {
         let when = [None, Some(When::MembershipChange), Some(When::MembershipChange), Some(When::Join)];
         FaultSpec { when: one_of(nth(draw, 10 + n), &when), ..template(kind, nth(draw, 20 + n)) }
@@ -176,7 +176,7 @@ fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 }
 
 /// At least one leader goes, and at least three faults of two kinds strike.
-fn certain_blow(draw: u64, nodes: u64) -> FaultSpec {
+fn certain_fault(draw: u64, nodes: u64) -> FaultSpec {
     let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall, FaultKind::Restart];
     // Where nobody else can win, a leader has to die to be another one's predecessor, or its own.
     let kind = one_of(draw, if nodes < 3 { &kinds[..1] } else { &kinds });

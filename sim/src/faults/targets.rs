@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::partition::links_to_cut;
 use super::{Episode, some_of};
 use crate::machine::MachineId;
+use crate::prng::nth;
 use crate::scenario::{Count, FaultKind, FaultSpec, FaultTarget};
-use crate::weather::nth;
 
 /// Directed links between machines.
 pub type Links = Vec<(MachineId, MachineId)>;

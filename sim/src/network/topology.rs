@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{LinkOdds, QUEUE_NS_MAX};
 use crate::machine::{MachineId, PerMachine};
+use crate::prng::{Choice, Prng};
 use crate::scenario::{LinkSpec, NetworkSpec, Span};
-use crate::weather::{Choice, Weather};
 
 /// The properties of all links of a run.
 #[derive(Clone, Debug)]
@@ -43,12 +43,12 @@ impl End<'_> {
 impl Topology {
     /// Draws the links among `machines` machines, and to the clients in `client_regions`.
     pub(crate) fn draw(
-        weather: Weather,
+        prng: Prng,
         (network, links): (&NetworkSpec, &[LinkSpec]),
         (regions, client_regions): (&BTreeMap<String, Vec<String>>, &[String]),
         machines: usize,
     ) -> Topology {
-        let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Links, [number]));
+        let pick = |number: u64, span: Span| span.pick(prng.choose(Choice::Links, [number]));
         let usual = LinkOdds {
             delay_min_ns: pick(0, network.delay_min_us).max(1) * 1_000,
             delay_spread_ns: pick(1, network.delay_spread_us) * 1_000,
@@ -124,7 +124,7 @@ mod tests {
         );
         let it = Scenario::parse("x.toml", &text).expect("a valid scenario");
         let placed = it.workload.unwrap_or_default().regions;
-        Topology::draw(Weather::new(1), (&it.network.unwrap_or_default(), &it.links), (&it.racks, &placed), 3)
+        Topology::draw(Prng::new(1), (&it.network.unwrap_or_default(), &it.links), (&it.racks, &placed), 3)
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn messages_queue_for_the_bandwidth_of_their_own_link() {
-        let mut network = Network::new(Weather::new(1), &topology("links = [{ to = 'm3', bandwidth_kbit = 8000 }]"));
+        let mut network = Network::new(Prng::new(1), &topology("links = [{ to = 'm3', bandwidth_kbit = 8000 }]"));
         let sends = [(M1, M3, 5_000), (M1, M3, 2_000), (M3, M1, 1_000), (M1, M2, 9_000), (M1, M3, 10_000_000)];
         let queued = sends.map(|(from, to, bytes)| network.enqueue(from, to, 0, bytes));
         assert_eq!(queued, [Some(5 * MS), Some(7 * MS), Some(MS), Some(0), None]);

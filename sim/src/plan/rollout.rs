@@ -4,8 +4,8 @@ use detcd_core::NodeConfig;
 
 use super::MS;
 use crate::machine::{MachineId, PerMachine};
+use crate::prng::{Choice, Prng, nth, permille};
 use crate::scenario::{MemberSpec, ReleaseSpec};
-use crate::weather::{Choice, Weather, nth, permille};
 
 /// The first cluster version that has users.
 const USERS_SINCE: u64 = 4;
@@ -37,12 +37,12 @@ pub struct Releases {
 impl Rollout {
     /// Draws the rollout, and sets the release of each of the `founders` initial members in `configs`.
     pub(super) fn draw(
-        weather: Weather,
+        prng: Prng,
         spec: &MemberSpec,
         (founders, heal_at): (usize, u64),
         configs: &mut PerMachine<NodeConfig>,
     ) -> Rollout {
-        let draw = weather.choose(Choice::Changes, [5]);
+        let draw = prng.choose(Choice::Changes, [5]);
         let old_members = usize::try_from(spec.old_members.pick(nth(draw, 0))).expect("few members");
         for machine in MachineId::first(founders).skip(founders.saturating_sub(old_members)) {
             configs[machine].version = spec.old_version.pick(nth(draw, 1));
@@ -57,8 +57,8 @@ impl Rollout {
     }
 
     /// Adds upgrades from the previous release, and rollbacks to it.
-    pub(super) fn with_releases(self, weather: Weather, spec: &ReleaseSpec, has_users: bool) -> Rollout {
-        let draw = weather.choose(Choice::Releases, []);
+    pub(super) fn with_releases(self, prng: Prng, spec: &ReleaseSpec, has_users: bool) -> Rollout {
+        let draw = prng.choose(Choice::Releases, []);
         let releases = Releases {
             previous_permille: spec.previous_permille.pick(nth(draw, 0)),
             previous_version: spec.previous_version.pick(nth(draw, 1)).max(if has_users { USERS_SINCE } else { 0 }),

@@ -1,42 +1,42 @@
 //! Swarm testing: draws the sections that a scenario omits, separately for each seed.
 
 use crate::faults::swarm::{self as swarm_faults, one_of};
+use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{
     ClockSpec, DiskSpec, FaultSpec, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
     WorkloadSpec, has_alarms,
 };
-use crate::weather::{Choice, Weather, below, nth, permille};
 
 impl Scenario {
     /// Returns a scenario that gives the same run for `seed`, but has a fixed cluster size and all sections that the
     /// swarm would draw filled in.
     pub fn settled(&self, seed: u64) -> Scenario {
-        let weather = Weather::new(self.only.as_ref().map_or(seed, |only| only.seed));
-        let nodes = self.nodes.pick(weather.choose(Choice::Members, []));
+        let prng = Prng::new(self.only.as_ref().map_or(seed, |only| only.seed));
+        let nodes = self.nodes.pick(prng.choose(Choice::Members, []));
         let mut settled = Scenario { nodes: Span::fixed(nodes), swarm: false, ..self.clone() };
         if self.swarm && self.server.is_some() {
-            settled.draw_server_sections(weather, nodes);
+            settled.draw_server_sections(prng, nodes);
         } else if self.swarm {
-            settled.network.get_or_insert_with(|| swarm_network(weather));
-            settled.disk.get_or_insert_with(|| swarm_disk(weather));
-            settled.clock.get_or_insert_with(|| swarm_clock(weather));
-            let focus = Focus::draw(weather, nodes);
-            let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(weather)));
-            settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(weather, workload)));
+            settled.network.get_or_insert_with(|| swarm_network(prng));
+            settled.disk.get_or_insert_with(|| swarm_disk(prng));
+            settled.clock.get_or_insert_with(|| swarm_clock(prng));
+            let focus = Focus::draw(prng, nodes);
+            let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(prng)));
+            settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(prng, workload)));
             settled.faults.get_or_insert_with(|| {
-                let draw = weather.choose(Choice::SwarmAlarms, [1]);
+                let draw = prng.choose(Choice::SwarmAlarms, [1]);
                 // The `progress` checker judges full disks only while there is no other fault.
-                let is_low = has_alarms(weather) && focus != Focus::FullDisks && permille(draw, 600);
-                let mut faults = focus.faults(weather, nodes);
+                let is_low = has_alarms(prng) && focus != Focus::FullDisks && permille(draw, 600);
+                let mut faults = focus.faults(prng, nodes);
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
                 let is_encrypted = self.releases.is_none() && permille(nth(draw, 1), 330);
                 faults.extend(is_encrypted.then(|| swarm_faults::key_changes(nth(draw, 2))));
                 faults
             });
-            settled.members = settled.members.or_else(|| focus.members(weather));
-            settled.users = settled.users.or_else(|| swarm_users(weather));
+            settled.members = settled.members.or_else(|| focus.members(prng));
+            settled.users = settled.users.or_else(|| swarm_users(prng));
             if self.releases.is_some() {
-                settled.fit_releases(weather, self);
+                settled.fit_releases(prng, self);
             }
         }
         settled
@@ -44,9 +44,9 @@ impl Scenario {
 
     /// Adapts the sections that the swarm has drawn for `written` to its `[releases]`: members restart often,
     /// operators make requests, and no member emulates an older release.
-    fn fit_releases(&mut self, weather: Weather, written: &Scenario) {
+    fn fit_releases(&mut self, prng: Prng, written: &Scenario) {
         if let (None, Some(faults)) = (&written.faults, &mut self.faults) {
-            faults.push(swarm_faults::rolling_restarts(weather.choose(Choice::Releases, [1])));
+            faults.push(swarm_faults::rolling_restarts(prng.choose(Choice::Releases, [1])));
         }
         if let (None, Some(workload)) = (&written.workload, &mut self.workload) {
             workload.mix.admin = workload.mix.admin.max(2);
@@ -59,25 +59,25 @@ impl Scenario {
 
     /// Draws the omitted sections of a server-level run. TCP turns loss into delay for everything behind it, so the
     /// network is milder and the timeouts are longer than at the core level.
-    fn draw_server_sections(&mut self, weather: Weather, nodes: u64) {
+    fn draw_server_sections(&mut self, prng: Prng, nodes: u64) {
         self.network.get_or_insert_with(|| NetworkSpec {
             delay_spread_us: Span::new(50, 4_000),
             tail_us: Span::new(1_000, 50_000),
             loss_permille: Span::new(0, 10),
             duplicate_permille: Span::fixed(0),
-            ..swarm_network(weather)
+            ..swarm_network(prng)
         });
-        self.disk.get_or_insert_with(|| DiskSpec { damaged_members_max: None, ..swarm_disk(weather) });
-        self.clock.get_or_insert_with(|| swarm_clock(weather));
+        self.disk.get_or_insert_with(|| DiskSpec { damaged_members_max: None, ..swarm_disk(prng) });
+        self.clock.get_or_insert_with(|| swarm_clock(prng));
         let workload = self.workload.get_or_insert_with(|| {
-            let mut drawn = swarm_workload(weather);
+            let mut drawn = swarm_workload(prng);
             (drawn.short_deadlines_permille, drawn.startup_probes_permille, drawn.mix.admin) = (0, 0, 5);
             drawn.ops_per_second = Span::new(50, 90);
             drawn.locks = drawn.locks.map(|locks| LockSpec { pause_permille: 0, service_permille: 0, ..locks });
             drawn
         });
         self.knobs.get_or_insert_with(|| {
-            let drawn = swarm_knobs(weather, workload);
+            let drawn = swarm_knobs(prng, workload);
             KnobSpec {
                 heartbeat_interval_ms: Some(Span::new(50, 100)),
                 election_timeout_ms: Some(Span::new(500, 1_000)),
@@ -85,13 +85,12 @@ impl Scenario {
                 ..drawn
             }
         });
-        self.faults
-            .get_or_insert_with(|| swarm_faults::of_server_level(weather.choose(Choice::SwarmFaults, []), nodes));
+        self.faults.get_or_insert_with(|| swarm_faults::of_server_level(prng.choose(Choice::SwarmFaults, []), nodes));
         self.members = self.members.take().or_else(|| {
-            swarm_members(weather).map(|drawn| MemberSpec { joins: Span::new(1, 4), size: Span::new(1, 5), ..drawn })
+            swarm_members(prng).map(|drawn| MemberSpec { joins: Span::new(1, 4), size: Span::new(1, 5), ..drawn })
         });
         let users = UserSpec { edits_per_minute: Span::new(5, 40), ..UserSpec::default() };
-        self.users = self.users.take().or(permille(weather.choose(Choice::SwarmUsers, []), 300).then_some(users));
+        self.users = self.users.take().or(permille(prng.choose(Choice::SwarmUsers, []), 300).then_some(users));
     }
 }
 
@@ -122,16 +121,16 @@ enum Focus {
 }
 
 impl Focus {
-    fn draw(weather: Weather, nodes: u64) -> Focus {
-        match below(weather.choose(Choice::SwarmFocus, []), 10) {
+    fn draw(prng: Prng, nodes: u64) -> Focus {
+        match below(prng.choose(Choice::SwarmFocus, []), 10) {
             0..=2 if nodes <= 4 => Focus::Reconfiguration,
             4 | 5 | 9 if nodes == 1 => Focus::Growth,
             7 | 8 if nodes == 2 => Focus::Replacement,
             3..=5 if nodes <= 4 => Focus::QuorumFlips,
             8 if nodes >= 3 => Focus::Snapshots,
             9 if nodes >= 2 => Focus::FullDisks,
-            _ if swarm_members(weather).is_some() || swarm_users(weather).is_some() => Focus::Nothing,
-            _ => match below(weather.choose(Choice::SwarmFocus, [2]), 8) {
+            _ if swarm_members(prng).is_some() || swarm_users(prng).is_some() => Focus::Nothing,
+            _ => match below(prng.choose(Choice::SwarmFocus, [2]), 8) {
                 0..=2 => Focus::Upgrade,
                 3 if nodes >= 3 => Focus::LateStart,
                 4 if nodes >= 4 => Focus::AbsentMember,
@@ -165,8 +164,8 @@ impl Focus {
         drawn
     }
 
-    fn faults(self, weather: Weather, nodes: u64) -> Vec<FaultSpec> {
-        let draw = weather.choose(Choice::SwarmFaults, []);
+    fn faults(self, prng: Prng, nodes: u64) -> Vec<FaultSpec> {
+        let draw = prng.choose(Choice::SwarmFaults, []);
         match self {
             Focus::Nothing | Focus::LateStart | Focus::AbsentMember | Focus::Growth | Focus::Replacement => {
                 swarm_faults::mixed(draw, nodes)
@@ -176,14 +175,14 @@ impl Focus {
             Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
             Focus::FullDisks => swarm_faults::held_full_disks(draw),
             Focus::Snapshots => {
-                let timeout_ms = KnobSpec::of_swarm(weather).election_timeout_ms.map_or(1_000, |span| span.max);
+                let timeout_ms = KnobSpec::of_swarm(prng).election_timeout_ms.map_or(1_000, |span| span.max);
                 swarm_faults::around_snapshots(draw, timeout_ms)
             }
         }
     }
 
-    fn members(self, weather: Weather) -> Option<MemberSpec> {
-        let draw = weather.choose(Choice::SwarmFocus, [1]);
+    fn members(self, prng: Prng) -> Option<MemberSpec> {
+        let draw = prng.choose(Choice::SwarmFocus, [1]);
         let busy = |(min, max), learners_permille| MemberSpec {
             changes_per_minute: Span::new(30, 90),
             joins: Span::new(6, 12),
@@ -194,7 +193,7 @@ impl Focus {
         };
         let few = MemberSpec { joins: Span::fixed(2), size: Span::new(3, 7), ..MemberSpec::default() };
         match self {
-            Focus::Nothing => swarm_members(weather),
+            Focus::Nothing => swarm_members(prng),
             Focus::Upgrade => Some(MemberSpec {
                 old_members: Span::fixed(NODES_MAX),
                 upgrade_after_ms: Span::new(2_000, 8_000),
@@ -226,8 +225,8 @@ impl Focus {
 }
 
 /// Draws membership changes for a third of the runs.
-fn swarm_members(weather: Weather) -> Option<MemberSpec> {
-    let draw = weather.choose(Choice::SwarmMembers, []);
+fn swarm_members(prng: Prng) -> Option<MemberSpec> {
+    let draw = prng.choose(Choice::SwarmMembers, []);
     let spec = MemberSpec {
         changes_per_minute: Span::fixed(4 + below(nth(draw, 1), 60)),
         joins: Span::new(2, 10),
@@ -238,12 +237,12 @@ fn swarm_members(weather: Weather) -> Option<MemberSpec> {
 }
 
 /// A fifth of a swarm's runs has users.
-fn swarm_users(weather: Weather) -> Option<UserSpec> {
-    permille(weather.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
+fn swarm_users(prng: Prng) -> Option<UserSpec> {
+    permille(prng.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
 }
 
-fn swarm_network(weather: Weather) -> NetworkSpec {
-    let draw = weather.choose(Choice::SwarmNetwork, []);
+fn swarm_network(prng: Prng) -> NetworkSpec {
+    let draw = prng.choose(Choice::SwarmNetwork, []);
     let lossy = permille(nth(draw, 0), 400);
     NetworkSpec {
         delay_min_us: Span::new(20, 2_000),
@@ -256,8 +255,8 @@ fn swarm_network(weather: Weather) -> NetworkSpec {
     }
 }
 
-fn swarm_disk(weather: Weather) -> DiskSpec {
-    let draw = weather.choose(Choice::SwarmDisks, []);
+fn swarm_disk(prng: Prng) -> DiskSpec {
+    let draw = prng.choose(Choice::SwarmDisks, []);
     let slow = permille(nth(draw, 0), 250);
     DiskSpec {
         access_us: Span::new(10, if slow { 5_000 } else { 300 }),
@@ -272,13 +271,13 @@ fn swarm_disk(weather: Weather) -> DiskSpec {
     }
 }
 
-fn swarm_clock(weather: Weather) -> ClockSpec {
-    let wild = permille(weather.choose(Choice::SwarmClocks, []), 300);
+fn swarm_clock(prng: Prng) -> ClockSpec {
+    let wild = permille(prng.choose(Choice::SwarmClocks, []), 300);
     ClockSpec { skew_ppm: if wild { Span::new(1_000, 100_000) } else { Span::new(0, 500) } }
 }
 
-fn swarm_workload(weather: Weather) -> WorkloadSpec {
-    let draw = weather.choose(Choice::SwarmClients, []);
+fn swarm_workload(prng: Prng) -> WorkloadSpec {
+    let draw = prng.choose(Choice::SwarmClients, []);
     let mut spec = WorkloadSpec {
         clients: Span::new(4, 24),
         ops_per_second: Span::new(60, 160),
@@ -315,8 +314,8 @@ fn swarm_workload(weather: Weather) -> WorkloadSpec {
     spec.mix.hash = u32::try_from(below(nth(draw, 50), 3)).expect("below three");
     spec.mix.lease_reuse = u32::from(spec.mix.lease > 0 && permille(nth(draw, 51), 500));
     spec.mix.admin = u32::from(permille(nth(draw, 52), 400));
-    spec.mix.extreme = u32::from(permille(nth(draw, 53), if has_alarms(weather) { 700 } else { 100 }));
-    if has_alarms(weather) {
+    spec.mix.extreme = u32::from(permille(nth(draw, 53), if has_alarms(prng) { 700 } else { 100 }));
+    if has_alarms(prng) {
         spec.mix.alarm = 2;
         // A quota that is reached is of no use if nothing is ever freed.
         spec.mix.compact = spec.mix.compact.max(2);
@@ -335,8 +334,8 @@ fn swarm_workload(weather: Weather) -> WorkloadSpec {
 
 /// Draws the knobs for a workload. A simulated slice of work takes up to 5 ms whatever its size, so tiny slices would
 /// stretch an extreme transaction to minutes.
-fn swarm_knobs(weather: Weather, workload: &WorkloadSpec) -> KnobSpec {
-    let drawn = KnobSpec::of_swarm(weather);
+fn swarm_knobs(prng: Prng, workload: &WorkloadSpec) -> KnobSpec {
+    let drawn = KnobSpec::of_swarm(prng);
     let scale = if workload.mix.extreme > 0 { 500 } else { 1 };
     let apply_slice_keys = drawn.apply_slice_keys.map(|span| Span::new(span.min * scale, span.max * scale));
     KnobSpec { apply_slice_keys, ..drawn }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Span;
 use super::bounds::{DAY_MS, GIB, HOUR_MS, MINUTE_MS};
 use super::section::{Field, section};
-use crate::weather::{Choice, Weather, below, nth, permille};
+use crate::prng::{Choice, Prng, below, nth, permille};
 
 /// Makes [`KnobSpec`] from the table of knobs. A line has its name in scenarios, its field of `NodeConfig` if that is
 /// called otherwise, what it takes, who draws and by which number, and the swarm's draw with its number.
@@ -33,14 +33,14 @@ macro_rules! knobs {
 
         impl KnobSpec {
             /// Draws the knobs of a swarm run.
-            pub(crate) fn of_swarm(weather: Weather) -> KnobSpec {
-                KnobSpec { $($knob: $swarm.draw(weather),)+ }
+            pub(crate) fn of_swarm(prng: Prng) -> KnobSpec {
+                KnobSpec { $($knob: $swarm.draw(prng),)+ }
             }
 
             /// Applies the knobs to the configuration of `member`, which is counted from 1.
-            pub(crate) fn turn(&self, weather: Weather, member: u64, config: &mut NodeConfig) {
+            pub(crate) fn turn(&self, prng: Prng, member: u64, config: &mut NodeConfig) {
                 $(if let Some(span) = self.$knob {
-                    let number = span.pick(Scope::$Scope($number).draw(weather, member));
+                    let number = span.pick(Scope::$Scope($number).draw(prng, member));
                     knobs!(@setting config $knob $($field $($Part)?)?).turn_to(number);
                 })+
             }
@@ -148,10 +148,10 @@ enum Scope {
 }
 
 impl Scope {
-    fn draw(self, weather: Weather, member: u64) -> u64 {
+    fn draw(self, prng: Prng, member: u64) -> u64 {
         match self {
-            Scope::Cluster(number) => weather.choose(Choice::ClusterKnob, [number]),
-            Scope::Member(number) => weather.choose(Choice::OwnKnob, [number, member]),
+            Scope::Cluster(number) => prng.choose(Choice::ClusterKnob, [number]),
+            Scope::Member(number) => prng.choose(Choice::OwnKnob, [number, member]),
         }
     }
 }
@@ -170,7 +170,7 @@ enum Swarm {
     /// Like `Sometimes`, but with the PRNG key of another knob, so that these runs are a subset of that knob's runs.
     Among(u64, u64, Range),
     /// Something else.
-    By(u64, fn(Weather, u64) -> Option<Span>),
+    By(u64, fn(Prng, u64) -> Option<Span>),
 }
 
 use Swarm::{Always, Among, By, Small, Sometimes};
@@ -184,8 +184,8 @@ impl Swarm {
         }
     }
 
-    fn draw(&self, weather: Weather) -> Option<Span> {
-        let draw = |number| swarm_draw(weather, number);
+    fn draw(&self, prng: Prng) -> Option<Span> {
+        let draw = |number| swarm_draw(prng, number);
         let span = |[min, max]: Range| Some(Span::new(min, max));
         match *self {
             Always(range) => span(range),
@@ -197,13 +197,13 @@ impl Swarm {
             Sometimes(number, runs, range) | Among(number, runs, range) => {
                 span(range).filter(|_| permille(draw(number), runs))
             }
-            By(number, span) => span(weather, draw(number)),
+            By(number, span) => span(prng, draw(number)),
         }
     }
 }
 
-fn swarm_draw(weather: Weather, number: u64) -> u64 {
-    nth(weather.choose(Choice::SwarmKnobs, []), number)
+fn swarm_draw(prng: Prng, number: u64) -> u64 {
+    nth(prng.choose(Choice::SwarmKnobs, []), number)
 }
 
 const fn all_differ(numbers: &[Option<u64>]) -> bool {
@@ -226,32 +226,32 @@ const fn all_differ(numbers: &[Option<u64>]) -> bool {
 /// The number of the swarm's draw for the time between heartbeats.
 const HEARTBEAT: u64 = 0;
 
-fn heartbeat(_: Weather, draw: u64) -> Option<Span> {
+fn heartbeat(_: Prng, draw: u64) -> Option<Span> {
     Some(Span::fixed(20 + below(draw, 100)))
 }
 
 /// Five to ten heartbeats.
-fn election_timeout(weather: Weather, draw: u64) -> Option<Span> {
-    let heartbeat = heartbeat(weather, swarm_draw(weather, HEARTBEAT))?;
+fn election_timeout(prng: Prng, draw: u64) -> Option<Span> {
+    let heartbeat = heartbeat(prng, swarm_draw(prng, HEARTBEAT))?;
     Some(Span::fixed(heartbeat.min * (5 + below(draw, 6))))
 }
 
 /// Half of the runs have lease checkpoints. Clients renew after a third of the TTL, which is often one or two seconds,
 /// so with an interval of exactly one second their keepalives race with checkpoints.
-fn lease_checkpoints(_: Weather, draw: u64) -> Option<Span> {
+fn lease_checkpoints(_: Prng, draw: u64) -> Option<Span> {
     let max = if permille(nth(draw, 0), 400) { 1_000 } else { 3_000 };
     permille(draw, 500).then(|| Span::new(1_000, max))
 }
 
 /// Without a quota more is certain of what alarms forbid.
-fn quota(weather: Weather, draw: u64) -> Option<Span> {
-    (has_alarms(weather) && permille(draw, 700)).then(|| Span::new(40_000, 400_000))
+fn quota(prng: Prng, draw: u64) -> Option<Span> {
+    (has_alarms(prng) && permille(draw, 700)).then(|| Span::new(40_000, 400_000))
 }
 
 /// Returns whether a swarm run has alarms and quotas. Such runs have no lock workers, because no lock can be acquired
 /// while the quota is exceeded.
-pub(crate) fn has_alarms(weather: Weather) -> bool {
-    permille(weather.choose(Choice::SwarmAlarms, []), 200)
+pub(crate) fn has_alarms(prng: Prng) -> bool {
+    permille(prng.choose(Choice::SwarmAlarms, []), 200)
 }
 
 /// What a knob turns.

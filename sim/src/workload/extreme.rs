@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
 use super::Workload;
 use super::request::{compare_mod, op_of, padded};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 /// The number of keys with large values.
 pub(super) const LARGE_KEYS: u64 = 4;

@@ -18,8 +18,8 @@ use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 
 use super::{OpKind, PlannedOp, below_i64, lease_id};
+use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{LockSpec, Span};
-use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 
 const MS: u64 = 1_000_000;
 /// The operation ID of the first lock session. Each session reserves [`STEPS_MAX`] IDs for its operations.
@@ -48,8 +48,8 @@ pub struct Locks {
 
 impl Locks {
     /// Draws the parameters of the lock workers. `skew_ppm` is the largest drift of any member's clock.
-    pub fn draw(weather: Weather, spec: &LockSpec, skew_ppm: u64) -> Locks {
-        let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::LockWorkers, [number]));
+    pub fn draw(prng: Prng, spec: &LockSpec, skew_ppm: u64) -> Locks {
+        let pick = |number: u64, span: Span| span.pick(prng.choose(Choice::LockWorkers, [number]));
         Locks {
             workers: u32::try_from(pick(0, spec.workers)).expect("checked: at most 100"),
             locks: pick(1, spec.locks),
@@ -62,12 +62,12 @@ impl Locks {
 }
 
 /// Draws the sessions that start between `from` and `until`, grouped by worker.
-pub fn draw_sessions(weather: Weather, spec: &LockSpec, locks: &Locks, from: u64, until: u64) -> Vec<PlannedOp> {
+pub fn draw_sessions(prng: Prng, spec: &LockSpec, locks: &Locks, from: u64, until: u64) -> Vec<PlannedOp> {
     let mut sessions = Vec::new();
     for worker in 0..u64::from(locks.workers) {
         let mut at = from;
         for n in 0..SESSIONS_MAX {
-            let draw = weather.draw(Domain::Operation, &[u64::MAX, worker, n]);
+            let draw = prng.draw(Domain::Operation, &[u64::MAX, worker, n]);
             at += below(nth(draw, 0), 500 * MS);
             let end = at + spec.session_ms.pick(nth(draw, 1)) * MS;
             if at >= until {
@@ -380,7 +380,7 @@ mod tests {
     fn sessions_of_a_worker_come_one_after_the_other_and_none_lasts_too_long() {
         let spec = LockSpec::default();
         let locks = Locks { workers: 3, ..Locks::default() };
-        let sessions = draw_sessions(Weather::new(5), &spec, &locks, 1_000 * MS, 30_000 * MS);
+        let sessions = draw_sessions(Prng::new(5), &spec, &locks, 1_000 * MS, 30_000 * MS);
         for worker in 0..3 {
             let own: Vec<&PlannedOp> = sessions.iter().filter(|op| op.client == worker).collect();
             assert!(own.len() > 2, "{}", own.len());

@@ -11,8 +11,8 @@ pub use seen::Seen;
 
 use detcd_core::NodeConfig;
 
+use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{MemberSpec, Mix, Span, WorkloadSpec};
-use crate::weather::{Choice, Domain, Weather, below, nth, permille};
 
 const MS: u64 = 1_000_000;
 /// An operation of the mix has up to so many numbers: a lease is granted, attached, renewed, revoked.
@@ -147,8 +147,8 @@ pub struct Workload {
 
 impl Workload {
     /// Draws the parameters of the clients. `skew_ppm` is the largest drift of any member's clock.
-    pub fn draw(weather: Weather, spec: &WorkloadSpec, config: &NodeConfig, skew_ppm: u64) -> Workload {
-        let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Clients, [number]));
+    pub fn draw(prng: Prng, spec: &WorkloadSpec, config: &NodeConfig, skew_ppm: u64) -> Workload {
+        let pick = |number: u64, span: Span| span.pick(prng.choose(Choice::Clients, [number]));
         let request_timeout_ns = detcd_core::time::nanos(config.request_timeout());
         Workload {
             clients: u32::try_from(pick(0, spec.clients)).expect("checked: at most 1,000"),
@@ -165,10 +165,7 @@ impl Workload {
             mix: spec.mix.clone(),
             nodes: config.members.len() as u64,
             quota_bytes: None,
-            locks: spec
-                .locks
-                .as_ref()
-                .map_or_else(Default::default, |spec| locks::Locks::draw(weather, spec, skew_ppm)),
+            locks: spec.locks.as_ref().map_or_else(Default::default, |spec| locks::Locks::draw(prng, spec, skew_ppm)),
         }
     }
 }
@@ -177,11 +174,11 @@ impl Workload {
 const FIRST_CHANGE: u64 = 1 << 38;
 
 /// Draws the membership changes that clients request between `from` and `until`.
-pub fn draw_changes(weather: Weather, spec: &MemberSpec, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
-    let per_minute = spec.changes_per_minute.pick(weather.choose(Choice::Changes, [0]));
+pub fn draw_changes(prng: Prng, spec: &MemberSpec, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
+    let per_minute = spec.changes_per_minute.pick(prng.choose(Choice::Changes, [0]));
     let count = per_minute * (until - from) / 60_000 / MS;
     let change = |n: u64| {
-        let draw = weather.choose(Choice::Changes, [1, n]);
+        let draw = prng.choose(Choice::Changes, [1, n]);
         let at = from + below(nth(draw, 0), until - from);
         let client = u32::try_from(below(nth(draw, 1), u64::from(clients))).expect("few clients");
         PlannedOp { id: FIRST_CHANGE + n, client, at, draw: nth(draw, 2), kind: OpKind::ChangeMembers }
@@ -190,13 +187,13 @@ pub fn draw_changes(weather: Weather, spec: &MemberSpec, clients: u32, from: u64
 }
 
 /// Draws the operations that start between `from` and `until`, sorted by start.
-pub fn draw_ops(weather: Weather, workload: &Workload, from: u64, until: u64) -> Vec<PlannedOp> {
+pub fn draw_ops(prng: Prng, workload: &Workload, from: u64, until: u64) -> Vec<PlannedOp> {
     let total = u128::from(workload.ops_per_second) * u128::from(until - from) / 1_000_000_000;
     let total = u64::try_from(total).expect("a run has fewer operations");
     let slot = (until - from) / total.max(1);
     let mut ops = Vec::with_capacity(usize::try_from(total).expect("fits into memory"));
     for n in 0..total {
-        let draw = weather.draw(Domain::Operation, &[n]);
+        let draw = prng.draw(Domain::Operation, &[n]);
         let at = from + n * slot + below(nth(draw, 0), slot);
         let client = u32::try_from(below(nth(draw, 1), u64::from(workload.clients))).expect("few clients");
         let mut kind = kind(&workload.mix, workload.nodes, nth(draw, 2), at, until);

@@ -10,7 +10,7 @@ use detcd_core::types::Revision;
 
 use super::seen::Seen;
 use super::{OpKind, PlannedOp, Workload, below_i64, extreme, lease_id};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 /// More digits no number has.
 const DIGITS_MAX: usize = 20;

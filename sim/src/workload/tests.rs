@@ -31,7 +31,7 @@ fn workload(mix: Mix) -> Workload {
 }
 
 fn ops(seed: u64) -> Vec<PlannedOp> {
-    draw_ops(Weather::new(seed), &workload(Mix::default()), 0, 20_000 * MS)
+    draw_ops(Prng::new(seed), &workload(Mix::default()), 0, 20_000 * MS)
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn every_kind_of_the_mix_occurs_and_hardly_a_request_is_one_that_etcd_refuses_at
 #[test]
 fn a_kind_without_weight_never_occurs() {
     let mix = Mix { compact: 0, watch: 0, ..Mix::default() };
-    let ops = draw_ops(Weather::new(3), &workload(mix), 0, 20_000 * MS);
+    let ops = draw_ops(Prng::new(3), &workload(mix), 0, 20_000 * MS);
     assert!(!ops.iter().any(|op| matches!(op.kind, OpKind::Compact | OpKind::Watch { .. })));
 }
 

@@ -12,8 +12,8 @@ use detcd_core::state_machine::Auth;
 
 use super::request::{key, span};
 use super::{MS, OpKind, PlannedOp, Workload};
+use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{Span, UserSpec};
-use crate::weather::{Choice, Weather, below, nth, permille};
 
 /// Edits and logins are numbered from here on.
 const FIRST_EDIT: u64 = 1 << 37;
@@ -42,8 +42,8 @@ pub struct Users {
 
 impl Users {
     /// Draws the parameters from `spec`.
-    pub fn draw(weather: Weather, spec: &UserSpec) -> Users {
-        let pick = |number: u64, span: Span| span.pick(weather.choose(Choice::Users, [0, number]));
+    pub fn draw(prng: Prng, spec: &UserSpec) -> Users {
+        let pick = |number: u64, span: Span| span.pick(prng.choose(Choice::Users, [0, number]));
         Users {
             users: pick(0, spec.users),
             roles: pick(1, spec.roles),
@@ -55,11 +55,11 @@ impl Users {
     }
 
     /// Draws the logins, and the edits of users and roles, between `from` and `until`.
-    pub fn draw_ops(&self, weather: Weather, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
+    pub fn draw_ops(&self, prng: Prng, clients: u32, from: u64, until: u64) -> Vec<PlannedOp> {
         let count = |per_minute: u64| per_minute * ((until - from) / MS) / 60_000;
         let edits = FIRST_EDITS + count(self.edits_per_minute);
         let op = |n: u64| {
-            let draw = weather.choose(Choice::Users, [1, n]);
+            let draw = prng.choose(Choice::Users, [1, n]);
             let client = u32::try_from(below(nth(draw, 1), u64::from(clients))).expect("few clients");
             let (client, at) =
                 if n < FIRST_EDITS { (0, from) } else { (client, from + below(nth(draw, 0), until - from)) };

@@ -34,11 +34,11 @@ use crate::check::{self, CheckConfig, Checker, Violation, ViolationKind};
 use crate::machine::MachineId;
 use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
+use crate::prng::Prng;
 use crate::record::{Record, Sink};
 use crate::release::Open;
 use crate::report::{Costs, RunReport, Verdict};
 use crate::scenario::{Expect, FaultKind, Scenario};
-use crate::weather::Weather;
 use clients::{ClientSide, Clients};
 use cluster::Cluster;
 use configurations::Configurations;
@@ -89,12 +89,12 @@ impl<'a> World<'a> {
     /// Draws the plan and creates the world, ready for its first event.
     pub(crate) fn new(scenario: &Scenario, seed: u64, options: &RunOptions, sink: Option<Sink<'a>>) -> World<'a> {
         let plan = Plan::draw(scenario, seed, options);
-        let weather = Weather::new(seed);
+        let prng = Prng::new(seed);
         let mut world = World {
             scenario: scenario.name.clone(),
             expect: scenario.expect.clone(),
             seed,
-            cluster: Cluster::new(&plan, weather),
+            cluster: Cluster::new(&plan, prng),
             clients: Clients::new(&plan),
             nemesis: Nemesis::new(&plan),
             configurations: Configurations::new(&plan),
@@ -108,7 +108,7 @@ impl<'a> World<'a> {
             outputs: Outputs::default(),
             run: Run {
                 plan,
-                weather,
+                prng,
                 time: Timeline::default(),
                 record: Record::new(options, sink),
                 checkers: Checkers::default(),
@@ -164,8 +164,8 @@ impl<'a> World<'a> {
             }
             self.run.record.comes(self.run.time.counts(), matches!(event, Event::OpDue { .. }));
             if let Some(turn) = self.turn.take_if(|turn| turn.at <= self.run.time.now()) {
-                self.run.weather = self.run.weather.other(turn.weather);
-                self.cluster.network.weather = self.run.weather;
+                self.run.prng = self.run.prng.other(turn.weather);
+                self.cluster.network.weather = self.run.prng;
             }
             self.happen(event);
             self.run.record.end(self.run.now());
@@ -301,7 +301,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
         auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),
         message_life: plan.topology.message_life_ns(delay_ns),
         clock_skew_ppm_max: drift.max(skew),
-        clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.blows_max(fault)).sum(),
+        clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.targets_max(fault)).sum(),
         txn_ops_max: plan.nodes.iter().map(|config| config.txn_ops_max).min().unwrap_or(0),
         settle: liveness::convergence::SETTLE_WITHIN_NS,
         ..CheckConfig::new(plan.nodes.count())

@@ -11,13 +11,13 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{Observation, Observed};
 use crate::plan::Plan;
+use crate::prng::{Domain, Prng};
 use crate::record::Record;
-use crate::weather::{Domain, Weather};
 
 /// The state of a run that belongs to no machine or client.
 pub(super) struct Run<'a> {
     pub plan: Plan,
-    pub weather: Weather,
+    pub prng: Prng,
     pub time: Timeline,
     pub record: Record<'a>,
     pub checkers: Checkers<'a>,
@@ -88,6 +88,6 @@ impl Run<'_> {
     pub fn watch_delay_ns(&self, client: u32, machine: MachineId, direction: u64) -> u64 {
         let words = [u64::from(client), machine.word(), direction, self.now()];
         let is_response = matches!(direction, 1 | 2 | 7);
-        self.plan.topology.client_delay_ns(client, machine, is_response, self.weather.draw(Domain::ClientLink, &words))
+        self.plan.topology.client_delay_ns(client, machine, is_response, self.prng.draw(Domain::ClientLink, &words))
     }
 }

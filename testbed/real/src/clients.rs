@@ -10,7 +10,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_history::recorder::{Connection, revision_of};
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome, WatcherId};
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{nth, permille};
+use detcd_sim::prng::{nth, permille};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use detcd_sim::machine::MachineId;
 use detcd_sim::network::{Network, Topology};
 use detcd_sim::plan::Plan;
-use detcd_sim::weather::{Weather, nth};
+use detcd_sim::prng::{Prng, nth};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -58,7 +58,7 @@ pub async fn dial(port: u16) -> io::Result<TcpStream> {
 impl Relays {
     pub fn new(plan: &Plan, seed: u64) -> Rc<Relays> {
         Rc::new(Relays {
-            network: Network::new(Weather::new(seed), &plan.topology).into(),
+            network: Network::new(Prng::new(seed), &plan.topology).into(),
             client_cuts: vec![0; plan.founders].into(),
             healed: Notify::new(),
             pids: vec![None; plan.founders].into(),

@@ -12,7 +12,7 @@ use detcd_core::time::nanos;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{Domain, below, nth, permille};
+use detcd_sim::prng::{Domain, below, nth, permille};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event::Event;
@@ -134,7 +134,7 @@ impl Cluster {
 /// Arranges, with these odds out of 1,000, that the next process on `machine` ends between two of its disk changes.
 pub(crate) fn maybe_interrupt_start(world: &World, machine: MachineId, odds: u32) {
     let state = &mut *world.lock();
-    let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), world.now(), 2]);
+    let draw = state.draws.prng.draw(Domain::Crash, &[machine.word(), world.now(), 2]);
     if permille(draw, odds.into()) {
         let how = [Interrupt::Kill, Interrupt::PowerLoss, Interrupt::Sigterm][below(nth(draw, 0), 3) as usize];
         state.machines[machine].volume.interrupt = Some((below(nth(draw, 1), 30), how));

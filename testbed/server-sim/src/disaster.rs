@@ -13,8 +13,8 @@ use detcd_sim::check::recovery::compare_restored;
 use detcd_sim::faults::some_of;
 use detcd_sim::history::Outcome;
 use detcd_sim::machine::MachineId;
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::scenario::Count;
-use detcd_sim::weather::{below, nth, permille};
 
 use crate::check::restored_view;
 use crate::clients::Clients;

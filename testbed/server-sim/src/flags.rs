@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::prng::{below, nth};
 use rcgen::PublicKeyData as _;
 
 use crate::host::memory::{LIMIT_BYTES, MemoryLimit};

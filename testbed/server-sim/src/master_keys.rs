@@ -4,7 +4,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use detcd_core::encryption::{EncryptionState, EncryptionStatus};
 use detcd_sim::key_file::{KeyFile, key_bytes};
-use detcd_sim::weather::{nth, permille};
+use detcd_sim::prng::{nth, permille};
 
 use crate::world::Machine;
 

@@ -7,9 +7,9 @@ use std::task::{Context, Poll};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::plan::Plan;
+use detcd_sim::prng::{Prng, nth, permille};
 use detcd_sim::record::Sink;
 use detcd_sim::run::Turn;
-use detcd_sim::weather::{Weather, nth, permille};
 use detcd_sim::{RunOptions, RunReport, Scenario};
 use tokio::runtime::{Builder, Runtime};
 use tracing::subscriber::DefaultGuard;
@@ -81,7 +81,7 @@ impl<'a> Simulation<'a> {
         sink: Option<Sink<'a>>,
     ) -> Self {
         let _logs = tracing::subscriber::set_default(Logs { is_traced: sink.is_some() });
-        let world = World::new(Plan::draw(scenario, seed, options), settings, Weather::new(seed));
+        let world = World::new(Plan::draw(scenario, seed, options), settings, Prng::new(seed));
         let (executor, checkers) = (Executor::new(Arc::clone(&world)), Checkers::new(&world, options, sink));
         spawn(socket::pump(Arc::clone(&world)));
         Simulation { world, checkers, executor, turn: options.turn, until: options.until, polls: (0, 0), _logs }
@@ -107,8 +107,8 @@ impl<'a> Simulation<'a> {
             }
             if let Some(turn) = self.turn.take_if(|turn| turn.at <= now) {
                 let state = &mut *world.lock();
-                state.draws.weather = state.draws.weather.other(turn.weather);
-                state.tcp.reseed(state.draws.weather);
+                state.draws.prng = state.draws.prng.other(turn.weather);
+                state.tcp.reseed(state.draws.prng);
             }
             if !self.executor.step(context) {
                 return Poll::Pending;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use detcd_sim::Scenario;
 use detcd_sim::machine::MachineId;
+use detcd_sim::prng::{Choice, Prng, nth, permille};
 use detcd_sim::scenario::{ServerSpec, Span};
-use detcd_sim::weather::{Choice, Weather, nth, permille};
 
 use crate::pki::KeyKind;
 
@@ -40,8 +40,8 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub fn draw(scenario: &Scenario, seed: u64) -> Settings {
-        let weather = Weather::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
-        let (is_for_program, draw) = (scenario.program.is_some(), weather.choose(Choice::Server, []));
+        let prng = Prng::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
+        let (is_for_program, draw) = (scenario.program.is_some(), prng.choose(Choice::Server, []));
         let mut spec = scenario.server.clone().unwrap_or_default();
         if is_for_program {
             (spec.short_io_permille, spec.socket_buffer_bytes) = (Span::fixed(0), Span::fixed(1 << 20));

@@ -19,7 +19,7 @@ use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::network::Impairment;
 use detcd_sim::plan::Plan;
-use detcd_sim::weather::{Domain, Position, Weather};
+use detcd_sim::prng::{Domain, Position, Prng};
 
 use crate::event::Event;
 use crate::flags::ORIGINAL;
@@ -81,7 +81,7 @@ pub(crate) struct State {
 }
 
 pub(crate) struct Draws {
-    pub weather: Weather,
+    pub prng: Prng,
     positions: BTreeMap<Stream, Position>,
 }
 
@@ -154,12 +154,12 @@ impl Draws {
     /// Returns the next draw of `stream` in the millisecond of `now`.
     pub fn next(&mut self, stream: Stream, now: Nanos) -> u64 {
         let position = self.positions.entry(stream).or_default().next(now / MS);
-        self.weather.draw(Domain::Host, &[stream as u64, now / MS, position])
+        self.prng.draw(Domain::Host, &[stream as u64, now / MS, position])
     }
 }
 
 impl World {
-    pub fn new(plan: Plan, settings: Settings, weather: Weather) -> Arc<World> {
+    pub fn new(plan: Plan, settings: Settings, prng: Prng) -> Arc<World> {
         let machine = |id: MachineId| Machine {
             volume: Volume::new(id, plan.disk),
             clock: Clock::new(0, 0, plan.clock_ppm[id]),
@@ -188,9 +188,9 @@ impl World {
             signalled_at: None,
         };
         let state = State {
-            draws: Draws { weather, positions: BTreeMap::new() },
+            draws: Draws { prng, positions: BTreeMap::new() },
             machines: PerMachine::new(plan.nodes.count(), machine),
-            tcp: Tcp::new(&plan, &settings, weather),
+            tcp: Tcp::new(&plan, &settings, prng),
             impairments: BTreeMap::new(),
             roster: Default::default(),
             frames: FrameAudit::default(),

@@ -262,7 +262,7 @@ impl InFlight {
                 _ => {}
             }
         }
-        if view.auth().tokens.has_room_for(logins) { idle_since } else { LogIndex(u64::MAX) }
+        if view.auth().tokens.has_space_for(logins) { idle_since } else { LogIndex(u64::MAX) }
     }
 
     /// Returns whether an entry after `index` adds data to the store.

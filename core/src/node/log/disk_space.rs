@@ -34,8 +34,8 @@ impl Log {
     pub(crate) fn has_space_to_propose(&self, kind: EntryKind, data: &Bytes) -> bool {
         let (proposals, data_bytes) = self.consensus.proposed();
         let bytes = data_bytes + proposals as u64 * ENTRY_OVERHEAD_BYTES + wal_bytes_of(data.len());
-        (!self.lacks_reserve && self.writer.has_room_for(bytes, Claim::Proposal))
-            || (self.writer.has_room_for(bytes, Claim::Relief) && is_relief(kind, data))
+        (!self.lacks_reserve && self.writer.has_space_for(bytes, Claim::Proposal))
+            || (self.writer.has_space_for(bytes, Claim::Relief) && is_relief(kind, data))
     }
 
     /// Returns whether a WAL that is short of space can still hold what this encoded Raft message contains.
@@ -43,11 +43,11 @@ impl Log {
         match consensus::carried(message) {
             Carried::Nothing => true,
             // Only its snapshot record goes into the WAL, and the older WAL is released. Its file allocates separately.
-            Carried::Snapshot => self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
+            Carried::Snapshot => self.writer.has_space_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
             Carried::Entries(entries) => {
                 let bytes = entries.iter().map(|entry| wal_bytes_of(entry.data.len())).sum();
                 let relief = entries.iter().all(|entry| is_relief(entry.kind, &entry.data));
-                self.writer.has_room_for(bytes, if relief { Claim::Relief } else { Claim::Replication })
+                self.writer.has_space_for(bytes, if relief { Claim::Relief } else { Claim::Replication })
             }
         }
     }
@@ -55,8 +55,8 @@ impl Log {
     /// Returns whether writes, or at least large ones, or a snapshot are being rejected for lack of disk space.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.lacks_reserve
-            || !self.writer.has_room()
-            || self.has_refused_for_space && self.writer.lacks_room()
+            || !self.writer.has_space()
+            || self.has_refused_for_space && self.writer.lacks_space()
             || self.snapshot_refused_at.is_some_and(|last| last == self.consensus.last())
     }
 
@@ -64,11 +64,11 @@ impl Log {
     /// false for a while after a transfer, since the other disks may be full, too.
     pub(crate) fn should_transfer_for_disk_space(&self, ctx: &NodeContext) -> bool {
         let pause = ctx.config.election_timeout * KEEP_ELECTION_TIMEOUTS;
-        let lacks_room = self.lacked_space || self.lacks_reserve || !self.writer.has_room();
+        let lacks_space = self.lacked_space || self.lacks_reserve || !self.writer.has_space();
         // No successor could accept more than this leader, unless this one cannot even accept deletions.
         let is_useless =
-            self.full_peers.blocks_quorum && self.writer.has_room_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief);
-        lacks_room && !is_useless && self.transferred_at.is_none_or(|at| ctx.now - at >= pause)
+            self.full_peers.blocks_quorum && self.writer.has_space_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief);
+        lacks_space && !is_useless && self.transferred_at.is_none_or(|at| ctx.now - at >= pause)
     }
 }
 

@@ -158,14 +158,14 @@ impl Snapshots {
             self.checkpoints.began(&store.state);
             out.mark(Mark::CheckpointBegun);
         }
-        if (log.lacks_reserve || log.writer.lacks_room()) && self.checkpoints.newest.is_some() {
+        if (log.lacks_reserve || log.writer.lacks_space()) && self.checkpoints.newest.is_some() {
             // The segment with the newest snapshot record may be released as soon as an entry follows it.
             log.writer.release_rest(self.checkpoints.newest_index.next(), &mut log.disk);
         }
         let is_busy = self.checkpoints.is_busy() || !self.receiving.is_idle();
         self.reserve.maintain(ctx, log, store, is_busy);
         // The reserve's space is for the checkpoint file. Once that is done, its snapshot record may need a segment.
-        log.writer.yield_room(self.checkpoints.writing.is_some() && self.reserve.is_gone());
+        log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
             let count = if store.next_compression(ctx).is_some() { CHUNKS_PER_WRITE_BUSY } else { 1 };
@@ -192,13 +192,13 @@ impl Snapshots {
         // Also when the disk has no room for the log to go on: it may be small, and lets go of the log before it, if it
         // comes in time before anybody is refused. While writes go on, it must not come after each of them.
         let cramped =
-            (log.has_refused_for_space || log.writer.lacks_room()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
+            (log.has_refused_for_space || log.writer.lacks_space()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
         // And when it takes less than the last one, and gives the difference back.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
-        let wanted = raised || long && (grown || huge) || since > 0 && (cramped || shrunk || !log.writer.has_room());
+        let wanted = raised || long && (grown || huge) || since > 0 && (cramped || shrunk || !log.writer.has_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
-        may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_room_for(0, Claim::Relief)
+        may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
     }
 
     /// Drops applied entries from memory when the log exceeds its limits. They stay in the WAL until a checkpoint

@@ -79,13 +79,13 @@ impl Reserve {
     pub(crate) fn maintain(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, is_busy: bool) {
         let checkpoint_bytes = checkpoint_bytes(store);
         self.update_lacks_reserve(log, checkpoint_bytes);
-        if is_busy || log.writer.has_room() {
+        if is_busy || log.writer.has_space() {
             self.log_waits_since = None;
         } else if log.ticks - *self.log_waits_since.get_or_insert(log.ticks) >= RETRY_TICKS {
             self.release(ctx.config.wal_segment_bytes, &mut log.disk);
         }
         // The log comes first: without it nothing can be deleted.
-        let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_room() && log.ticks >= self.next_tick;
+        let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_space() && log.ticks >= self.next_tick;
         let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes;
         if !may_grow || !matches!(self.stage, Stage::Idle) {
             return;
@@ -106,7 +106,7 @@ impl Reserve {
         let is_short = self.is_denied && (1..checkpoint_bytes).contains(&self.bytes);
         // The WAL keeps the segment with the last snapshot record until an entry follows it, so one must be accepted.
         let lacks = is_short && !log.writer.waits_for_entry();
-        if log.lacks_reserve && !lacks && !log.writer.lacks_room() {
+        if log.lacks_reserve && !lacks && !log.writer.lacks_space() {
             log.has_refused_for_space = false;
         }
         log.lacks_reserve = lacks;
@@ -132,7 +132,7 @@ impl Reserve {
     /// for that: otherwise the WAL would yield its space to the checkpoint, and reject writes although the disk is not
     /// full.
     pub(crate) fn needs_first_allocation(&self, log: &Log) -> bool {
-        self.bytes == 0 && !self.is_denied && !log.writer.lacks_room()
+        self.bytes == 0 && !self.is_denied && !log.writer.lacks_space()
     }
 
     /// Handles a completed disk operation, and issues the next one.

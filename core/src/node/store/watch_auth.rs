@@ -88,7 +88,7 @@ impl Store {
         let auth = self.state.as_view().auth();
         let may_remove = match command.auth_change() {
             Some(AuthChange::Tokens(upkeep)) => upkeep.idle_since > 0,
-            Some(AuthChange::Login(_)) => !auth.tokens.has_room_for(1),
+            Some(AuthChange::Login(_)) => !auth.tokens.has_space_for(1),
             _ => false,
         };
         if !may_remove || !auth.is_enabled() {

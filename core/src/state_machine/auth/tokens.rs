@@ -53,14 +53,14 @@ impl Tokens {
     }
 
     /// Returns whether `count` more tokens fit without an eviction.
-    pub(crate) fn has_room_for(&self, count: usize) -> bool {
+    pub(crate) fn has_space_for(&self, count: usize) -> bool {
         self.by_hash.len() + count <= TOKENS_MAX
     }
 
     /// Inserts a token, replacing any token with the same hash. Evicts the least recently used one if the set is full.
     pub(crate) fn set(&mut self, token: Token) {
         self.remove(&token.hash);
-        if !self.has_room_for(1)
+        if !self.has_space_for(1)
             && let Some(oldest) = self.idle_since(LogIndex(u64::MAX))
         {
             self.remove(&oldest);

@@ -313,7 +313,7 @@ fn a_full_disk_is_survived() {
     let mut life = Life::fresh(&config);
     life.disk.is_full = true;
     let mut index = 0;
-    while life.writer.has_room() {
+    while life.writer.has_space() {
         index += 1;
         life.append(&[entry(1, index, &[7; 150])]);
         assert!(index < 100, "the disk never gets full");
@@ -327,15 +327,15 @@ fn a_full_disk_is_survived() {
     assert!(life.writer.durable() >= durable, "the reserve is still used");
     life.writer.retry_allocate(&mut life.queue);
     life.issue();
-    assert!(!life.writer.has_room(), "to ask for room is not to have it");
+    assert!(!life.writer.has_space(), "to ask for room is not to have it");
     life.settle();
     life.writer.retry_allocate(&mut life.queue);
     life.settle();
-    assert!(!life.writer.has_room());
+    assert!(!life.writer.has_space());
     life.disk.is_full = false;
     life.writer.retry_allocate(&mut life.queue);
     life.settle();
-    assert!(life.writer.has_room());
+    assert!(life.writer.has_space());
     assert_eq!(life.writer.durable(), WriteId(index));
     assert_eq!(recover(&config, &mut life.disk).unwrap().entries.len() as u64, index);
 }
@@ -349,7 +349,7 @@ fn room_is_regained_when_the_disk_gives_what_it_had_refused() {
         life.issue();
         let mut regained = 0;
         while !life.outstanding.is_empty() {
-            regained += usize::from(life.complete(0).regained_room);
+            regained += usize::from(life.complete(0).regained_space);
         }
         regained
     };
@@ -395,7 +395,7 @@ fn on_a_full_disk_room_is_kept_for_what_matters_most() {
     life.disk.is_full = true;
     let (mut index, mut refused_at) = (0, Vec::new());
     for claim in [Claim::Proposal, Claim::Replication, Claim::Relief] {
-        while life.writer.has_room_for(60, claim) {
+        while life.writer.has_space_for(60, claim) {
             index += 1;
             life.append(&[entry(1, index, &[7; 10])]);
         }
@@ -413,14 +413,14 @@ fn a_full_disk_delays_creation_and_can_be_stopped() {
     let full = ModelDisk::full();
     let (mut life, _) = Life::begin(&config, full).unwrap();
     life.settle();
-    assert!(!life.writer.is_open() && !life.writer.has_room());
+    assert!(!life.writer.is_open() && !life.writer.has_space());
     life.writer.retry_allocate(&mut life.queue);
     life.settle();
     assert!(!life.writer.is_open());
     life.disk.is_full = false;
     life.writer.retry_allocate(&mut life.queue);
     life.settle();
-    assert!(life.writer.is_open() && life.writer.has_room());
+    assert!(life.writer.is_open() && life.writer.has_space());
 
     let full = ModelDisk::full();
     let (life, _) = Life::begin(&config, full).unwrap();

@@ -22,7 +22,7 @@ pub(super) struct NextSegment {
     size_bytes: u64,
     state: NextState,
     /// The disk had no room when it was asked last, whether or not it is being asked again.
-    lacks_room: bool,
+    lacks_space: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,8 +54,8 @@ impl NextSegment {
     }
 
     /// Returns whether the last allocation failed because the disk is full.
-    pub(super) fn lacks_room(&self) -> bool {
-        self.lacks_room
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space
     }
 
     /// Returns whether a rotation is in progress, so that the current segment accepts no more writes.
@@ -65,12 +65,12 @@ impl NextSegment {
 
     pub(super) fn deny(&mut self) {
         self.state = NextState::Denied;
-        self.lacks_room = true;
+        self.lacks_space = true;
     }
 
     pub(super) fn on_allocated(&mut self) {
         self.state = NextState::Ready;
-        self.lacks_room = false;
+        self.lacks_space = false;
     }
 }
 

@@ -207,7 +207,7 @@ fn is_part(part: &[usize], whole: &[usize]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use detcd_sim::weather::{below, nth};
+    use detcd_sim::prng::{below, nth};
 
     use super::super::Fact;
     use super::*;

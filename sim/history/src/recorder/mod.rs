@@ -20,7 +20,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, HistoryEvent, Outcome, WatcherId};
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 

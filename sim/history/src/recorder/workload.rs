@@ -8,7 +8,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_core::types::Revision;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::prng::{below, nth};
 
 const KEYS: u64 = 8;
 const TTL_S: i64 = 3;

@@ -12,7 +12,7 @@ use detcd_core::types::{CallId, ClusterId, NodeId};
 use detcd_core::{Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Note, Outputs, Role, StoreView};
 
 use crate::disk::Disk;
-use crate::weather::{below, nth};
+use crate::prng::{below, nth};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(1);
 /// The heartbeat interval, and the election timeout in such intervals.

@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 
 use super::cluster::{Cluster, TICK, between, put, txn};
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// The number of compactions whose hash a member keeps.
 const HASHES_KEPT: usize = 10;

@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::{HaltReason, Readiness};
 
 use super::cluster::{Cluster, ELECTION_TICKS, FRAGILE, TICK, between, id, put};
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// The interval at which a leader sends its state digest.
 const DIGEST_TICKS: u32 = 10;

@@ -14,12 +14,12 @@ use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::ClusterId;
 use detcd_core::wal::{MARKS_FILE, salvage};
-use detcd_core::{DiskAction, HaltReason, Input, Node, Phase, StoreView, Trial};
+use detcd_core::{DiskAction, HaltReason, Input, Node, Phase, RecoveryOutcome, StoreView};
 
 use super::cluster::{CLUSTER, Cluster, ELECTION_TICKS, TICK, between, id, put};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 /// How many kinds of damage one drill tries. The member starts on the last one that it does not refuse.
 const ATTEMPTS: u64 = 6;
@@ -83,15 +83,17 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
         check_salvage((&intact, &files), (damage, &file), puts).map_err(|why| format!("{what}, verify {why}"))?;
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         match Node::try_open(cluster.configs[place].clone(), &Keyring::default(), disk.listing(), &read) {
-            Trial::Halts(why) if size > 1 && damage == Damage::Flipped && file != MARKS_FILE => {
+            RecoveryOutcome::Halts(why) if size > 1 && damage == Damage::Flipped && file != MARKS_FILE => {
                 return Err(format!("{what}, a member that its peers can repair halts: {why}"));
             }
-            Trial::Halts(why) if !why.to_string().contains("nothing was written") => {
+            RecoveryOutcome::Halts(why) if !why.to_string().contains("nothing was written") => {
                 return Err(format!("{what}, a member halts for another reason: {why}"));
             }
-            Trial::Halts(_) => {}
-            Trial::BeginsAnew(_) if size == 1 => return Err(format!("{what}, a member discards the only copy")),
-            Trial::BeginsAnew(_) | Trial::GoesOn => accepted = Some((disk, what)),
+            RecoveryOutcome::Halts(_) => {}
+            RecoveryOutcome::BeginsAnew(_) if size == 1 => {
+                return Err(format!("{what}, a member discards the only copy"));
+            }
+            RecoveryOutcome::BeginsAnew(_) | RecoveryOutcome::GoesOn => accepted = Some((disk, what)),
         }
     }
     let Some((disk, what)) = accepted else { return Ok(()) };
@@ -112,7 +114,7 @@ fn check_foreign(cluster: &Cluster, place: usize) -> Result<(), String> {
     for (other, config) in cluster.configs.iter().enumerate().filter(|(other, _)| *other != place) {
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let trial = Node::try_open(config.clone(), &Keyring::default(), disk.listing(), &read);
-        if !matches!(trial, Trial::Halts(HaltReason::Foreign { .. })) {
+        if !matches!(trial, RecoveryOutcome::Halts(HaltReason::Foreign { .. })) {
             return Err(format!("member {} accepts the data directory of member {}", id(other).0, id(place).0));
         }
     }

@@ -8,7 +8,7 @@ use pb::request_op::Request as Op;
 
 use super::cluster::{Cluster, between, id, put, txn};
 use crate::check::contents::RECORD_BYTES;
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 /// What a put and a lease count against the quota, beside keys and values.
 const PUT_BYTES: i64 = 256;

@@ -6,12 +6,12 @@
 use detcd_core::api::Request;
 use detcd_core::encryption::Keyring;
 use detcd_core::wal::{MARKS_FILE, marks_link};
-use detcd_core::{Node, Trial};
+use detcd_core::{Node, RecoveryOutcome};
 
 use super::cluster::{Cluster, ELECTION_TICKS, between, put};
 use super::damage::{Files, disk_of, files_of, kept_puts, key};
 use crate::faults::swarm::one_of;
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// The offset up to which the copier has read a long segment when the writer overtakes it.
 const OVERTAKEN_AT: usize = 96 << 10;
@@ -47,7 +47,7 @@ impl Source {
         let disk = disk_of(files);
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let trial = Node::try_open(self.cluster.configs[0].clone(), &Keyring::default(), disk.listing(), &read);
-        !matches!(trial, Trial::Halts(_))
+        !matches!(trial, RecoveryOutcome::Halts(_))
     }
 }
 

@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::{Input, MemoryUse};
 
 use super::cluster::{Cluster, ELECTION_TICKS, between, id, put};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 const PERCENT_BYTES: u64 = 200;
 

@@ -27,7 +27,7 @@ use super::{Checker, Interest, Violation};
 use crate::describe;
 use crate::history::Nanos;
 use crate::observe::{IoEvent, Observation, Observed};
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// The checker's name.
 pub const NAME: &str = "drills";

@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::cluster::{Cluster, TICK, between, put, txn};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 const LEASE: i64 = 7;
 const TTL_S: i64 = 60;

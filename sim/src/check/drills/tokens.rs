@@ -5,7 +5,7 @@ use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 
 use super::cluster::{Cluster, TICK, between};
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// A member reports the used tokens this many times in a TTL.
 const REPORTS_PER_TTL: u32 = 16;

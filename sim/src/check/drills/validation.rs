@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::cluster::{Cluster, between, put, txn};
-use crate::weather::nth;
+use crate::prng::nth;
 
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 const TXN_DEPTH_MAX: usize = 32;

@@ -5,7 +5,7 @@ use detcd_core::HaltReason;
 use detcd_core::config::CLUSTER_VERSION;
 
 use super::cluster::{Cluster, ELECTION_TICKS, between};
-use crate::weather::nth;
+use crate::prng::nth;
 
 /// Starts the last of three members late, with an older release.
 pub(super) fn drill(draw: u64) -> Result<(), String> {

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 
 use detcd_core::encryption::{KeyId, Keyring};
-use detcd_core::{HaltReason, Node, NodeConfig, Trial};
+use detcd_core::{HaltReason, Node, NodeConfig, RecoveryOutcome};
 
 use super::format::{Format, TAG_BYTES};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
-use crate::weather::nth;
+use crate::prng::nth;
 
 /// The CRC-32C polynomial. XOR with it changes data, but not its checksum.
 const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
@@ -46,7 +46,7 @@ pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String>
 
 /// Checks that recovery halts, before any write, on a wrong key and on a forged tag in each file.
 pub(super) fn check_refusals(disk: &Disk, config: &NodeConfig, keyring: &Keyring, draw: u64) -> Result<(), String> {
-    let is_refusal = |trial| matches!(trial, Trial::Halts(HaltReason::Encryption { .. }));
+    let is_refusal = |trial| matches!(trial, RecoveryOutcome::Halts(HaltReason::Encryption { .. }));
     let wrong = KeyFile { active: one_of(draw, &[None, Some(0)]), ..KeyFile::default() }.keyring();
     // The loss of all segments must not hide that the key is wrong.
     let is_lost = |file: &str| file.ends_with(".wal") && nth(draw, 1).is_multiple_of(2);

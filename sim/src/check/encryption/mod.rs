@@ -21,7 +21,7 @@ use crate::disk::{Disk, MARKS_FILE};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, StepEnd};
-use crate::weather::nth;
+use crate::prng::nth;
 
 /// The checker's name.
 pub const NAME: &str = "encryption";

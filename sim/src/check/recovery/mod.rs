@@ -25,7 +25,7 @@ use crate::disk::{Disk, WalRecord};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 
 /// The checker's name.
 pub const NAME: &str = "recovery";

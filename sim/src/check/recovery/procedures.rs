@@ -9,7 +9,7 @@ use detcd_core::{DiskError, Effect, HaltReason, Input, Instant, Member, Node, No
 
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
 use crate::key_file::KeyFile;
-use crate::weather::{below, nth};
+use crate::prng::{below, nth};
 
 const POWER_LOSS: CrashOdds = CrashOdds { keeps_permille: 500, tears_permille: 500, grain_bytes: SECTOR_BYTES };
 /// The first attempt to force a new cluster is interrupted within this many disk actions. Most need fewer.

@@ -10,7 +10,7 @@ use super::call_state::Open;
 use crate::history::Outcome;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::weather::{nth, permille};
+use crate::prng::{nth, permille};
 use crate::workload::{PlannedOp, users};
 use crate::world::run::Run;
 

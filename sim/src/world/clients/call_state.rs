@@ -7,7 +7,7 @@ use detcd_core::api::{Caller, Request};
 use crate::history::OpId;
 use crate::machine::MachineId;
 use crate::plan::Plan;
-use crate::weather::Position;
+use crate::prng::Position;
 use crate::workload::Seen;
 
 /// The maximum number of attempts for one operation.

@@ -7,7 +7,7 @@ use super::ClientSide;
 use super::call_state::{ATTEMPTS_MAX, Open, Role};
 use crate::describe;
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome, says_nothing_was_done};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 use crate::workload::{self, OpKind};
 use crate::world::event::{Answer, Departure, Event};
 

@@ -8,7 +8,7 @@ mod watches;
 
 use crate::machine::MachineId;
 use crate::plan::Plan;
-use crate::weather::Domain;
+use crate::prng::Domain;
 use crate::world::cluster::Cluster;
 use crate::world::locks::worker_state::LockWorker;
 use crate::world::run::Run;
@@ -55,7 +55,7 @@ impl Clients {
             None => 0,
         };
         let words = [u64::from(client), machine.word(), direction, ms, position];
-        run.plan.topology.client_delay_ns(client, machine, direction == 1, run.weather.draw(Domain::ClientLink, &words))
+        run.plan.topology.client_delay_ns(client, machine, direction == 1, run.prng.draw(Domain::ClientLink, &words))
     }
 }
 

@@ -6,7 +6,7 @@ use detcd_core::types::{Revision, StreamId};
 
 use crate::history::WatcherId;
 use crate::machine::MachineId;
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 
 const MS: u64 = 1_000_000;
 /// How much an eager reader takes at once.

@@ -14,7 +14,7 @@ use crate::history::{ClientId, HistoryEvent, WatcherId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 use crate::workload;
 use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
 

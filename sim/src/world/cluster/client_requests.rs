@@ -11,7 +11,7 @@ use crate::facts::Io;
 use crate::history::OpId;
 use crate::machine::MachineId;
 use crate::observe::{CallerRequest, Observation};
-use crate::weather::{Domain, below, nth, permille};
+use crate::prng::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, Event, PendingRead};
 
@@ -65,7 +65,7 @@ impl World<'_> {
     fn call_timeout_ns(&self, machine: MachineId, call: CallId, request: &Request) -> u64 {
         let workload = &self.run.plan.workload;
         let is_kv = matches!(request, Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-        let draw = self.run.weather.draw(Domain::Client, &[machine.word(), self.run.now(), call.0, u64::MAX]);
+        let draw = self.run.prng.draw(Domain::Client, &[machine.word(), self.run.now(), call.0, u64::MAX]);
         let is_short =
             is_kv && self.run.now() < self.run.plan.heal_at && permille(draw, workload.short_deadlines_permille);
         workload.timeout_ns >> if is_short { 1 + below(nth(draw, 0), 12) } else { 0 }
@@ -77,7 +77,7 @@ impl World<'_> {
         let Request::Range(range) = request else { return false };
         let host = &self.cluster[machine];
         let Some(node) = &host.process.node else { return false };
-        let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now()]);
+        let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now()]);
         if !range.serializable || host.process.status.phase != Phase::Serving || permille(draw, 500) {
             return false;
         }

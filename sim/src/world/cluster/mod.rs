@@ -21,7 +21,7 @@ use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::network::Network;
 use crate::plan::Plan;
-use crate::weather::Weather;
+use crate::prng::Prng;
 use crate::world::event::Departure;
 use host::Host;
 use membership::Membership;
@@ -54,13 +54,13 @@ impl IndexMut<MachineId> for Cluster {
 
 impl Cluster {
     /// One in which nobody is up yet.
-    pub fn new(plan: &Plan, weather: Weather) -> Cluster {
+    pub fn new(plan: &Plan, prng: Prng) -> Cluster {
         let machines = plan.nodes.count();
         Cluster {
             hosts: plan.clock_ppm.iter().map(|rate_ppm| Host::new(*rate_ppm)).collect(),
             members: Members::simulated(machines),
             membership: Membership::of_founders(plan.founders, machines),
-            network: Network::new(weather, &plan.topology),
+            network: Network::new(prng, &plan.topology),
             late_start: plan.rollout.late_start,
             version: 0,
         }

@@ -9,7 +9,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, request_op};
 use detcd_core::{Input, NodeStatus, Readiness};
 
 use crate::machine::MachineId;
-use crate::weather::{Domain, below, nth, permille};
+use crate::prng::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -19,7 +19,7 @@ impl World<'_> {
         let process = &self.cluster[machine].process;
         let stage = |status: &NodeStatus| status.phase.takes_part().then_some(status.readiness);
         if stage(status).is_some_and(|stage| stage < Readiness::Ready) && stage(status) != stage(&process.status) {
-            let draw = self.run.weather.draw(Domain::Client, &[machine.word(), self.run.now(), u64::MAX]);
+            let draw = self.run.prng.draw(Domain::Client, &[machine.word(), self.run.now(), u64::MAX]);
             if permille(draw, self.run.plan.workload.startup_probes_permille) {
                 self.run.after(1_000, Event::Probe { machine, boot: process.boot, draw: nth(draw, 0) });
             }

@@ -17,7 +17,7 @@ use crate::check::ViolationKind;
 use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::weather::{Domain, below, nth, permille};
+use crate::prng::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, PendingRead};
 
@@ -41,7 +41,7 @@ impl World<'_> {
         }
         self.run.begin(4, Some(machine));
         self.run.record.number(call.0);
-        let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), call.0, 1]);
+        let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), call.0, 1]);
         let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, draw))) {
             Ok(done) => done,
             Err(payload) => {

@@ -10,8 +10,8 @@ use super::upgrades::{UNKNOWN_ID, finalize};
 use crate::faults::swarm::one_of;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::When;
-use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::clients::ClientSide;
 use crate::world::event::Event;
@@ -109,7 +109,7 @@ impl World<'_> {
         let new = self.cluster.membership.learn(&self.cluster.members, &view);
         drop(view);
         for machine in new {
-            let draw = self.run.weather.draw(Domain::Client, &[machine.word(), 7]);
+            let draw = self.run.prng.draw(Domain::Client, &[machine.word(), 7]);
             self.run.after(below(draw, STARTED_WITHIN_MS * MS), Event::Join { machine });
         }
         self.core_changes();
@@ -132,7 +132,7 @@ impl World<'_> {
             return;
         };
         // A replacement often gets the name of its predecessor, which may or may not have been removed yet.
-        let draw = self.run.weather.draw(Domain::Client, &[machine.word(), 8]);
+        let draw = self.run.prng.draw(Domain::Client, &[machine.word(), 8]);
         let namesake = if permille(draw, 300) { MachineId::drawn(nth(draw, 0), machine.place()) } else { machine };
         members.iter_mut().filter(|member| member.id == own).for_each(|member| member.name = namesake.to_string());
         self.run.plan.nodes[machine].members = members;
@@ -144,7 +144,7 @@ impl World<'_> {
 
     /// A member hears from one that was removed, and tells it so instead of taking what it says. That is the network's.
     pub(in crate::world) fn dismiss(&mut self, removed: MachineId, by: MachineId) {
-        let draw = self.run.weather.draw(Domain::Message, &[removed.word(), by.word(), self.run.now(), 1]);
+        let draw = self.run.prng.draw(Domain::Message, &[removed.word(), by.word(), self.run.now(), 1]);
         self.run.after(MS + below(draw, 20 * MS), Event::Dismissed { machine: removed, by });
     }
 

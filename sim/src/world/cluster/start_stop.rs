@@ -12,7 +12,7 @@ use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{IoEvent, Observation};
-use crate::weather::{Domain, below, nth};
+use crate::prng::{Domain, below, nth};
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -21,7 +21,7 @@ const MS: u64 = 1_000_000;
 /// How a member goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Death {
-    /// The machine loses power: what was not synced is at the mercy of the weather.
+    /// The machine loses power: the PRNG decides which unsynced writes survive.
     Power,
     /// The process dies; the operating system keeps what it wrote.
     Process,
@@ -39,7 +39,7 @@ impl World<'_> {
         let open = self.choose_release(machine, boot);
         let host = &mut self.cluster[machine];
         host.process.boot += 1;
-        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
+        let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
         let rate_ppm = self.run.plan.clock_ppm[machine];
         // A clock starts anywhere: its reading means nothing.
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
@@ -79,7 +79,7 @@ impl World<'_> {
 
     /// The member goes down, if it is up. Its machine loses power even if its process was down before.
     pub(in crate::world) fn kill(&mut self, machine: MachineId, death: Death) {
-        let draw = self.run.weather.draw(Domain::Crash, &[machine.word(), self.run.now()]);
+        let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now()]);
         let odds = self.run.plan.disk.crash;
         if !self.cluster[machine].is_up() {
             if death == Death::Power {

@@ -15,8 +15,8 @@ use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Notes, Observation, PeerFrame, StepEnd};
+use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
-use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
 use crate::world::run::Run;
@@ -195,7 +195,7 @@ impl World<'_> {
             Effect::Reply { call, result } => self.reply(machine, call, Answer::Result(Box::new(result))),
             Effect::Read { call, request, view, header } => {
                 let boot = self.cluster[machine].process.boot;
-                let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), call.0]);
+                let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), call.0]);
                 let wait_ns = if permille(draw, 20) { below(nth(draw, 0), 50_000_000) } else { below(draw, 200_000) };
                 let read = Box::new(PendingRead { request, view, header });
                 self.run.after(wait_ns, Event::ReadDue { machine, boot, call, read });
@@ -205,7 +205,7 @@ impl World<'_> {
             Effect::Disk { op, action } => self.disk(machine, op, action),
             Effect::Hash(work) => {
                 let boot = self.cluster[machine].process.boot;
-                let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), work.id.0, 2]);
+                let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), work.id.0, 2]);
                 // Of a long history it takes so long that other compactions come meanwhile.
                 let wait_ns =
                     if permille(draw, 50) { below(nth(draw, 0), 5_000_000_000) } else { below(draw, 1_000_000) };
@@ -285,7 +285,7 @@ impl World<'_> {
         }
         let host = &mut self.cluster[machine];
         self.run.observe_io(machine, IoEvent::DiskIssued { op, action: &action, disk: &host.drive.disk });
-        let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.weather);
+        let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.prng);
         let boot = host.process.boot;
         let event = Event::DiskDone { machine, boot, op, reply: done.reply, durable: done.durable };
         self.run.after(takes_ns, event);

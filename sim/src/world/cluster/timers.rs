@@ -7,7 +7,7 @@ use detcd_core::Instant;
 
 use super::Cluster;
 use crate::machine::MachineId;
-use crate::weather::{Domain, below};
+use crate::prng::{Domain, below};
 use crate::world::event::Event;
 use crate::world::run::Run;
 
@@ -26,7 +26,7 @@ impl Cluster {
         let at = host.clock.when(wakeup);
         let mut step_ns = WAKE_STEP_NS;
         if at <= run.now() && run.now() < run.plan.heal_at {
-            let draw = run.weather.draw(Domain::Read, &[machine.word(), run.now(), 0, 3]);
+            let draw = run.prng.draw(Domain::Read, &[machine.word(), run.now(), 0, 3]);
             step_ns += below(draw, 2 * SLICE_NS_MAX).saturating_sub(SLICE_NS_MAX);
         }
         if at < u64::MAX
@@ -63,7 +63,7 @@ impl Cluster {
     /// Peers learn that a member came or went, if they can.
     pub fn hint_peers(&self, run: &mut Run<'_>, machine: MachineId, up: bool) {
         for peer in self.machines() {
-            let draw = run.weather.draw(Domain::Message, &[machine.word(), peer.word(), run.now()]);
+            let draw = run.prng.draw(Domain::Message, &[machine.word(), peer.word(), run.now()]);
             let wait_ns = MS + below(draw, 50 * MS);
             if peer != machine {
                 run.after(wait_ns, Event::LinkHint { machine: peer, peer: machine, up });

@@ -11,9 +11,9 @@ use crate::check::reconfiguration::CHANGES_SINCE;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::plan::Plan;
+use crate::prng::{Domain, permille};
 use crate::release::{Open, open_current};
 use crate::scenario::FaultKind;
-use crate::weather::{Domain, permille};
 use crate::world::World;
 
 /// A member ID that no simulated member has.
@@ -33,7 +33,7 @@ impl World<'_> {
             }
             return open_current;
         };
-        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), boot.into(), 2]);
+        let draw = self.run.prng.draw(Domain::Node, &[machine.word(), boot.into(), 2]);
         let was_previous = self.cluster[machine].has_previous_release();
         let previous_permille = match was_previous {
             _ if boot == 0 => releases.previous_permille,

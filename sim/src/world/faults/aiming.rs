@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use detcd_core::{Note, Phase, Role};
 
 use crate::machine::MachineId;
+use crate::prng::{below, nth};
 use crate::scenario::When;
-use crate::weather::{below, nth};
 use crate::world::World;
 use crate::world::event::Event;
 

@@ -5,8 +5,8 @@ use detcd_core::DiskAction;
 
 use crate::faults::Episode;
 use crate::machine::MachineId;
+use crate::prng::{below, nth, permille};
 use crate::scenario::FaultKind;
-use crate::weather::{below, nth, permille};
 use crate::world::World;
 use crate::world::event::Event;
 

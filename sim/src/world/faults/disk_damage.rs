@@ -9,7 +9,7 @@ use crate::faults::Episode;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::Observation;
-use crate::weather::nth;
+use crate::prng::nth;
 use crate::world::World;
 use crate::world::cluster::host::Host;
 use crate::world::cluster::start_stop::Death;

@@ -8,7 +8,7 @@ use detcd_core::{Input, Phase};
 use crate::key_file::KeyFile;
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Observation};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 use crate::world::World;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;

@@ -4,7 +4,7 @@ use detcd_core::{Input, MemoryUse};
 
 use super::nemesis::ActiveFault;
 use crate::machine::MachineId;
-use crate::weather::{Domain, below, nth};
+use crate::prng::{Domain, below, nth};
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -19,7 +19,7 @@ impl World<'_> {
         if !host.process.is_running_as(boot) {
             return;
         }
-        let draw = self.run.weather.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);
+        let draw = self.run.prng.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);
         let is_low = self.nemesis.present().any(|fault| matches!(fault, ActiveFault::LowMemory(at) if *at == machine));
         let percent = if is_low { 85 + below(draw, 15) } else { 60 + below(draw, 25) };
         self.run.begin(31, Some(machine));

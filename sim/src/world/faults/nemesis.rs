@@ -11,8 +11,8 @@ use crate::faults::Episode;
 use crate::machine::MachineId;
 use crate::network::{Impairment, Network};
 use crate::plan::Plan;
+use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::FaultKind;
-use crate::weather::{Domain, below, nth, permille};
 use crate::world::World;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;
@@ -264,7 +264,7 @@ impl World<'_> {
 
     /// A member has halted over an operation that failed. It stays down as long as the fault lasts.
     pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
-        let draw = self.run.weather.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
+        let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
         self.kill(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
         self.cluster[machine].faults.downs += 1;
         let mut present = self.nemesis.struck.iter_mut().flatten();

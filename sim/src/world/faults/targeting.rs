@@ -12,8 +12,8 @@ use detcd_core::types::{LogIndex, NodeId};
 use crate::faults::targets::Targets;
 use crate::faults::{Episode, delay_ns, some_of};
 use crate::machine::MachineId;
+use crate::prng::nth;
 use crate::scenario::{Count, Cue, FaultSpec};
-use crate::weather::nth;
 use crate::world::World;
 use crate::world::event::Event;
 

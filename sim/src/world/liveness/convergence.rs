@@ -16,7 +16,7 @@ use crate::history::{OpId, PROBES};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::Observation;
-use crate::weather::nth;
+use crate::prng::nth;
 use crate::workload;
 use crate::world::World;
 use crate::world::clients::call_state::{self, Client};

@@ -17,7 +17,7 @@ use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
-use crate::weather::{Domain, below};
+use crate::prng::{Domain, below};
 use crate::world::World;
 use crate::world::clients::watch_state::CREDIT_BYTES;
 use crate::world::event::{ConversationEvent, Event, LockServiceReply, LockServiceRequest};
@@ -61,7 +61,7 @@ impl World<'_> {
 
     /// A conversation hears of something a little later, and of one thing after the other.
     fn send_to_conversation(&mut self, machine: MachineId, number: u64, word: ConversationEvent) {
-        let draw = self.run.weather.draw(Domain::Read, &[machine.word(), self.run.now(), number, 2]);
+        let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), number, 2]);
         let at = self.run.now() + 1_000 + below(draw, WORD_NS_MAX);
         let Some(talk) = self.talk(machine, number) else { return };
         talk.last_word_at = at.max(talk.last_word_at + 1);

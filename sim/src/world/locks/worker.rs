@@ -8,7 +8,7 @@ use super::worker_state::{HoldPlan, LockAttempt, LockSession, Stage};
 use crate::history::{ClientId, Outcome};
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
-use crate::weather::{below, nth, permille};
+use crate::prng::{below, nth, permille};
 use crate::workload::OpKind;
 use crate::workload::locks::{self, Mutex, Round, Tried};
 use crate::world::clients::ClientSide;

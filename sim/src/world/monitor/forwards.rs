@@ -43,7 +43,7 @@ impl Forwards {
             self.untracked.pop_front();
         }
         let limit = step.config.forwards_in_flight_max;
-        let had_room = self.tracked.len() + self.untracked.len() < limit;
+        let had_space = self.tracked.len() + self.untracked.len() < limit;
         let mut write = match step.cause {
             Cause::Call(call, Path::Proposal) if step.follows() && !step.is_disrupted() => Some(call),
             _ => None,
@@ -62,7 +62,7 @@ impl Forwards {
         if new > 0 && is_full() {
             return Err("exceeds its limit of forwarded messages in flight");
         }
-        if new == 0 && had_room && write.is_some() {
+        if new == 0 && had_space && write.is_some() {
             return Err("does not forward a write, although it is below its limit of messages in flight");
         }
         for proposals in &messages {

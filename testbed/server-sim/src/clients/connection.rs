@@ -7,7 +7,7 @@ use std::time::Duration;
 use detcd_core::api::Status;
 use detcd_sim::history::ClientId;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use etcd_client::{Channel, Client, ConnectOptions};
 use http::{Request, Uri};
 use http_body_util::BodyExt as _;

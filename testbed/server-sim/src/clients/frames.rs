@@ -2,7 +2,7 @@
 //! framing of a call, reports every illegal frame with the right error code, and obeys flow control.
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use flate2::{Compression, write::GzEncoder};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -6,7 +6,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_history::format::{event_to_json, response_from_json};
 use detcd_sim::history::{HistoryEvent, OpId, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::prng::{below, nth};
 use serde_json::json;
 
 use super::raw::{End, KEEP_ALIVE, Protocol, Received, from_gateway, to_gateway};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::prng::{below, nth};
 use http::header::HOST;
 use http_body_util::{BodyExt as _, Full};
 use tonic::body::Body;

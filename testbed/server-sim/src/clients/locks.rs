@@ -7,7 +7,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{Nanos, Outcome};
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::workload::{PlannedOp, locks, padded};
 use etcd_client::{Client, GetOptions, LockOptions, ProclaimOptions, ResignOptions};
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use http_body::Frame;

@@ -25,7 +25,7 @@ use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::types::Revision;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
 
 pub(crate) use self::connection::{Connection, text_of};

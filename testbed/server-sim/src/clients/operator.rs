@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::workload::OpKind;
 use etcd_client::MemberAddOptions;
 

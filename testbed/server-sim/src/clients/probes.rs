@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use http::header::{HOST, ORIGIN};
 use http::{Method, StatusCode};
 use http_body_util::Full;

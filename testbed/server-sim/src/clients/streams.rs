@@ -5,7 +5,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
 

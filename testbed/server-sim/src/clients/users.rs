@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use detcd_core::api::Status;
 use detcd_sim::check::ViolationKind;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use etcd_client::{Client, Error, Permission};
 use futures_util::future::{join, join_all};
 

@@ -1,6 +1,6 @@
 //! Drills in which an operator runs `detcd` beside a running member.
 
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::users::root;

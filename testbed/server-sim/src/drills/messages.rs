@@ -4,7 +4,7 @@ use bytes::Bytes;
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::frames;

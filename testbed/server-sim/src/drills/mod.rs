@@ -41,7 +41,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use futures_util::future::LocalBoxFuture;
 
 use crate::clients::Clients;

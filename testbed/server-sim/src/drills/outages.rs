@@ -2,7 +2,7 @@
 
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 
 use super::messages::noise;
 use super::streams::watch_keys;

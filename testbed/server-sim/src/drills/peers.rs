@@ -3,7 +3,7 @@
 use detcd_core::time::nanos;
 use detcd_core::types::NodeId;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 use etcd_client::MemberAddOptions;
 use futures_util::future::join_all;
 

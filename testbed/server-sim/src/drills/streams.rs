@@ -6,7 +6,7 @@ use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::proto::mvccpb::{self, event::EventType};
 use detcd_sim::check::recovery::compare_restored;
-use detcd_sim::weather::nth;
+use detcd_sim::prng::nth;
 use futures_util::future::join_all;
 
 use super::messages::noise;

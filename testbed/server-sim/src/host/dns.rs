@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use detcd::environment::{NameService, Srv};
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{nth, permille};
+use detcd_sim::prng::{nth, permille};
 
 use super::process::Process;
 use super::tcp::PEER_PORT;

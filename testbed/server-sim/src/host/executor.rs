@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::below;
+use detcd_sim::prng::below;
 use futures_util::future::LocalBoxFuture;
 use futures_util::task::AtomicWaker;
 

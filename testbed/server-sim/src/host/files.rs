@@ -26,8 +26,8 @@ impl Process {
         if !matches!(action, DiskAction::Read { .. }) {
             self.interrupt_if_due();
         }
-        let (now, weather) = (self.world.now(), self.world.lock().draws.weather);
-        self.on_volume(|volume| volume.issue(action, now, weather))
+        let (now, prng) = (self.world.now(), self.world.lock().draws.prng);
+        self.on_volume(|volume| volume.issue(action, now, prng))
     }
 
     fn interrupt_if_due(&self) {

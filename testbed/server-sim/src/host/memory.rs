@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{below, nth};
+use detcd_sim::prng::{below, nth};
 
 use super::process::Process;
 use crate::world::World;

@@ -12,7 +12,7 @@ use detcd_core::time::nanos;
 use detcd_core::{Input, Instant, NodeConfig};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::{Domain, below, nth, permille};
+use detcd_sim::prng::{Domain, below, nth, permille};
 use futures_util::future::BoxFuture;
 
 use super::audit::DiskAudit;
@@ -58,7 +58,7 @@ impl Process {
     pub fn kill(world: &World, machine: MachineId, death: Death, cause: &str) {
         let (now, state) = (world.now(), &mut *world.lock());
         let host = &mut state.machines[machine];
-        let draw = state.draws.weather.draw(Domain::Crash, &[machine.word(), now]);
+        let draw = state.draws.prng.draw(Domain::Crash, &[machine.word(), now]);
         host.volume.release((death == Death::PowerLoss).then_some(draw));
         state.tcp.close_all(machine, death, now);
         let Some(owner) = host.process.take() else { return };

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Buf as _;
 use detcd::environment::{Listen, Socket};
 use detcd_sim::history::Nanos;
-use detcd_sim::weather::{below, nth, permille};
+use detcd_sim::prng::{below, nth, permille};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::executor::{Lineage, Owner};

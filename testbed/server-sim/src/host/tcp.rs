@@ -14,8 +14,8 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::network::{Network, RTO_NS as RTO, Topology};
 use detcd_sim::plan::Plan;
+use detcd_sim::prng::{Domain, Prng, below, nth, permille};
 use detcd_sim::scenario::FaultKind;
-use detcd_sim::weather::{Domain, Weather, below, nth, permille};
 
 use super::process::Death;
 use crate::settings::Settings;
@@ -48,7 +48,7 @@ pub(crate) struct Tcp {
     /// The task that handles the timers.
     pub(super) pump: Option<Waker>,
     topology: Topology,
-    weather: Weather,
+    prng: Prng,
     buffer_bytes: usize,
     last_number: u64,
 }
@@ -159,9 +159,9 @@ impl End {
 }
 
 impl Tcp {
-    pub fn new(plan: &Plan, settings: &Settings, weather: Weather) -> Tcp {
+    pub fn new(plan: &Plan, settings: &Settings, prng: Prng) -> Tcp {
         let count = plan.nodes.count();
-        let mut network = Network::new(weather, &plan.topology);
+        let mut network = Network::new(prng, &plan.topology);
         if settings.has_firewall {
             MachineId::first(count).skip(1).for_each(|to| network.cut(MachineId::at(0), to));
         }
@@ -174,14 +174,14 @@ impl Tcp {
             timers: BTreeSet::new(),
             pump: None,
             topology: plan.topology.clone(),
-            weather,
+            prng,
             buffer_bytes: settings.socket_buffer_bytes,
             last_number: 0,
         }
     }
 
-    pub fn reseed(&mut self, weather: Weather) {
-        (self.weather, self.network.weather) = (weather, weather);
+    pub fn reseed(&mut self, prng: Prng) {
+        (self.prng, self.network.weather) = (prng, prng);
     }
 
     pub fn address_of(&self, site: Site) -> IpAddr {
@@ -215,8 +215,7 @@ impl Tcp {
     pub(super) fn latency(&mut self, from: Site, to: Site, now: Nanos, bytes: usize) -> Nanos {
         let (Some(from), Some(to)) = (from, to) else {
             let words = [from.or(to).map_or(0, MachineId::word), from.is_some().into(), now];
-            let (machine, draw) =
-                (from.or(to).unwrap_or(MachineId::at(0)), self.weather.draw(Domain::ClientLink, &words));
+            let (machine, draw) = (from.or(to).unwrap_or(MachineId::at(0)), self.prng.draw(Domain::ClientLink, &words));
             return self.topology.client_delay_ns(0, machine, from.is_some(), draw);
         };
         self.network.segment_delay_ns(from, to, now, bytes as u64)

@@ -16,7 +16,7 @@ use detcd_sim::drive::Drive;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::DiskOdds;
-use detcd_sim::weather::Weather;
+use detcd_sim::prng::Prng;
 
 pub(super) const DIR: &str = "\0dir";
 pub(super) const LINK: &str = "\0link";
@@ -65,10 +65,10 @@ impl Volume {
     }
 
     /// Issues an action, and adds its latency to the running task's call.
-    pub(super) fn issue(&mut self, action: DiskAction, now: Nanos, weather: Weather) -> io::Result<DiskReply> {
+    pub(super) fn issue(&mut self, action: DiskAction, now: Nanos, prng: Prng) -> io::Result<DiskReply> {
         let earlier = self.call.fsync.take();
         self.complete(earlier);
-        let (done, takes_ns) = self.drive.issue(self.machine, action, now, &self.odds, weather);
+        let (done, takes_ns) = self.drive.issue(self.machine, action, now, &self.odds, prng);
         self.call = Call { takes_ns: self.call.takes_ns + takes_ns, uses_disk: true, fsync: done.durable };
         self.failed_at = done.reply.is_err().then_some(now).or(self.failed_at);
         done.reply.map_err(|error| match error {

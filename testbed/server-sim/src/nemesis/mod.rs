@@ -12,8 +12,8 @@ use detcd_sim::faults::Episode;
 use detcd_sim::faults::targets::{Links, Targets};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
+use detcd_sim::prng::nth;
 use detcd_sim::scenario::{FaultKind, FaultSpec, Span};
-use detcd_sim::weather::nth;
 use tokio_util::sync::CancellationToken;
 
 use self::strike::Strike;

@@ -9,8 +9,8 @@ use detcd_sim::faults::targets::Links;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::network::Impairment;
+use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::scenario::FaultKind;
-use detcd_sim::weather::{below, nth, permille};
 use tokio_util::sync::CancellationToken;
 
 use super::{Nemesis, is_healable};

@@ -1,7 +1,7 @@
 //! The private keys of a run. Keys and signatures are deterministic, so certificates and tokens repeat from run to run.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use detcd_sim::weather::below;
+use detcd_sim::prng::below;
 use p256::ecdsa::signature::Signer as _;
 use rcgen::{KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

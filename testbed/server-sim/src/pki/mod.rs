@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_sim::history::Nanos;
-use detcd_sim::weather::below;
+use detcd_sim::prng::below;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, CidrSubnet,
     CrlDistributionPoint, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use detcd_sim::history::ClientId;
-use detcd_sim::weather::below;
+use detcd_sim::prng::below;
 use etcd_client::{BalancedChannelBuilder, Channel};
 use http::{Request, Uri};
 use hyper_util::rt::TokioIo;

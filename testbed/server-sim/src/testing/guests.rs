@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{ClientId, Nanos};
+use detcd_sim::prng::below;
 use detcd_sim::scenario::FaultKind;
-use detcd_sim::weather::below;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;

@@ -9,7 +9,7 @@ use detcd_core::backup::inspect;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::Command as Entry;
 use detcd_core::types::{ClusterId, NodeId};
-use detcd_core::{DiskAction, DiskError, DiskReply, Listing, Member, Node, NodeConfig, Trial};
+use detcd_core::{DiskAction, DiskError, DiskReply, Listing, Member, Node, NodeConfig, RecoveryOutcome};
 
 use super::*;
 
@@ -196,7 +196,7 @@ fn a_conversion_gives_the_same_member_after_any_crashes_at_any_points() {
     let files = expected.expect("one conversion was not interrupted");
     let read = |file: &str, offset: u64, len: u64| -> Result<Bytes, DiskError> { Ok(slice(&files[file], offset, len)) };
     assert_eq!(files.len(), 3, "a checkpoint, a segment and the watermark: {:?}", listing(&files));
-    assert_eq!(Node::try_open(config, &Default::default(), listing(&files), &read), Trial::GoesOn);
+    assert_eq!(Node::try_open(config, &Default::default(), listing(&files), &read), RecoveryOutcome::GoesOn);
     let view = inspect(&listing(&files), &Default::default(), &read).newest.expect("a state").view;
     assert!(view.get(&"key".into()).is_some() && view.members().count() == 3);
 }

@@ -81,12 +81,12 @@ fn with_long_log(bytes_max: u64) -> (Cluster, Which) {
 
 #[test]
 fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_start_has_room() {
-    for (bytes_max, has_room) in [(1 << 20, false), (1 << 30, true)] {
+    for (bytes_max, has_space) in [(1 << 20, false), (1 << 30, true)] {
         let (mut cluster, which) = with_long_log(bytes_max);
         cluster.restart(0).expect("it comes back");
         wait_for("the recording to go on", || which.what.join("served").exists());
         cluster.terminate(0).expect("it stops");
-        assert_ne!(cluster.members()[0].log().contains("it is left out of the recording"), has_room);
+        assert_ne!(cluster.members()[0].log().contains("it is left out of the recording"), has_space);
         let state = moments::state(&StateArgs { which, at_ms: u64::MAX }).expect("it can be played");
         assert!(state.ends_with("none\n  a = \"v\" of revision 63\n  b = \"v\" of revision 65"), "{state}");
     }

@@ -16,7 +16,7 @@ use detcd_history::format::Json;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
-use detcd_sim::weather::below;
+use detcd_sim::prng::below;
 use http::StatusCode;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http_body::Frame;

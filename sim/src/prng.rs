@@ -1,9 +1,12 @@
-//! The simulator's stateless PRNG, also available as `detcd_sim::prng`.
+//! The simulator's stateless PRNG.
 //!
 //! Every random number (a *draw*) is a hash of the seed and of a key that says what it is for, where and when. No draw
 //! depends on earlier draws, so removing one operation from a run changes only what that operation caused.
 
 use detcd_core::seed;
+
+#[doc(hidden)]
+pub use self::Prng as Weather;
 
 /// A PRNG stream: the purpose of a draw. Different streams are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,19 +95,19 @@ pub enum Choice {
 
 /// The stateless PRNG of one run. It maps a key to a random number, and holds nothing but the seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Prng {
     seed: u64,
 }
 
-impl Weather {
+impl Prng {
     /// Creates the PRNG for `seed`.
-    pub fn new(seed: u64) -> Weather {
-        Weather { seed }
+    pub fn new(seed: u64) -> Prng {
+        Prng { seed }
     }
 
     /// Reseeds: returns an independent PRNG that is derived from this one and `number`.
-    pub fn other(self, number: u64) -> Weather {
-        Weather { seed: seed::draw(self.seed, &[0, number]) }
+    pub fn other(self, number: u64) -> Prng {
+        Prng { seed: seed::draw(self.seed, &[0, number]) }
     }
 
     /// Returns the random number of the stream `domain` for the key `words`. The key has at most seven numbers, which
@@ -170,19 +173,19 @@ mod tests {
 
     #[test]
     fn a_draw_depends_on_nothing_but_seed_domain_and_place() {
-        let weather = Weather::new(7);
-        let first = weather.draw(Domain::Message, &[1, 2, 3]);
-        weather.draw(Domain::Disk, &[9]);
-        assert_eq!(weather.draw(Domain::Message, &[1, 2, 3]), first);
-        assert_ne!(weather.draw(Domain::Disk, &[1, 2, 3]), first);
-        assert_ne!(weather.draw(Domain::Message, &[1, 3, 2]), first);
-        assert_ne!(Weather::new(8).draw(Domain::Message, &[1, 2, 3]), first);
+        let prng = Prng::new(7);
+        let first = prng.draw(Domain::Message, &[1, 2, 3]);
+        prng.draw(Domain::Disk, &[9]);
+        assert_eq!(prng.draw(Domain::Message, &[1, 2, 3]), first);
+        assert_ne!(prng.draw(Domain::Disk, &[1, 2, 3]), first);
+        assert_ne!(prng.draw(Domain::Message, &[1, 3, 2]), first);
+        assert_ne!(Prng::new(8).draw(Domain::Message, &[1, 2, 3]), first);
     }
 
     #[test]
     fn permille_means_out_of_a_thousand() {
-        let weather = Weather::new(1);
-        let hits = (0..100_000).filter(|n| permille(weather.draw(Domain::Plan, &[*n]), 30)).count();
+        let prng = Prng::new(1);
+        let hits = (0..100_000).filter(|n| permille(prng.draw(Domain::Plan, &[*n]), 30)).count();
         assert!((2_700..3_300).contains(&hits), "{hits} of 100,000");
         assert!(!permille(0, 0));
         assert!(permille(u64::MAX, 1_000));

@@ -1,0 +1,13 @@
+//! Former names that released versions offered. Use the names that they stand for.
+
+use crate::faults::Episode;
+use crate::plan::Plan;
+#[doc(hidden)]
+pub use crate::prng as weather;
+
+#[doc(hidden)]
+impl Plan {
+    pub fn blows_max(&self, fault: &Episode) -> u64 {
+        self.targets_max(fault)
+    }
+}
