@@ -167,7 +167,7 @@ section_clients() {
     tests/clients/run target/debug/detcd
     heading "the guides"
     tests/operating target/debug/detcd target/ci/etcd
-    tests/operating target/debug/detcd target/ci/etcd docs/security.md
+    tests/operating target/debug/detcd target/ci/etcd docs/server/security.md
     heading "etcdctl in front of detcd and of etcd"
     tests/etcdctl/compare target/debug/detcd target/ci/etcd/etcd target/ci/etcd/etcdctl
     heading "PostgreSQL under Patroni"

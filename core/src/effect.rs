@@ -323,7 +323,7 @@ impl Outputs {
         self.activity.clear();
     }
 
-    /// Records that a coverage mark was reached. `docs/coverage-marks.md` lists the marks.
+    /// Records that a coverage mark was reached. `docs/reference/coverage-marks.md` lists the marks.
     pub fn mark(&mut self, mark: Mark) {
         self.notes.push(Note::Mark(mark.text()));
     }

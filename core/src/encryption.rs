@@ -1,4 +1,4 @@
-//! The keys and the cipher of encryption at rest. docs/encryption.md specifies the construction.
+//! The keys and the cipher of encryption at rest. docs/reference/encryption.md specifies the construction.
 //!
 //! No type here can be serialized, and none shows a secret in its `Debug` output.
 

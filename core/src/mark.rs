@@ -1,5 +1,5 @@
 //! Coverage marks: rarely executed code paths report when they are reached, so that a test or a simulation campaign can
-//! verify that it exercised them. `docs/coverage-marks.md` lists them all.
+//! verify that it exercised them. `docs/reference/coverage-marks.md` lists them all.
 
 /// Defines an enum of coverage marks from a table. Each row has a description (the doc comment), a variant name, and
 /// the text that identifies the mark in files and on the command line. A mark that the simulator cannot reach has `in

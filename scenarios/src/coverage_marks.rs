@@ -1,5 +1,5 @@
 //! Looks up coverage marks by name, so that a misspelled name is rejected before any run starts. A coverage mark is a
-//! counter on a rarely reached code path; `docs/coverage-marks.md` lists them.
+//! counter on a rarely reached code path; `docs/reference/coverage-marks.md` lists them.
 
 /// Returns the names of all coverage marks, both of the node and of the simulator.
 pub fn known() -> impl Iterator<Item = &'static str> {
@@ -23,7 +23,7 @@ pub fn check(name: &str) -> Result<(), String> {
     // Who gives a part of a name means one that has it, however long that is.
     let nearest = known().min_by_key(|mark| (!mark.contains(name), strsim::levenshtein(name, mark)));
     let nearest = nearest.expect("there are marks");
-    Err(format!("unknown coverage mark '{name}'; did you mean '{nearest}'? See docs/coverage-marks.md"))
+    Err(format!("unknown coverage mark '{name}'; did you mean '{nearest}'? See docs/reference/coverage-marks.md"))
 }
 
 #[cfg(test)]
@@ -60,6 +60,6 @@ mod tests {
     fn the_list_of_marks_is_that_of_the_code() {
         let rows: String =
             rows!("member", detcd_core::Mark::ALL).chain(rows!("simulator", detcd_sim::mark::Mark::ALL)).collect();
-        doc_tables::check("docs/coverage-marks.md", "# Marks: rare places that runs have to reach", &rows);
+        doc_tables::check("docs/reference/coverage-marks.md", "# Marks: rare places that runs have to reach", &rows);
     }
 }

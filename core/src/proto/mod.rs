@@ -3,7 +3,7 @@
 //! They are written by hand as `prost` structs. Field numbers never change and are never reused, and field names are
 //! those of etcd's `.proto` files.
 
-#![expect(missing_docs, reason = "docs/contract.md says what etcd's messages mean")]
+#![expect(missing_docs, reason = "docs/reference/contract.md says what etcd's messages mean")]
 
 /// An enumeration, with the name that each number has in etcd's `.proto` files.
 macro_rules! enumeration {

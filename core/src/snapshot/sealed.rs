@@ -1,4 +1,4 @@
-//! Encrypted checkpoint files (docs/encryption.md).
+//! Encrypted checkpoint files (docs/reference/encryption.md).
 //!
 //! Such a file has the chunk framing of a snapshot, with checksums that continue each other. The first chunk holds a
 //! wrapped data key. The others hold the ciphertext of a snapshot, whose own trailer shows that nothing is missing.

@@ -1,4 +1,4 @@
-//! Encrypted WAL records (docs/encryption.md).
+//! Encrypted WAL records (docs/reference/encryption.md).
 //!
 //! A key record holds a wrapped data key. From there to the next key record or the end of the segment, the data of
 //! each record ends with a tag, and the data of each entry is encrypted. The checksum covers the ciphertext.

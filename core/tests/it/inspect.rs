@@ -95,7 +95,7 @@ fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
     assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
 }
 
-/// docs/flags.md: `detcd verify --save` writes the newest recoverable state.
+/// docs/reference/flags.md: `detcd verify --save` writes the newest recoverable state.
 #[test]
 fn a_corrupt_snapshot_from_the_leader_does_not_cost_the_committed_entries_before_it() {
     let mut cluster = Cluster::new(3, snapshots_soon);
@@ -119,7 +119,7 @@ fn a_corrupt_snapshot_from_the_leader_does_not_cost_the_committed_entries_before
     assert_eq!(revision(&disk), Some(6));
 }
 
-/// docs/operating.md: `detcd verify --save` saves the intact data.
+/// docs/server/operating.md: `detcd verify --save` saves the intact data.
 #[test]
 fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {
     const ENTRY_TYPE: u8 = 2;
@@ -206,7 +206,8 @@ fn a_corrupt_hard_state_after_the_watermark_costs_no_entry() {
     assert_eq!(found.newest.map(|newest| newest.view.revision()), Some(6));
 }
 
-/// docs/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact data.
+/// docs/server/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact
+/// data.
 #[test]
 fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {
     for extension in [".ckpt", ".wal"] {

@@ -112,7 +112,8 @@ fn a_member_that_was_removed_while_it_was_down_learns_of_it_and_stays_removed() 
     assert_eq!(cluster.node(leader).status().role, Role::Leader, "it disturbed nobody");
 }
 
-/// docs/differences.md, "Removed members". Too few of the voters that they know are left to confirm by a majority.
+/// docs/reference/differences.md, "Removed members". Too few of the voters that they know are left to confirm by a
+/// majority.
 #[test]
 fn two_removed_members_do_not_keep_each_other_running() {
     let (mut cluster, leader) = settled(5, |_| {});

@@ -1,4 +1,4 @@
-//! Tests that the tables and the example in `docs/scenarios.md` match the scenario parser.
+//! Tests that the tables and the example in `docs/reference/scenarios.md` match the scenario parser.
 
 use std::ops::RangeInclusive;
 
@@ -12,7 +12,7 @@ use detcd_sim::scenario::{
 
 use crate::doc_tables;
 
-const DOCUMENT: &str = "docs/scenarios.md";
+const DOCUMENT: &str = "docs/reference/scenarios.md";
 
 fn takes(range: &RangeInclusive<u64>) -> String {
     match (range.start(), range.end()) {

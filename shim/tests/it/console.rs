@@ -166,7 +166,7 @@ fn other_sites_can_neither_embed_nor_call_the_console() {
     assert_eq!(["/console/api/v3", "/v3"].map(|path| put(path, "")), [403, 200]);
 }
 
-/// docs/console.md: the check of the origin stands in front of every route, but only with the console.
+/// docs/server/console.md: the check of the origin stands in front of every route, but only with the console.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_console_another_origin_reaches_no_route() {
     for (flag, expected) in [("", true), ("--enable-console", false)] {

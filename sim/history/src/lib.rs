@@ -2,7 +2,8 @@
 //!
 //! A *history* lists the requests that clients sent, and the responses and watch events that they received, in time
 //! order. It may come from detcd, from etcd, from the simulator, or from another testing tool. This crate is the
-//! library behind `detcd-sim check`, `export` and `record --endpoints`. `docs/history-format.md` specifies the format.
+//! library behind `detcd-sim check`, `export` and `record --endpoints`. `docs/reference/history-format.md` specifies
+//! the format.
 //!
 //! | Module | Purpose |
 //! |---|---|

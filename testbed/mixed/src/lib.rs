@@ -1,4 +1,4 @@
-//! Runs the core of the previous release beside today's in one simulated cluster. See `docs/mixed-versions.md`.
+//! Runs the core of the previous release beside today's in one simulated cluster. See `docs/simulator/runners.md`.
 
 mod convert;
 mod mirror;

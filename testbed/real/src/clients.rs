@@ -93,7 +93,8 @@ impl Client {
         if let Request::Compact(compaction) = &mut request {
             compaction.revision = compaction.revision.min(self.world.reported.get());
         }
-        // etcd accepts some transactions that write a key twice (docs/differences.md), and the checkers accept none.
+        // etcd accepts some transactions that write a key twice (docs/reference/differences.md), and the checkers
+        // accept none.
         (validate(&request, &Limits::of(&plan.nodes[MachineId::at(0)])) != Err(Status::DuplicateKey)).then_some(request)
     }
 

@@ -1,5 +1,5 @@
 //! `detcd-sim real`: runs a scenario against real processes of any etcd-compatible server, records the history of its
-//! clients and checks it. `docs/real-servers.md` is the manual.
+//! clients and checks it. `docs/simulator/runners.md` is the manual.
 //!
 //! | Module | Purpose |
 //! |---|---|

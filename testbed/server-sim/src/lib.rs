@@ -8,7 +8,7 @@
 //! `detcd-replay` with this [`LEVEL`] installed.
 //!
 //! To test your own program against a faulty cluster, write a [`Test`], or run it under `detcd-sim serve`.
-//! `docs/testing-your-program.md` shows both.
+//! `docs/simulator/testing-your-program.md` shows both.
 
 mod check;
 mod clients;

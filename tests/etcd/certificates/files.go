@@ -18,7 +18,8 @@ import (
 	"strings"
 )
 
-// A form is a way to write a file. A lenient one is read by detcd but not by etcd, as docs/differences.md says.
+// A form is a way to write a file. A lenient one is read by detcd but not by etcd, as docs/reference/differences.md
+// says.
 type form struct {
 	name    string
 	lenient bool

@@ -5,7 +5,8 @@
 // Each chain is presented by a client, by a connecting peer and by a listening peer, and is given to
 // `detcd check-certs`. One pair of servers judges a hundred chains. For every four chains there is also a pair of
 // certificate and key files, and for every twenty-five a CA or CRL file. The seed decides everything but the keys.
-// The exit status is 1 if there is a difference that docs/differences.md does not list; the files are then kept.
+// The exit status is 1 if there is a difference that docs/reference/differences.md does not list; the files are then
+// kept.
 package main
 
 import (
@@ -40,7 +41,7 @@ var (
 	interrupted, _ = signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 )
 
-// The rows of docs/differences.md.
+// The rows of docs/reference/differences.md.
 const (
 	weakKeys     = "Weak keys"
 	revokedPeers = "Revoked peers"
@@ -167,8 +168,8 @@ func (c *comparison) start(dir string, flags []string) {
 	}
 }
 
-// judge compares the two verdicts, and returns detcd's. stricter names the row of docs/differences.md by which detcd
-// may reject what etcd accepts. lenient allows the opposite, which is only for the formats of files.
+// judge compares the two verdicts, and returns detcd's. stricter names the row of docs/reference/differences.md by
+// which detcd may reject what etcd accepts. lenient allows the opposite, which is only for the formats of files.
 func (c *comparison) judge(kind, what, stricter string, lenient bool, accepts func(*server) bool) bool {
 	etcd, detcd := accepts(c.servers[0]), accepts(c.servers[1])
 	switch {

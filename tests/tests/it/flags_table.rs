@@ -1,4 +1,4 @@
-//! Checks that the tables in `docs/flags.md` match the flags that the server defines.
+//! Checks that the tables in `docs/reference/flags.md` match the flags that the server defines.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use detcd::etcd_flags;
 use detcd::flags::FLAGS;
 use detcd_scenarios::doc_tables;
 
-const PAGE: &str = "docs/flags.md";
+const PAGE: &str = "docs/reference/flags.md";
 
 #[test]
 fn every_flag_is_in_the_documents() {

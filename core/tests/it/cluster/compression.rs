@@ -1,4 +1,4 @@
-//! Tests compression in running members (docs/operating.md, "Compression").
+//! Tests compression in running members (docs/server/operating.md, "Compression").
 
 use detcd_core::wal::MARKS_FILE;
 

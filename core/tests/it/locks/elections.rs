@@ -160,7 +160,7 @@ fn a_proclamation_without_a_lease_gives_the_key_one_of_a_minute() {
     assert_eq!(fails.outcome(), Some(&Err(Status::NoLeader)));
 }
 
-/// docs/differences.md, "Implicit leases".
+/// docs/reference/differences.md, "Implicit leases".
 #[test]
 fn a_proclamation_keeps_its_implicit_lease_only_if_the_key_may_have_it() {
     // The number of requests that are answered. Then the client leaves, or the transaction fails and may be applied.

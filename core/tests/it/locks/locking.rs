@@ -167,7 +167,7 @@ fn a_lease_that_ends_while_it_waits_ends_the_wait_at_once() {
     assert_eq!(world.keys(), [String::from_utf8_lossy(&first.key)]);
 }
 
-/// docs/differences.md, "Implicit leases".
+/// docs/reference/differences.md, "Implicit leases".
 #[test]
 fn a_waiter_whose_key_is_deleted_revokes_the_lease_that_was_granted_for_it() {
     let mut world = with_leases(&[1]);

@@ -1,4 +1,5 @@
-//! `detcd-sim contract`: prints which checkers judge each rule of `docs/contract.md`, and what the checkers excuse.
+//! `detcd-sim contract`: prints which checkers judge each rule of `docs/reference/contract.md`, and what the checkers
+//! excuse.
 
 mod table;
 mod tally;

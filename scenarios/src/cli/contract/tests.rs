@@ -7,7 +7,7 @@ use super::tally::UNKNOWN_OUTCOMES;
 use super::*;
 use crate::coverage_marks;
 
-const CONTRACT: &str = include_str!("../../../../docs/contract.md");
+const CONTRACT: &str = include_str!("../../../../docs/reference/contract.md");
 
 /// The checkers that are part of the simulator's kernel.
 const OF_THE_KERNEL: [&str; 8] =

@@ -1,4 +1,4 @@
-//! The JSON of `/console/api/load` and `detcd top -w json`. `docs/console.md` describes the fields.
+//! The JSON of `/console/api/load` and `detcd top -w json`. `docs/server/console.md` describes the fields.
 
 use serde::{Deserialize, Serialize};
 

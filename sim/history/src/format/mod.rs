@@ -1,5 +1,6 @@
 //! The history file format: client requests, responses and watch events, one JSON object per line. It lets the
-//! simulator's checkers run on a recording of any etcd cluster. `docs/history-format.md` is the specification.
+//! simulator's checkers run on a recording of any etcd cluster. `docs/reference/history-format.md` is the
+//! specification.
 //!
 //! The first line is the [`Header`]; every other line has a timestamp and an event. The [`Reader`] only validates that
 //! the history is well-formed (timestamps are in order, responses match requests). Whether the cluster behaved

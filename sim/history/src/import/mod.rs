@@ -6,7 +6,7 @@ pub(crate) mod robustness;
 /// The format of a history, named after the tool that wrote it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Origin {
-    /// detcd's own JSON Lines format, as written by `detcd-sim record` (docs/history-format.md)
+    /// detcd's own JSON Lines format, as written by `detcd-sim record` (docs/reference/history-format.md)
     #[default]
     Detcd,
     /// A Jepsen history.edn or log, with register, mutex or transaction operations

@@ -1,4 +1,4 @@
-//! Parses and decrypts what members write. It follows docs/encryption.md, and shares no code with the core.
+//! Parses and decrypts what members write. It follows docs/reference/encryption.md, and shares no code with the core.
 
 use bytes::Bytes;
 use prost::encoding::decode_varint;

@@ -1,7 +1,7 @@
 //! The allowlist of known differences between detcd and etcd. Any other difference fails the test.
 //!
 //! Each entry specifies in code exactly which part of two responses may differ, removes only that part, and counts the
-//! occurrence. The rest of the responses must still be equal. `docs/differences.md` gives the reasons.
+//! occurrence. The rest of the responses must still be equal. `docs/reference/differences.md` gives the reasons.
 
 mod overlaps;
 
@@ -18,7 +18,7 @@ use super::step::{Answer, Refusal};
 
 macro_rules! known {
     ($($(#[$doc:meta])* $name:ident => $entry:literal;)*) => {
-        /// A difference that has its reason, which an entry of `docs/differences.md` gives.
+        /// A difference that has its reason, which an entry of `docs/reference/differences.md` gives.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Known {
             $($(#[$doc])* $name,)*

@@ -81,7 +81,7 @@ fn entries(page: &str) -> Vec<&str> {
 
 #[test]
 fn the_page_of_differences_and_the_known_ones_are_one_list() {
-    let page = include_str!("../../../../docs/differences.md");
+    let page = include_str!("../../../../docs/reference/differences.md");
     let entries = entries(page);
     let on_page: BTreeSet<&str> = entries.iter().copied().collect();
     assert_eq!(entries.len(), on_page.len(), "an entry stands there twice");
@@ -89,7 +89,7 @@ fn the_page_of_differences_and_the_known_ones_are_one_list() {
     let unmet: BTreeSet<&str> = UNMET.iter().map(|(entry, _why)| *entry).collect();
     assert_eq!(met.intersection(&unmet).next(), None, "met, and said not to be");
     let listed: BTreeSet<&str> = met.union(&unmet).copied().collect();
-    assert_eq!(listed.difference(&on_page).next(), None, "docs/differences.md does not tell users of this");
+    assert_eq!(listed.difference(&on_page).next(), None, "docs/reference/differences.md does not tell users of this");
     assert_eq!(on_page.difference(&listed).next(), None, "nothing compares this, and nothing says why");
 }
 

@@ -1,4 +1,4 @@
-//! Tests a real member that is low on memory (`docs/operating.md`, Memory).
+//! Tests a real member that is low on memory (`docs/server/operating.md`, Memory).
 
 use detcd_tests::block_on;
 

@@ -1,4 +1,5 @@
-//! Tests that the metrics count what happens, and that `docs/monitoring.md` lists exactly those that are exported.
+//! Tests that the metrics count what happens, and that `docs/reference/metrics.md` lists exactly those that are
+//! exported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -9,7 +10,7 @@ use etcd_client::{AlarmAction, AlarmType, Compare, CompareOp, Txn, TxnOp};
 use super::*;
 
 static PAGE: LazyLock<String> = LazyLock::new(|| {
-    std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md")).expect("the page")
+    std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md")).expect("the page")
 });
 
 /// A metric family as a member exports it.

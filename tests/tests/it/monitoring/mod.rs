@@ -1,4 +1,4 @@
-//! Tests what an operator sees of real members: their metrics and their logs (`docs/monitoring.md`).
+//! Tests what an operator sees of real members: their metrics and their logs (`docs/reference/metrics.md`).
 
 mod log;
 mod memory;

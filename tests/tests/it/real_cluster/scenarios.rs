@@ -1,4 +1,4 @@
-//! Tests `detcd-sim real`, as `docs/real-servers.md` describes it.
+//! Tests `detcd-sim real`, as `docs/simulator/runners.md` describes it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -14,7 +14,7 @@ use crate::restarts::rolling::{count, under_load};
 use crate::restarts::{WITHIN, block_on, wait_for};
 use crate::security::encryption::{assert_refused, contains, set_flags, set_keys, wait_for_key};
 
-/// The first cluster version whose release reads encrypted files (docs/security.md, "Encryption at rest").
+/// The first cluster version whose release reads encrypted files (docs/server/security.md, "Encryption at rest").
 const ENCRYPTION_SINCE: u64 = 5;
 
 /// The hash of everything on each member, while nobody writes.
@@ -71,8 +71,8 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
         return;
     }
 
-    // An earlier program takes no part any more, and leaves the data whole (docs/operating.md). The first one cannot
-    // read it; later ones are not listened to.
+    // An earlier program takes no part any more, and leaves the data whole (docs/server/operating.md). The first one
+    // cannot read it; later ones are not listened to.
     cluster.set_program(released);
     cluster.terminate(0).expect("it stops");
     cluster.launch(0).expect("it starts");

@@ -1,4 +1,4 @@
-//! Tests encryption at rest on real members (`docs/security.md`).
+//! Tests encryption at rest on real members (`docs/server/security.md`).
 
 use std::fs;
 use std::io::Read as _;
@@ -112,7 +112,7 @@ fn encryption_is_turned_on_rotated_and_turned_off_in_a_running_cluster() {
     assert!([1, 2].iter().all(|key| !contains(&cluster.members()[0].log_path(), &line(*key)[..16])));
 }
 
-/// docs/security.md, "Encryption at rest".
+/// docs/server/security.md, "Encryption at rest".
 #[test]
 fn an_error_message_never_becomes_the_key_but_opens_data_that_it_has_encrypted() {
     const MESSAGE: &str = r#"{"errors":["permission denied"]}"#;

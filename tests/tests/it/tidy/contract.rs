@@ -1,4 +1,5 @@
-//! Checks that `docs/contract.md` has every section that the sources cite, and lists each error under its code.
+//! Checks that `docs/reference/contract.md` has every section that the sources cite, and lists each error under its
+//! code.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use detcd_core::api::{Code, Status};
 use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};
 
-const PAGE: &str = "docs/contract.md";
+const PAGE: &str = "docs/reference/contract.md";
 
 /// A citation ends this many words behind the word "contract" at most.
 const WORDS_MAX: usize = 10;
@@ -94,9 +95,11 @@ fn what_the_contract_lacks_is_found() {
                     /// The contract refuses it (section 1.3). Section 9 is of a thesis.\n// contract 7 Put\n\
                     // A contract. 8 is no section.\n";
     let tree = [Source::new(PAGE, page), Source::new("core/src/a.rs", comments)];
-    let expected =
-        ["core/src/a.rs:4: docs/contract.md has no section 1.3", "core/src/a.rs:5: docs/contract.md has no section 7"];
+    let expected = [
+        "core/src/a.rs:4: docs/reference/contract.md has no section 1.3",
+        "core/src/a.rs:5: docs/reference/contract.md has no section 7",
+    ];
     assert_eq!(lost_citations(&tree), expected);
     let errors = [(Code::NotFound, "etcdserver: no key"), (Code::NotFound, "no lock"), (Code::Unknown, "no key")];
-    assert_eq!(unnamed_errors(&tree[0], &errors), ["docs/contract.md: Unknown: no key"]);
+    assert_eq!(unnamed_errors(&tree[0], &errors), ["docs/reference/contract.md: Unknown: no key"]);
 }

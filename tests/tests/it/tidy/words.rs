@@ -23,7 +23,7 @@ const RETIRED: [(&str, &str); 9] = [
 ];
 
 /// Pages that list released names, which keep the retired words.
-const LISTS_RELEASED_NAMES: [&str; 2] = ["docs/glossary.md", "docs/coverage-marks.md"];
+const LISTS_RELEASED_NAMES: [&str; 2] = ["docs/reference/glossary.md", "docs/reference/coverage-marks.md"];
 
 /// What introduces a name in Rust.
 const INTRODUCERS: [&str; 7] = ["struct ", "enum ", "trait ", "mod ", "fn ", "type ", "union "];

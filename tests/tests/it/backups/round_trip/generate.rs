@@ -30,7 +30,8 @@ pub fn apply(state: &mut StateMachine, request: Request) -> bool {
     state.apply(state.applied().next(), &Command::from(entry)).result.is_ok()
 }
 
-/// Returns a put of a key that nothing deletes. etcd hashes a store without keys differently (docs/differences.md).
+/// Returns a put of a key that nothing deletes. etcd hashes a store without keys differently
+/// (docs/reference/differences.md).
 pub fn anchor() -> Request {
     Request::Put(pb::PutRequest { key: "anchor".into(), ..Default::default() })
 }
