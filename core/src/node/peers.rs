@@ -1,4 +1,46 @@
 //! Tracks the identity that each peer sends with its frames, and decides which peers are rejected.
+//!
+//! Member and cluster IDs are derived from flags, so every frame carries three more numbers:
+//!
+//! - *The cluster version.* When the leader has recently heard that all members support a newer version, it proposes
+//!   it, unless a membership change is pending or a member holds the version (`upgrade`). A new cluster does not wait
+//!   for an absent member. An upgrade does, but that member can be removed in any version. Once the version is applied,
+//!   peers that support only older ones are rejected, and halt.
+//! - *The cluster incarnation ID* is chosen when all members are first reachable at a version that has one, and again
+//!   by `--force-new-cluster`. Members with different ones reject each other.
+//! - *The directory ID* is published by each member, like its URLs. A member that shows up with another one is
+//!   notified. If its log is empty, it halts; otherwise the histories have diverged. A vote request carries the
+//!   recipient's directory ID if the candidate has applied it, so that a wiped added member halts instead of voting.
+//!
+//! # Wiped members
+//!
+//! An empty initial member that sees an unknown incarnation ID may have been wiped, so it does not vote until it has
+//! caught up with a leader (`abstention`). A majority that knows the incarnation ID thus preserves acknowledged writes,
+//! even if it never learned that member's directory ID. Three cases cannot be detected: a member that was wiped before
+//! the cluster had an incarnation ID, one that only meets other wiped members, and one whose flags still describe a new
+//! single-member cluster, which it then bootstraps again.
+//!
+//! An added member cannot abstain, because a cluster that grows from one voter to two may need its vote. Instead, a
+//! candidate ignores the vote of one added member without data, unless quorums would intersect anyway. Until that
+//! member has data, the cluster tolerates no more failures than before it was added. While the cluster has no
+//! incarnation ID, an added member counts as empty until its name is published, so an election in that window needs a
+//! quorum without it.
+//!
+//! An added member that is wiped before its directory ID is published joins again unnoticed. Its vote is not ignored if
+//! it votes between a snapshot and the entries after it, or for a candidate that has not applied the latest membership
+//! change. It serves no reads until it has published its directory ID, which commits after anything that it has served
+//! before. If it had restarted before the wipe, the leader drops its proposals as duplicates, so it is not ready until
+//! the next election.
+//!
+//! # Rolled-back disks
+//!
+//! A disk that reverts to an earlier state loses acknowledgements and votes, and nothing on it shows that. A leader
+//! that knows that the member acknowledged more makes it halt. But together with others that lack the data, the member
+//! can elect a leader that misses committed entries. Two checks detect this: a follower rejects a leader that lacks an
+//! entry which it knows to be committed, and reports the split brain; and members compare state digests (`divergence`).
+//!
+//! `core/tests/it/old_disks.rs` loses writes in this way, and asserts that every loss is reported. The simulator does
+//! not inject this fault, because its checkers assume that votes are durable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

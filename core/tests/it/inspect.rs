@@ -95,7 +95,7 @@ fn a_damaged_checkpoint_costs_nothing_that_the_log_still_has() {
     assert_eq!(found.newest.expect("the log has it all").view.revision(), 51);
 }
 
-/// docs/reference/flags.md: `detcd verify --save` writes the newest recoverable state.
+/// `detcd --help`: `detcd verify --save` writes the newest recoverable state.
 #[test]
 fn a_corrupt_snapshot_from_the_leader_does_not_cost_the_committed_entries_before_it() {
     let mut cluster = Cluster::new(3, snapshots_soon);
@@ -206,8 +206,7 @@ fn a_corrupt_hard_state_after_the_watermark_costs_no_entry() {
     assert_eq!(found.newest.map(|newest| newest.view.revision()), Some(6));
 }
 
-/// docs/server/operating.md: if a majority is rebuilding and no leader can be elected, `detcd verify` saves the intact
-/// data.
+/// docs/server/monitoring.md: if a majority is rebuilding and cannot elect a leader, `detcd verify` saves the data.
 #[test]
 fn a_rebuild_that_has_begun_hides_nothing_that_the_damaged_files_have() {
     for extension in [".ckpt", ".wal"] {

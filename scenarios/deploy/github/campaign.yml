@@ -1,4 +1,5 @@
 # Runs a nightly campaign in 8 shards for 5 hours, on a new seed range each night, and merges the results.
+# Copy it to .github/workflows/. The last job fails if a shard found a violation or was inconclusive.
 name: campaign
 on:
   schedule:

@@ -1,5 +1,9 @@
 # Runs a campaign in 16 shards of 4 cores for 8 hours. Each shard stores its results on the shared volume and resumes
 # from them after an eviction. A shard that found a failure is not retried.
+#
+# Needs Kubernetes 1.29 and a ReadWriteMany volume. Build the image as the Dockerfile here says, push it, and put its
+# name below. For another number of shards, edit completions, parallelism, maxFailedIndexes and --shard. Afterwards,
+# mount the volume and run `detcd-sim merge /campaign/shard-*/results.jsonl`.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,5 +1,7 @@
 #!/bin/bash
 # Runs a campaign in 64 shards of 8 cores for 8 hours: sbatch scenarios/deploy/slurm/array.sbatch
+# Build on a machine like the compute nodes, and submit from the root of the repository. DETCD_CAMPAIGN is a directory
+# that all nodes share; submitting again with the same one resumes. DETCD_SIM is the path of detcd-sim.
 #SBATCH --job-name=detcd-campaign
 #SBATCH --array=1-64
 #SBATCH --cpus-per-task=8

@@ -1,4 +1,4 @@
-//! Runs the core of the previous release beside today's in one simulated cluster. See `docs/simulator/runners.md`.
+//! Runs the core of the previous release beside today's in one simulated cluster. See `testbed/mixed/README.md`.
 
 mod convert;
 mod mirror;
