@@ -27,7 +27,7 @@ pub async fn follow(client: &mut Client, prefix: &str, mut on_change: impl FnMut
         while !is_compacted {
             let options = WatchOptions::new().with_prefix().with_start_revision(next);
             let mut watch = retry_while(|| true, async || client.watch(prefix, Some(options.clone())).await).await?;
-            // When the connection is lost, the next watch goes on where this one ended.
+            // If the connection is lost, the next watch resumes after the last event received.
             while let Ok(Some(response)) = watch.message().await {
                 if response.canceled() {
                     is_compacted = true;

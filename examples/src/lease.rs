@@ -25,7 +25,7 @@ impl Lease {
     /// Fails if the request is rejected, or still fails after several retries.
     pub async fn grant(client: &Client, ttl_s: u32) -> Result<Lease, Error> {
         retry_while(a_few_times(), async || {
-            // Its time runs from before the answer, so we count from the question: better too short than too long.
+            // Count the TTL from the request, not from the response, so that the estimate of the expiry is never late.
             let requested_at = Instant::now();
             let granted = client.lease_client().grant(ttl_s.into(), None).await?;
             let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
@@ -43,7 +43,8 @@ impl Lease {
     pub async fn keep(self) {
         while self.lives() {
             let requested_at = Instant::now();
-            // Each renewal has a stream of its own, which may go to another member. One that hangs costs little time.
+            // Each renewal opens its own stream with a short timeout, so that a member that hangs delays only one
+            // attempt.
             match timeout(self.ttl / 8, self.client.lease_client().keep_alive(self.id)).await {
                 Ok(Ok(_)) => {
                     *self.until.lock().unwrap_or_else(PoisonError::into_inner) = requested_at + self.ttl;

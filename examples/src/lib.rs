@@ -48,7 +48,7 @@ pub fn connect_options() -> ConnectOptions {
         // A member that hangs keeps its connections, so it is pinged as often as etcd allows.
         .with_keep_alive(Duration::from_secs(6), Duration::from_secs(2))
         .with_keep_alive_while_idle(false)
-        // Without this, a member that is cut off from the others would leave its watchers in silence.
+        // Otherwise a watch on a partitioned member would stay open and receive no events.
         .with_require_leader(true)
 }
 

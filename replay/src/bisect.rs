@@ -17,9 +17,9 @@ use crate::timeline::Timeline;
 use crate::trace::text_of;
 
 const POINTS_MAX: usize = 40;
-/// The curve has a point in each of so many equal parts of the run.
+/// The run is split into this many equal parts, and the curve gets at least one point in each.
 const PARTS: u64 = 8;
-/// A smaller rise may be sampling noise.
+/// The smallest rise of the failure probability that counts as a jump. A smaller one may be sampling noise.
 const JUMP_PERCENT_MIN: u64 = 25;
 const BAR_WIDTH: u64 = 40;
 
@@ -67,9 +67,9 @@ impl Curve {
         from + 1 == to && (from > 0 || !self.is_truncated)
     }
 
-    /// Halves the largest rise until it is at one event, and then fills the gaps in the curve.
+    /// Bisects the largest rise until it is narrowed down to one event, and then fills the gaps in the curve.
     fn search(times: Vec<u64>, runs: u64, failures: impl Fn(u64) -> Option<u64>) -> Curve {
-        // A run that branches after its violation is the failing run.
+        // Reseeding after the violation changes nothing, so all runs fail at the last point.
         let mut curve =
             Curve { runs, failed: [(times.len() - 1, runs)].into(), times, is_finished: false, is_truncated: false };
         while let Some(point) = curve.next_point() {

@@ -28,7 +28,7 @@ pub fn diff(args: &DiffArgs) -> Result<Option<String>, UsageError> {
     let timeline = Timeline::of(&origin, None)?;
     let passes = || UsageError(format!("{}: the run violates no invariant with this build", timeline.title));
     let end = timeline.ending.as_ref().ok_or_else(passes)?.at_ns;
-    // Faults come first: without the operation that shows a bug, a run passes for a dull reason.
+    // Faults come first. Removing the operation that observes a bug also makes a run pass, but explains less.
     let removals =
         args.without.map_or(vec![Removal::Fault, Removal::Operation, Removal::Message], |removal| vec![removal]);
     let mut all = removals.into_iter().flat_map(|removal| neighbours(run, &timeline, end, removal));

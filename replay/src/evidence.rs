@@ -65,7 +65,7 @@ pub(crate) struct Evidence {
     pub invariant: &'static str,
     /// The operations, watchers and leases that the violation is about.
     pub named: BTreeSet<Subject>,
-    /// The most telling steps that led to the violation, in order. They fit on a screen.
+    /// The most relevant steps that led to the violation, in order. They fit on a screen.
     pub story: Vec<Row>,
     /// The indexes of all events that touch the offending data.
     pub data_path: BTreeSet<usize>,
@@ -77,7 +77,7 @@ impl Evidence {
         let invariant = INVARIANTS.iter().find(|(checker, _)| *checker == ending.checker);
         let invariant =
             invariant.map_or("The simulator itself runs without an internal error.", |(_, invariant)| invariant);
-        // A program's own message names no operation, but its first mistake does.
+        // A failed assertion in a user's program names no operation, so use the first warning about the program.
         let warning = timeline.lines.iter().find_map(|line| line.text.strip_prefix(detcd_sim::facts::WARNING));
         let detail = if ending.checker == "program" { warning.unwrap_or_default() } else { &ending.detail };
         let mut named = named_in(detail);

@@ -38,7 +38,7 @@ pub(crate) struct Wanted {
     pub files: Vec<String>,
 }
 
-/// Something that happens to wanted data in an event.
+/// What one event does to the data that is being followed.
 #[derive(Debug)]
 pub(crate) struct Step {
     pub text: String,
@@ -55,7 +55,7 @@ struct Replica {
     is_committed: bool,
 }
 
-/// What ends with a member's process.
+/// The state of a member that is lost when its process ends.
 #[derive(Default)]
 struct Process {
     /// The operation of each pending call, and whether it is proposed.
@@ -66,7 +66,7 @@ struct Process {
     fsyncs: BTreeMap<DiskOp, FileName>,
 }
 
-/// Links the data of a run. It has to see every event, in order.
+/// Follows the wanted data through a run. It has to see every event, in order.
 #[derive(Default)]
 pub(crate) struct Flow {
     wanted: Wanted,
@@ -74,10 +74,10 @@ pub(crate) struct Flow {
     requests: BTreeMap<u64, (Request, u32)>,
     /// The remembered operations that are not wanted, oldest first. Wanted ones are never forgotten.
     others: Vec<u64>,
-    /// The operation of each digest of a proposal's data, and of its entry.
+    /// The operation that each proposal or entry belongs to, by the digest of its data.
     digests: BTreeMap<Digest, u64>,
     entries: BTreeMap<EntryId, u64>,
-    /// Those of `entries`, and of the wanted entries, that a member has applied.
+    /// The entries that any member has applied, among `entries` and the wanted ones.
     applied: BTreeSet<EntryId>,
     /// The operation that made each revision.
     pub revisions: BTreeMap<Revision, u64>,
@@ -106,7 +106,7 @@ impl Flow {
 
     /// Takes the next event, and returns what happens to the wanted data in it.
     pub fn take(&mut self, line @ TraceLine { facts, .. }: &TraceLine) -> Vec<Step> {
-        // A client's event is about one operation, and its own text also names the client.
+        // A client's event concerns a single operation, so keep its own text, which also names the client.
         let own_text = |other: String| if line.machine.is_none() { line.text.clone() } else { other };
         self.served.clear();
         if self.others.len() >= 2 * REMEMBERED {
@@ -141,7 +141,8 @@ impl Flow {
         std::mem::take(&mut self.steps)
     }
 
-    /// Operations are forgotten by age, because an entry may be applied, even again, after its operation has ended.
+    /// Forgets the oldest operations. They cannot be dropped when they end, because their entries may be applied later,
+    /// or again after a restart.
     fn forget_oldest(&mut self) {
         for op in self.others.drain(..REMEMBERED) {
             self.requests.remove(&op);
@@ -306,7 +307,7 @@ impl Flow {
         }
     }
 
-    /// Sets a flag of a member's wanted entries up to `index`, and returns those that did not have it.
+    /// Sets `flag` on a member's wanted entries up to `index`, and returns those on which it was not set before.
     fn advance(&mut self, machine: MachineId, index: u64, flag: fn(&mut Replica) -> &mut bool) -> Vec<EntryId> {
         let log = self.process(machine).log.range_mut(..=index);
         log.filter_map(|(index, it)| (!std::mem::replace(flag(it), true)).then_some((*index, it.term))).collect()
@@ -336,7 +337,8 @@ impl Flow {
         }
     }
 
-    /// A step reports its applied entries and its new revisions separately, so they are matched in order.
+    /// Links the entries that a step applied to the revisions that it created. The step reports them separately, so
+    /// they are matched in order.
     fn apply(&mut self, TraceLine { facts, .. }: &TraceLine) {
         let revisions = facts.history.iter().filter_map(|event| match event {
             HistoryEvent::Revision { revision, events } => Some((*revision, &events[..])),
@@ -422,10 +424,11 @@ impl Flow {
 fn makers(batch: &[Option<(u64, &Request)>], revisions: &[&[Event]]) -> BTreeMap<usize, usize> {
     let fits = |place: usize, events: &[Event]| match batch[place] {
         Some((_, request)) => may_cause(request, events),
-        // It may be the expiry of a lease.
+        // An entry of no known operation may be a lease expiry, which only deletes keys.
         None => events.iter().all(|event| event.r#type() == EventType::Delete),
     };
-    // The maker lies between the earliest and the latest entry that a matching in order can give the revision.
+    // Matching greedily from the front and from the back gives the first and the last entry that can have made each
+    // revision.
     let (mut start, mut end, mut found) = (0, batch.len(), BTreeMap::new());
     let earliest =
         revisions.iter().map(|events| (start..end).find(|it| fits(*it, events)).inspect(|it| start = it + 1));

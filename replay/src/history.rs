@@ -21,7 +21,8 @@ use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
-/// A history that starts later than this has a clock with another origin, and is shown from its first line.
+/// If a history's first timestamp is later than this, its clock did not start at 0, so times are shown relative to that
+/// line.
 const START_NS_MAX: Nanos = 60_000_000_000;
 /// The digest of every event of a history, which has no state to hash.
 const NO_DIGEST: Digest = Digest(0);

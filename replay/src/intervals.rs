@@ -13,7 +13,7 @@ pub(crate) struct Interval {
     pub from: usize,
     pub to: Option<usize>,
     pub label: String,
-    /// `answered`, `refused`, `unknown` or `watcher`; `way` if the violation names it.
+    /// The style of the bar: `answered`, `refused`, `unknown` or `watcher`, or `way` if the violation names it.
     pub kind: &'static str,
 }
 

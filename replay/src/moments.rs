@@ -25,7 +25,7 @@ pub(crate) const COLUMNS: [&str; 10] =
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MemberState {
     Down,
-    /// Its status, its current and compacted revisions, and its list of voters.
+    /// The member's status, its current and compacted revisions, and its list of voters.
     Inspected(NodeStatus, [Revision; 2], Rc<str>),
     /// A member of a client history, which has at most its role and term.
     Probed(Option<(Role, Term)>),
@@ -149,7 +149,7 @@ impl StateHistory {
                 return;
             }
             (Some(first), _) => Span { from: self.events, to: None, ..first.clone() },
-            // The end of one that has not begun.
+            // Ignore the end of a fault that never started.
             (None, _) if !is_on => return,
             _ if kind.cuts_links() => cutting(kind.name()),
             (None, None) => span(kind.name().into()),

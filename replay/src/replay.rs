@@ -131,7 +131,7 @@ mod tests {
 
     const TOML: &str = "name = \"brief\"\nwhy = \"To be run again.\"\nnodes = 3\n\n[phases]\nfaults_ms = 2_000\n";
 
-    /// The file of a run that ended well: nothing in a replay needs it to have failed but the verdict.
+    /// Returns a failure file with this `verdict` for a run that really passes, and that run's report.
     fn recorded(verdict: Ending) -> (Recorded, RunReport) {
         let source = catalogue::parse("brief.toml", TOML).expect("it is right");
         let report = trial::play(&source, 7, &RunOptions::default());

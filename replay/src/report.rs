@@ -63,11 +63,11 @@ pub fn write_report(runs: &[Origin], html: &Path) -> Result<(), UsageError> {
     written.map_err(|error| UsageError(format!("{}: {error}", html.display())))
 }
 
-/// `curve` is that of the first run.
+/// Builds the HTML page. `curve` is the bisection curve of the first run.
 fn page(timelines: &[(&str, Timeline)], mut curve: Option<Curve>) -> String {
     let mut page = PAGE.replace("<style></style>", &format!("<style>\n{STYLE}</style>"));
     for (name, timeline) in timelines {
-        // No key or value may end the element.
+        // Escape `<`, so that a key or value that contains `</script>` cannot end the element.
         let data = data(timeline, curve.take()).replace('<', "\\u003c");
         page += &format!("<script type=\"application/json\" title=\"{name}\">{data}</script>\n");
     }
@@ -86,7 +86,7 @@ fn check_output_path(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The page of a recording or a history has real keys and values.
+/// Writes the page. If it `is_private`, only its owner may read it, because it has a real cluster's keys and values.
 fn write(path: &Path, page: &str, is_private: bool) -> io::Result<()> {
     let mode = if is_private { 0o600 } else { 0o666 };
     let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(path)?;

@@ -8,7 +8,7 @@ use detcd_sim::report::TraceLine;
 
 use crate::subjects::Subject;
 
-/// Smaller IDs stay as they are, because other numbers in a text may equal them.
+/// IDs below this are not shortened, because other numbers in a text may equal them.
 const LONG: u64 = 1_000_000;
 
 /// An operation, watcher or lease on the command line.
@@ -30,7 +30,7 @@ impl Id {
 /// The short names of a run.
 #[derive(Debug, Default)]
 pub(crate) struct ShortIds {
-    /// The IDs of real clusters are kept, because their users search logs for them.
+    /// Whether IDs are shortened. Those of real clusters are not, because their users search logs for them.
     is_on: bool,
     counts: BTreeMap<char, u64>,
     /// The short name of each spelling of an ID.
@@ -81,7 +81,8 @@ impl ShortIds {
                 continue;
             }
             let (word, end) = piece.split_at(piece.trim_end_matches(ends_word).len());
-            // The number of a fault has that of its `[[faults]]` entry in the upper half.
+            // A fault's number has the index of its `[[faults]]` entry in the upper 32 bits. Show the two halves
+            // separately.
             if short.ends_with("(number ")
                 && let Ok(fault @ LONG..) = word.parse::<u64>()
             {

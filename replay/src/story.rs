@@ -17,15 +17,16 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 16;
 const TEXT_MAX: usize = 420;
 
-/// The checkers that judge a member's call without knowing its operation.
+/// The checkers whose messages name a call on a member, but not the client operation that it belongs to.
 const CALL_CHECKERS: [&str; 5] = ["errors", "read-quorum", "reconfiguration", "requests", "versions"];
-/// Words in a message that stand for files, with a part of their names.
+/// Words by which a violation's message refers to files, each with a substring of those files' names.
 const FILES: [(&str, &str); 3] = [("reserve", "reserve.tmp"), ("checkpoint", ".ckpt"), ("segment", ".wal")];
-/// The words that mark the parts of a step which change the cluster.
+/// Phrases that identify the parts of a trace text that describe a change to the cluster.
 const CHANGES: [&str; 8] =
     ["is Leader", "starts", "snapshot of", "finds that", "halts", "loses power", "exits", "the crash of"];
 
-/// Why a row is in the story. A summary takes the latest rows of each part; the value is what each further one costs.
+/// Why a row is in the story. The value is a cost: the n-th latest row of a part costs n times as much, and a summary
+/// keeps the cheapest rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     /// A step of the offending data.
@@ -43,7 +44,7 @@ pub(crate) enum Part {
 pub(crate) struct Row {
     /// The index of the event.
     pub event: usize,
-    /// Its member. In a summary, also those that did the same after it.
+    /// The member on which the event happened. In a summary, also the members that did the same later.
     pub members: Vec<MachineId>,
     pub text: String,
     pub part: Part,
@@ -57,7 +58,7 @@ impl Row {
         if names.is_empty() { "--".into() } else { names.join(",") }
     }
 
-    /// Formats it like a line of a trace.
+    /// Formats the row like a line of a trace.
     pub fn line(&self, timeline: &Timeline) -> String {
         let us = timeline.lines[self.event].at / 1_000;
         format!("{:>8}.{:03} ms  {}  {}", us / 1_000, us % 1_000, self.place(), self.text)
@@ -79,7 +80,7 @@ fn stalled_index(timeline: &Timeline, ending: &Ending) -> Option<u64> {
     if ending.checker == "progress" { Some(commits.max()? + 1) } else { None }
 }
 
-/// Finds the operations behind a message that names none: the maker of a revision, or those of the last event.
+/// Finds the operations behind a message that names none: the one that wrote a revision, or those of the last event.
 fn unnamed_ops(timeline: &Timeline, ending: &Ending, stalled: Option<u64>) -> Vec<u64> {
     // The calls that are pending on the leader have nothing to do with a request that a follower has forwarded.
     if ending.detail.contains("answers a forwarded") {
@@ -130,7 +131,7 @@ fn context(line: &TraceLine) -> Option<String> {
     let counts =
         |part: &&str| line.facts.kind == "fault" && !is_detail(part) || CHANGES.iter().any(|word| part.contains(word));
     let is_noop = ["which changes nothing", "it had no effect"].iter().any(|end| line.text.ends_with(end));
-    // A restart says as much as the end of its fault.
+    // Omit the end of a fault that restarts the member, because the restart has a row of its own.
     let is_restart = line.facts.fault.is_some_and(|(_, kind, is_on)| !is_on && ends_with_restart(kind));
     (changes_cluster(line) && !is_restart && !is_noop && !line.text.starts_with("HEALED"))
         .then(|| line.text.split("; ").filter(counts).collect::<Vec<_>>().join("; "))
@@ -152,7 +153,7 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
     wanted.indexes.extend(stalled);
     let names = words(&ending.detail).filter(|word| word.starts_with('m'));
     let accused: Vec<MachineId> = names.filter_map(|word| word.parse().ok()).collect();
-    // Every member has files of the same names.
+    // File names are the same on all members, so follow files only on the members that the message names.
     let (is_local, is_about_entry) = (!wanted.files.is_empty() && !accused.is_empty(), !wanted.indexes.is_empty());
     let (mut flow, mut related, mut rows) = (Flow::new(wanted), Related::new(timeline, ending, named), Vec::new());
     for (event, line) in timeline.lines.iter().enumerate() {
@@ -166,7 +167,7 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
         }
         found.extend(related.of(event, &flow, is_accused));
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
-        // The step in which a member is caught. What is found at the end of a run has none.
+        // Always show the step that violated the invariant. A violation found by the final checks has no such step.
         let is_told = found.iter().any(|(part, _)| *part == Part::Main);
         if event + 1 == timeline.lines.len() && line.at == ending.at_ns && !is_told && is_accused {
             found = Vec::from_iter(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
@@ -187,7 +188,7 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
     rows
 }
 
-/// Reduces the rows to one screen: joins those that say the same, and keeps the latest of each part.
+/// Reduces the rows to one screen: merges those with the same text, and keeps the latest of each part.
 pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for row in all {
@@ -210,7 +211,7 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
             count.is_some()
         }
     });
-    // The first step of the data is its request, without which the others say little.
+    // Always keep the earliest `Main` row. It is the request, without which the others make little sense.
     let first = rows.iter().rfind(|row| row.part == Part::Main).map(|row| row.event);
     let mut spent = BTreeMap::<Part, usize>::new();
     let mut cost = |row: &Row| match first {
@@ -233,7 +234,7 @@ mod tests {
     use crate::args::RunSelector;
     use crate::origin::{MS, Origin, Simulated};
 
-    /// The texts come from a real run, so this fails if the trace's wording leaves the markers behind.
+    /// The texts come from a real run, so this test fails if the trace's wording no longer matches the marker words.
     #[test]
     fn a_violation_without_an_operation_gets_the_steps_of_its_member_on_its_topic() {
         let mut run = Simulated::of(&RunSelector { what: "calm:1".into(), ..RunSelector::default() }).expect("a run");

@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 300_000;
 /// The events of a run, the cluster state at each of them, and the verdict.
 pub(crate) struct Timeline {
     pub title: String,
-    /// What repeats the run, if it is simulated.
+    /// The inputs that repeat the run, if it is simulated.
     pub run: Option<Box<Simulated>>,
     pub warning: Option<String>,
     /// The scenario as TOML; empty for a recording.
@@ -52,7 +52,8 @@ impl Timeline {
     }
 
     fn of_last(events_max: usize, origin: &Origin, to_ms: Option<u64>) -> Result<Timeline, UsageError> {
-        // A first look finds what is worth words. A recording goes on behind a failure.
+        // A first pass without trace texts finds the time window of the events to keep. A recording may continue after
+        // its failure, and is cut there.
         let (mut times, mut end) = (Vec::new(), window(None, to_ms).end);
         let failure = origin.play(end..end, &mut |line| times.push(line.at))?;
         let failure = failure.filter(|it| it.at_ns < end);
@@ -66,7 +67,7 @@ impl Timeline {
         let (mut moments, mut left_out) = (StateHistory::default(), 0);
         let (mut meter, mut now, mut ids) = (Meter::default(), 0, origin.short_ids());
         origin.play(start..end, &mut |line| {
-            // The clocks of real members may disagree.
+            // Keep time monotonic, because the clocks of real members may disagree.
             now = line.at.max(now);
             line.facts.fault.into_iter().for_each(|fault| meter.fault(now, fault, line.machine));
             line.facts.history.iter().for_each(|event| meter.history(now, event));

@@ -66,7 +66,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         let steps = if ops.is_empty() { Vec::new() } else { flow.take(line) };
         let is_about = !is_filtered || wanted.iter().any(|one| about.iter().any(|other| one.meets(other)));
         let is_of_kind = args.kind.is_empty() || args.kind.iter().any(|kind| kind == line.facts.kind);
-        // A gap may hide anything.
+        // A gap in a recording is shown whatever the filters, because it may hide matching events.
         let is_gap = line.facts.missing > 0;
         if !(window.shows(line) && (is_gap || is_of_kind && (is_about || !steps.is_empty()))) {
             return;
@@ -75,7 +75,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
         about.retain(|it| part.is_none() || it.op().is_none_or(|op| ops.contains(&op)));
         let line = part.as_ref().unwrap_or(line);
         if writeln!(to, "{}", if args.json { json_of(line, &about) } else { ids.shorten(&text_of(line)) }).is_err() {
-            // Nobody reads any more, as after `head`.
+            // The reader has closed the pipe, as after `| head`.
             std::process::exit(0);
         }
     });
@@ -83,7 +83,7 @@ pub fn trace(args: &TraceArgs, to: impl Write) -> Result<String, UsageError> {
     let said = origin.said(ending?.as_ref());
     Ok(match (&origin, args.to_ms) {
         (Origin::Simulated(_) | Origin::Observed(_), _) => said,
-        // The title says which real member each name means. A recording is not played beyond the window.
+        // The title maps `m1` and so on to the real members. A recording is replayed only up to `--to-ms`.
         (Origin::Flight(_), None) => format!("{}: {said}", origin.title()),
         (Origin::Flight(_), Some(ms)) => format!("{}: up to {ms} ms, {said}", origin.title()),
     })

@@ -19,9 +19,9 @@ const KEYS: &str = "↑↓ step  ←→ time  +- zoom  f filter  c cause  /nN fi
 const FILTERS: [&str; 3] = ["key events", "all events", "data path"];
 const VIEWS: [&str; 4] = ["events", "operations", "keys", "what happened"];
 const EVIDENCE: usize = 3;
-/// The lanes and the table of members give way if they leave fewer rows than this.
+/// The lanes and the member table are hidden if they would leave fewer rows than this for the current view.
 const VIEW_ROWS_MIN: usize = 8;
-/// The width of the time and the member in a line of a trace.
+/// The width of the time and member columns in a line of a trace.
 const INDENT: usize = 22;
 
 struct Screen {
@@ -31,15 +31,15 @@ struct Screen {
     /// The index of the selected event.
     selected: usize,
     filter: usize,
-    /// The lanes show the whole run, halved so often.
+    /// The lanes show the duration of the run divided by 2 to this power.
     zoom: u32,
-    /// One of [`VIEWS`].
+    /// The index of the current view in [`VIEWS`].
     view: usize,
     /// How many rows of the story, the keys or the selected event are scrolled past.
     scroll: usize,
-    /// The rows that the last screen showed of it, if more follow.
+    /// The number of rows to scroll by for the next page, or `None` if the last page is shown.
     page: Cell<Option<usize>>,
-    /// The key that asked for a text, and what is typed so far.
+    /// The key that opened the prompt, and the text typed so far.
     typing: Option<(char, String)>,
     sought: String,
     remark: Option<String>,
@@ -128,7 +128,7 @@ impl Screen {
         Screen { timeline, evidence, intervals, selected, filter, zoom, view, scroll, page, typing, sought, remark }
     }
 
-    /// The events that the filter lets through, from the selected one on in one direction.
+    /// Returns the indexes of the events that pass the filter, starting at the selected one and going in one direction.
     fn listed(&self, is_forwards: bool) -> impl Iterator<Item = usize> {
         let is_listed = |at: &usize| {
             self.evidence.data_path.contains(at) || [is_key_event(&self.timeline.lines[*at]), true, false][self.filter]
@@ -145,7 +145,7 @@ impl Screen {
         self.timeline.lines.partition_point(|line| line.at <= at)
     }
 
-    /// The time that the lanes begin with, and how much they show.
+    /// Returns the start time and the duration that the lanes show.
     fn window(&self) -> (u64, u64) {
         let [first, now, last] = [0, self.selected, self.timeline.lines.len() - 1].map(|at| self.timeline.lines[at].at);
         let span = (last - first) >> self.zoom;
@@ -203,7 +203,7 @@ impl Screen {
         true
     }
 
-    /// A letter for each member and piece of time: the first of its role, in red if a link of it is cut.
+    /// Draws a lane for each member. Each cell shows the member's role at that time, in red if one of its links is cut.
     fn lanes(&self, width: usize) -> Vec<String> {
         let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1) as u64);
         let selected = (self.timeline.lines[self.selected].at - from) * pieces / span;
@@ -229,7 +229,8 @@ impl Screen {
         self.timeline.moments.members.keys().copied().map(lane).collect()
     }
 
-    /// Those that are open at the selected event, or else ended last before it, on the time of the lanes.
+    /// Draws operations as bars on the time axis of the lanes: those that are open at the selected event, and then
+    /// those that ended most recently.
     fn operations(&self, height: usize, width: usize) -> Vec<String> {
         let ((from, span), pieces) = (self.window(), width.saturating_sub(5).max(1));
         let piece = |at: usize| {
@@ -257,7 +258,7 @@ impl Screen {
         shown.into_iter().map(row).collect()
     }
 
-    /// What was written last comes first.
+    /// Returns the rows of the key view, most recently written first.
     fn keys(&self, width: usize) -> Vec<String> {
         let mut keys: Vec<_> = self.timeline.moments.keys_with_indexes(self.selected).collect();
         keys.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
@@ -275,7 +276,7 @@ impl Screen {
             .collect()
     }
 
-    /// Returns the current page of rows that may be more than `height`.
+    /// Returns the current page of `rows`, with at most `height` rows.
     fn paged(&self, mut rows: Vec<String>, height: usize) -> Vec<String> {
         rows.drain(..self.scroll.min(rows.len()));
         self.page.set((rows.len() > height).then_some(height - 1));
@@ -286,7 +287,7 @@ impl Screen {
         rows
     }
 
-    /// The selected event, and as many whole events around it as fit.
+    /// Returns the rows of the selected event, and of as many whole events around it as fit.
     fn list(&self, height: usize, width: usize) -> Vec<String> {
         let event = |at: usize| -> Vec<String> {
             let (mark, look) = match at {

@@ -143,7 +143,7 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
             .and_then(detcd_history::input::text)
             .map_err(|error| UsageError(format!("{argument}: {error}")))?;
         let source = parse(argument, &text)?;
-        // Not in `parse`: the scenario of a failure file of another build may name a mark that is gone.
+        // This is not part of `parse`, because a failure file from another build may name a mark that no longer exists.
         check_marks(argument, &source).map_err(UsageError)?;
         return Ok(source);
     }

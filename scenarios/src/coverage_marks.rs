@@ -20,7 +20,7 @@ pub fn check(name: &str) -> Result<(), String> {
     if known().any(|mark| mark == name) {
         return Ok(());
     }
-    // Who gives a part of a name means one that has it, however long that is.
+    // Prefer a mark that contains `name`, whatever its edit distance.
     let nearest = known().min_by_key(|mark| (!mark.contains(name), strsim::levenshtein(name, mark)));
     let nearest = nearest.expect("there are marks");
     Err(format!("unknown coverage mark '{name}'; did you mean '{nearest}'? See docs/reference/coverage-marks.md"))
@@ -46,7 +46,7 @@ mod tests {
         assert_eq!(known().collect::<BTreeSet<_>>().len(), known().count());
     }
 
-    /// A row for each mark of a table.
+    /// Generates a table row for each variant of an enum of marks.
     macro_rules! rows {
         ($who:literal, $marks:expr) => {
             $marks.iter().map(|mark| {

@@ -14,7 +14,7 @@ use detcd_sim::trail::DigestTrail;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The name of the format, the first thing in each file.
+/// The name of the format, which is the first field of every file.
 const FORMAT: &str = "detcd-failure";
 
 /// The format version that this build writes and reads.
@@ -126,7 +126,7 @@ impl fmt::Display for FailureError {
 
 impl std::error::Error for FailureError {}
 
-/// The file as it is laid out. The version stands before the body, whose form depends on it.
+/// The top-level object of a failure file. The version comes before the body, whose format depends on it.
 #[derive(Serialize)]
 struct Envelope<'a> {
     format: &'static str,
@@ -214,7 +214,7 @@ impl Failure {
     }
 }
 
-/// Over the body as it is printed without spaces, keys in order, so that another layout of the same contents passes.
+/// Hashes the body as compact JSON with sorted keys, so that reformatting a file does not invalidate it.
 fn checksum(body: &Value) -> String {
     Digest::of(body.to_string().as_bytes()).to_string()
 }

@@ -14,7 +14,7 @@ static IS_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Installs the SIGINT hook, so that the first Ctrl-C only sets the flag that [`is_requested`] returns. If the hook
 /// cannot be installed, Ctrl-C keeps terminating the process.
 pub fn catch() {
-    // A second hook would take the first Ctrl-C for the second.
+    // If the hooks were installed twice, the first Ctrl-C would count as the second and terminate the process.
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         let second = flag::register_conditional_default(SIGINT, Arc::clone(&IS_REQUESTED));

@@ -36,7 +36,7 @@ pub fn parse<C: Parser>() -> Result<C, ExitCode> {
         if error.use_stderr() {
             return refuse::<C>(&UsageError::from(error));
         }
-        // Whoever asked for it may have read enough.
+        // Ignore a closed pipe, as after `--help | head`.
         let _ = error.print();
         ExitCode::SUCCESS
     })
@@ -44,7 +44,7 @@ pub fn parse<C: Parser>() -> Result<C, ExitCode> {
 
 /// Prints `error` to stderr, prefixed with the program name, and returns [`EXIT_USAGE`].
 pub fn refuse<C: Parser>(error: &UsageError) -> ExitCode {
-    // Without a reader the status has to do.
+    // If stderr is closed, the exit status still reports the error.
     let _ = writeln!(io::stderr(), "{}: {error}", C::command().get_name());
     ExitCode::from(EXIT_USAGE)
 }

@@ -23,16 +23,16 @@ const UNCOMMITTED: u8 = 8;
 const FOLLOWER: u8 = 0;
 const CANDIDATE: u8 = 16;
 const LEADER: u8 = 32;
-/// The classes from here on have no flags.
+/// The first of the classes without flags. The classes below it are the roles with their flags.
 const DOWN: u8 = 48;
 const LOADING: u8 = 49;
 const REPAIRING: u8 = 50;
-/// Set in the states of marks, and in no set of classes.
+/// The bit that distinguishes the state of a coverage mark from a set of classes.
 const MARKED: StateId = 1 << 63;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Member {
-    /// Its class, without the flags that depend on other members.
+    /// The member's class, without the flags that depend on other members.
     class: u8,
     term: u64,
     last: u64,
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// The state of members with this role, term, last index and durable index.
+    /// Returns the state of two members, each given by its role, term, last index and durable index.
     fn state(members: [(Role, u64, u64, u64); 2]) -> StateId {
         let mut states = States::default();
         for (machine, (role, term, last, durable)) in MachineId::first(2).zip(members) {

@@ -27,7 +27,7 @@ impl Clock {
         let passed = now - self.base_true;
         let passed_here = match passed.checked_mul(self.rate_ppm) {
             Some(product) => product / MILLION,
-            // After some hours. Such a division takes many times as long.
+            // The product overflows 64 bits after a few hours. Only then use the much slower 128-bit division.
             None => narrow(wide(passed, self.rate_ppm) / u128::from(MILLION)).expect("a run ends long before"),
         };
         Instant::from_nanos(self.base_local + passed_here)

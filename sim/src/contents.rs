@@ -34,7 +34,7 @@ struct Entry {
 pub enum Payload {
     /// Forwarded proposals, by their sequence numbers and the digests of their data.
     Proposals(Vec<(u64, Digest)>),
-    /// A forwarded request with this sequence number: about this lease, or else for a read index.
+    /// A forwarded request with this sequence number. It is about the given lease, or for a read index if `None`.
     Request(u64, Option<i64>),
     /// The leader's reply to the request or proposal with this sequence number.
     Reply(u64, Option<forward_reply::What>),

@@ -175,7 +175,7 @@ pub(crate) fn status(status: &NodeStatus, members: &Members) -> String {
     )
 }
 
-/// What a frame between members says.
+/// Describes a peer frame.
 fn message(frame: &[u8]) -> String {
     let mut message = eraftpb::Message::default();
     match Frame::decode(frame).ok().and_then(|frame| frame.body) {
@@ -202,7 +202,7 @@ pub(crate) fn entry(data: &[u8]) -> String {
     terse(&InternalRaftRequest::decode(data).ok().map(|entry| InternalRaftRequest { header: None, ..entry }))
 }
 
-/// The first few, and how many more there are.
+/// Describes the first few items of `all`, and says how many more there are.
 fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
     const TOLD_MAX: usize = 8;
     let more = (all.len() > TOLD_MAX).then(|| format!("and {} more", all.len() - TOLD_MAX));

@@ -16,17 +16,17 @@ pub struct Drive {
     /// Follows the durable WAL, with the incarnation of the member for which it started.
     pub(crate) wal: Option<(u32, WalReader)>,
     position: Position,
-    /// So many times as long as usual takes what it does until then.
+    /// The factor by which the latency of actions is multiplied until `slow_until`.
     slowness: u64,
     slow_until: u64,
-    /// It answers nothing until then.
+    /// No action completes before this time.
     stalled_until: u64,
-    /// The next sync completes only then, if it is not 0.
+    /// If not 0, the next fsync is delayed until this time.
     next_sync_until: u64,
-    /// How many faults take its room.
+    /// The number of active faults that keep the disk full.
     pub no_space: u32,
     pub(crate) damages: Damages,
-    /// Its activity.
+    /// Counts of its actions and errors.
     pub met: Met,
 }
 
@@ -48,15 +48,15 @@ pub struct Met {
 /// The corruption that was injected into a disk, and how the member reacted to it.
 #[derive(Debug, Default)]
 pub(crate) struct Damages {
-    /// The files that are damaged beyond what a crash does.
+    /// The files that were corrupted.
     pub files: Vec<FileName>,
-    /// In which life of the member that happened the last time.
+    /// The member's incarnation after which the latest corruption was injected.
     boot: Option<u32>,
-    /// It came back empty.
+    /// Whether the disk was wiped.
     pub is_emptied: bool,
-    /// The member has not served since then, and so may still find out.
+    /// Whether the member may lack data, because it has not reached the phase `Serving` since the corruption.
     pub may_lack: bool,
-    /// Why the member does not start any more.
+    /// The reason with which the member refuses to start, if it does.
     pub refusal: Option<String>,
 }
 
@@ -78,7 +78,7 @@ impl Default for Drive {
 }
 
 impl Drive {
-    /// Begins an action on the disk of `machine`. Gives what comes of it, and after how many nanoseconds.
+    /// Starts an action on the disk of `machine`. Returns its result, and its latency in nanoseconds.
     pub fn issue(
         &mut self,
         machine: MachineId,
@@ -102,7 +102,7 @@ impl Drive {
         let usual_ns = if is_sync { odds.sync_ns } else { odds.access_ns };
         let tail_ns = if permille(nth(draw, 0), odds.tail_permille) { below(nth(draw, 1), odds.tail_ns) } else { 0 };
         let usually_ns = 1_000 + below(nth(draw, 2), usual_ns) + tail_ns;
-        // What a slow disk has begun it ends soon after it is fast again.
+        // A slowed action completes at most its usual latency after the slowdown has ended.
         let slow_ns = self.slow_until.saturating_sub(now) + usually_ns;
         let mut takes_ns = (usually_ns * self.slowness).min(slow_ns);
         if is_sync && self.next_sync_until > now {
@@ -112,35 +112,36 @@ impl Drive {
         (done, takes_ns)
     }
 
-    /// Until when it answers nothing, if it does not answer now.
+    /// Returns the end of the stall, if the disk is stalled at `now`.
     pub fn stalls(&self, now: u64) -> Option<u64> {
         (self.stalled_until > now).then_some(self.stalled_until)
     }
 
-    /// It answers nothing until then.
+    /// Stalls the disk: no action completes before `until`.
     pub fn stall(&mut self, until: u64) {
         self.stalled_until = self.stalled_until.max(until);
     }
 
-    /// Everything takes so many times as long until then.
+    /// Multiplies the latency of all actions by `times` until `until`.
     pub fn slow_down(&mut self, times: u64, until: u64) {
         self.slowness = self.slowness.max(times);
         self.slow_until = self.slow_until.max(until);
     }
 
-    /// It is as fast as usual again, unless another fault slows it down.
+    /// Restores the usual latency, unless another fault still slows the disk down.
     pub fn speed_up(&mut self, now: u64) {
         if self.slow_until <= now {
             self.slowness = 1;
         }
     }
 
-    /// The next sync completes only then; 0 for as usual.
+    /// Delays the next fsync until `until`. Passing 0 cancels the delay.
     pub fn hold_next_sync(&mut self, until: u64) {
         self.next_sync_until = until;
     }
 
-    /// Damages it after the life `boot` of its member, in words if there is something to damage.
+    /// Corrupts the disk after the member's incarnation `boot`. Returns a description, or `None` if there was no
+    /// suitable data to corrupt.
     pub fn suffer(&mut self, damage: Damage, draw: u64, boot: u32) -> Option<String> {
         let damaged = self.disk.damage(damage, draw)?;
         self.damages.files.extend(damaged.files);
@@ -151,12 +152,13 @@ impl Drive {
 }
 
 impl Damages {
-    /// Whether there are any.
+    /// Returns whether any file has been corrupted.
     pub fn are_there(&self) -> bool {
         !self.files.is_empty()
     }
 
-    /// Whether the member, in its life `boot`, has not yet looked at the last one, or has done so for good.
+    /// Returns whether the latest corruption is unresolved: the member, whose incarnation is `boot`, has not restarted
+    /// since, or it refuses to start.
     pub fn are_open(&self, boot: u32) -> bool {
         self.boot == Some(boot) || self.refusal.is_some()
     }

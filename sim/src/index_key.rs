@@ -1,17 +1,17 @@
 //! A key representation that is fast to compare, for the simulator's ordered maps.
 
-/// So many bytes of a key stand in two numbers.
+/// The number of leading bytes of a key that are stored inline, in `first` and `second`.
 const HEAD_BYTES: usize = 15;
 
 /// A key that sorts in byte order. Its first 15 bytes are stored inline as two integers, so most of the ten or so
 /// comparisons of a lookup are one integer comparison. The rest of a longer key is on the heap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexKey {
-    /// The first eight bytes, from the highest bit on, filled up with zeros.
+    /// The first eight bytes, big-endian and padded with zeros.
     first: u64,
-    /// The next seven likewise; then how many there are in both, or that there is more.
+    /// The next seven bytes in the same form. The lowest byte is the key's length, or 16 if it has a `rest`.
     second: u64,
-    /// The bytes after those.
+    /// The bytes after the first 15.
     rest: Box<[u8]>,
 }
 
@@ -32,7 +32,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys that are alike, around the length that stands in one number.
+    /// Generates keys with long common prefixes, and with lengths around [`HEAD_BYTES`].
     fn key() -> impl Strategy<Value = Vec<u8>> {
         (prop_oneof![0..3usize, 12..19usize], prop::collection::vec(0..2u8, 0..6)).prop_map(|(alike, rest)| {
             let mut key = vec![0; alike];

@@ -7,7 +7,7 @@ pub use topology::Topology;
 use crate::machine::MachineId;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
 
-/// How many times as long as a message its second copy may travel after it.
+/// A duplicate arrives after the original by at most this multiple of the original's latency.
 const ECHO_FACTOR: u64 = 100;
 /// A message is dropped if its link would need longer than this to transmit it and those before it.
 const QUEUE_NS_MAX: u64 = 10_000_000_000;
@@ -64,10 +64,10 @@ pub struct MessageFate {
 /// The state of all directed links between the machines.
 #[derive(Debug)]
 pub struct Network {
-    /// The source of all draws.
+    /// The PRNG that decides loss, duplication and latency.
     pub weather: Prng,
     odds: Vec<LinkOdds>,
-    /// The loss of the links that have none of their own.
+    /// The loss rate of the links for which the scenario sets none of their own.
     usual_loss_permille: u64,
     machines: usize,
     /// For each link, when it will have transmitted all that is queued.

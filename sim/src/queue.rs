@@ -3,27 +3,26 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// How many events may be planned at once, as a power of two.
+/// The number of bits of a slot index, which limits the number of pending events.
 const SLOT_BITS: u32 = 24;
-/// How long a bucket of time is whose events are put in order together, as a power of two of nanoseconds: 65 µs.
+/// A time bucket is 2^16 ns, or 65 µs, long. The events of a bucket are sorted when it becomes the current one.
 const BUCKET_BITS: u32 = 16;
-/// For how many buckets ahead events are kept apart: a quarter of a second.
+/// The number of future buckets in `soon`, which together cover a quarter of a second.
 const BUCKETS: u64 = 4_096;
 
-/// The time, the number of the plan, and the slot, from the highest bit to the lowest: one comparison tells which is
-/// earlier.
+/// The sort key of an event: its time, sequence number and slot, from the highest bits to the lowest.
 type Planned = u128;
 
 /// A calendar queue of future events. Events in the current time bucket are sorted, and those in the far future are in
 /// a heap. Most events are in between, and are only grouped by bucket.
 #[derive(Debug)]
 pub struct Queue<E> {
-    /// Those of the present bucket, the last one first: the next one is taken from the end.
+    /// The events of the current bucket, latest first, so that the next one is popped from the end.
     now: Vec<Planned>,
-    /// The present bucket: everything in `now` is not after it, everything else is.
+    /// The number of the current bucket. Events in it or before it are in `now`, and later ones in `soon` or `later`.
     bucket: u64,
     soon: Vec<Vec<Planned>>,
-    /// How many there are in `soon`.
+    /// The total number of events in `soon`.
     soon_len: usize,
     later: BinaryHeap<Reverse<Planned>>,
     sequence: u64,
@@ -90,7 +89,7 @@ impl<E> Queue<E> {
     fn put(&mut self, planned: Planned) {
         let bucket = time(planned) >> BUCKET_BITS;
         if bucket <= self.bucket {
-            // There are few of them, but for what a member that was paused takes up all at once.
+            // Inserting is cheap, because `now` is short, except when a paused member resumes with a backlog.
             let place = self.now.partition_point(|other| *other > planned);
             self.now.insert(place, planned);
         } else if bucket < self.bucket + BUCKETS {
@@ -101,14 +100,14 @@ impl<E> Queue<E> {
         }
     }
 
-    /// Goes on to the next bucket, or to the next one in which something happens; none if nothing will ever.
+    /// Moves on to the next bucket, skipping ahead if `soon` is empty. Returns `None` if no event is left.
     fn advance(&mut self) -> Option<()> {
         let next = self.bucket + 1;
         self.bucket = match self.soon_len {
             0 => next.max(time(self.later.peek()?.0) >> BUCKET_BITS),
             _ => next,
         };
-        // What was the present is over, and empty; its room is used again.
+        // `now` is empty, so swapping it with the new bucket reuses its allocation.
         let present = &mut self.soon[bucket_index(self.bucket)];
         self.soon_len -= present.len();
         std::mem::swap(&mut self.now, present);

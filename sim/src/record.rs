@@ -30,7 +30,7 @@ pub type Sink<'a> = &'a mut dyn FnMut(&TraceLine);
 pub struct Record<'a> {
     /// The rolling digest.
     pub digest: Digest,
-    /// Samples of it.
+    /// Samples of the rolling digest.
     pub trail: DigestTrail,
     /// The number of events so far.
     pub events: u64,
@@ -45,14 +45,14 @@ pub struct Record<'a> {
     sink: Option<Sink<'a>>,
     buffer: Vec<u8>,
     machine: Option<MachineId>,
-    /// When events are put into words, and whether the present one is.
+    /// The window of virtual time in which events get a trace text. `has_words` says whether the current one does.
     worded: Range<u64>,
     has_words: bool,
     text: String,
     facts: Facts,
     /// The calls whose proposals were pending after the last step of each member, in a traced run.
     proposed: BTreeMap<MachineId, BTreeSet<CallId>>,
-    /// The cause of all that was ever planned, and of what happens next.
+    /// For each sequence number of the queue, the event that scheduled it. `cause` is that of the next event.
     causes: Vec<Option<u64>>,
     cause: Option<u64>,
 }
@@ -82,7 +82,9 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// So many things were planned so far, and that one of them comes now. An operation comes by the plan alone.
+    /// Tracks which event caused the next one, in a traced run. `planned` and `taken` are the event queue's counts of
+    /// pushed events and the sequence number of the one just popped. A client operation has no cause, because the plan
+    /// schedules it.
     pub fn comes(&mut self, (planned, taken): (u64, u64), is_operation: bool) {
         if self.sink.is_some() {
             self.causes.resize(planned as usize + 1, self.cause);
@@ -90,7 +92,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Something about the event, for the views of a run only.
+    /// Lets `add` attach structured data to the current event, if the run is traced. It does not affect the digest.
     pub fn fact(&mut self, add: impl FnOnce(&mut Facts)) {
         if self.sink.is_some() {
             add(&mut self.facts);
@@ -126,7 +128,7 @@ impl<'a> Record<'a> {
         self.fact(|facts| facts.died.push(machine));
     }
 
-    /// Lets `crash` cut the power of the disk of `machine`. A traced run notes what that has undone.
+    /// Runs `crash`, which simulates a power loss on the disk of `machine`. A traced run records what the disk lost.
     pub fn power_loss(&mut self, machine: MachineId, disk: &mut Disk, crash: impl FnOnce(&mut Disk)) {
         let before = self.sink.is_some().then(|| disk.clone());
         crash(disk);
@@ -136,7 +138,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// An event begins at `now`, and what was before it is over. `tag` tells its kind.
+    /// Ends the previous event, and begins one of the kind `tag` at `now`.
     pub fn begin(&mut self, now: u64, tag: u8, machine: Option<MachineId>) {
         self.end(now);
         let mut head = [0; 33];
@@ -150,18 +152,17 @@ impl<'a> Record<'a> {
         self.fact(|facts| facts.kind = kind);
     }
 
-    /// Something about the event.
+    /// Adds a number to the digest of the current event.
     pub fn number(&mut self, number: u64) {
         self.buffer.put_u64_le(number);
     }
 
-    /// Some things about the event, which go into the digest together: there is an event for every few hundred
-    /// instructions, and each has some.
+    /// Like [`Record::number`] for several numbers, but faster, because the buffer is extended only once.
     pub fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
         self.buffer.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
     }
 
-    /// How a member stands after the event.
+    /// Adds a member's status after the current event to the digest, the trace and the abstract states.
     pub fn status(&mut self, status: &NodeStatus) {
         self.fact(|facts| facts.status = Some(*status));
         if let Some(machine) = self.machine {
@@ -173,21 +174,21 @@ impl<'a> Record<'a> {
         self.numbers([leads, status.term.0, status.commit.0, status.applied.0, state_bytes, state_low, state_high]);
     }
 
-    /// Something about the event.
+    /// Adds bytes to the digest of the current event.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.buffer.put_u64_le(bytes.len() as u64);
         self.buffer.put_slice(bytes);
     }
 
-    /// Something about the event, for a human only.
+    /// Appends to the trace text of the current event, if it gets one. It does not affect the digest.
     pub fn say(&mut self, text: impl FnOnce() -> String) {
         if self.has_words {
             self.put_down(text);
         }
     }
 
-    /// Apart from where it is called, for in most runs nobody listens, and what each event goes through should fit into
-    /// the processor's instruction cache.
+    /// Not inlined, because most runs are not traced, and the code of the hot path should fit into the instruction
+    /// cache.
     #[cold]
     #[inline(never)]
     fn put_down(&mut self, text: impl FnOnce() -> String) {
@@ -197,7 +198,7 @@ impl<'a> Record<'a> {
         self.text.push_str(&text());
     }
 
-    /// What a member notes of the event, for a human only.
+    /// Adds the notes of a member's step to the trace and the abstract states. They do not affect the digest.
     pub fn notes(&mut self, notes: &[Note], members: &Members) {
         if let Some(machine) = self.machine {
             self.states.add_marks(self.now, machine, notes);
@@ -208,7 +209,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The event is over, if there was one.
+    /// Ends the current event, if there is one: updates the digest and emits the trace line.
     pub fn end(&mut self, now: u64) {
         if !self.buffer.is_empty() {
             self.roll_in(now);
@@ -241,17 +242,17 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// A message, as part of the event.
+    /// Adds an encoded protobuf message to the digest of the current event.
     pub fn message(&mut self, message: &impl Message) {
         self.encoded(|buffer| message.encode(buffer).expect("a vector has room"));
     }
 
-    /// Something that `encode` appends, as part of the event.
+    /// Adds the bytes that `encode` appends, preceded by their length, to the digest of the current event.
     fn encoded(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         self.buffer.put_u64_le(0);
         encode(&mut self.buffer);
-        // How long it is shows when it is there, and need not be asked before.
+        // Filling in the length afterwards saves a separate pass to compute it.
         let (len, encoded) = self.buffer[start..].split_at_mut(8);
         len.copy_from_slice(&(encoded.len() as u64).to_le_bytes());
     }
@@ -269,7 +270,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// An effect, as part of the event.
+    /// Adds an effect of a node to the digest and the trace of the current event.
     pub fn effect(&mut self, effect: &Effect, members: &Members) {
         self.fact(|facts| facts.effect(effect, members));
         if self.has_words

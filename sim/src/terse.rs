@@ -4,14 +4,15 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-/// Those of enumerations are among them: of what a range is sorted by, and of the kind of a message.
+/// The values that are omitted. `Key` and `MsgHup` are the defaults of a range's sort target and of a Raft message's
+/// type.
 const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
 /// Fields that are equal in all responses of a run, or irrelevant to clients.
 const DULL: [&str; 2] = ["cluster_id", "raft_term"];
-/// Fields whose values say what they are.
+/// Fields whose names are omitted, because their values identify them.
 const UNLABELLED: [&str; 5] = ["request", "response", "request_union", "target_union", "what"];
 const STRING_MAX: usize = 24;
-/// People search for keys, and those of one program often differ only at their ends.
+/// Fields whose strings get a higher length limit. Users search for keys, which often differ only at their ends.
 const NAMES: [&str; 4] = ["key", "keys", "range_end", "name"];
 const TEXT_MAX: usize = 400;
 
@@ -29,7 +30,7 @@ fn cut(text: &str, most: usize) -> String {
     text.char_indices().nth(most).map_or_else(|| text.to_string(), |(at, _)| format!("{}…", &text[..at]))
 }
 
-/// Takes a value, or a field with its value, from the beginning. Its strings keep `most` letters.
+/// Consumes a value, or a field with its value, from `rest` and shortens it. Strings are cut to `most` characters.
 fn value(rest: &mut &str, most: usize) -> String {
     let (word, behind) = rest.split_at(rest.find(|c| "({[\":,]})".contains(c)).unwrap_or(rest.len()));
     let (word, opening) = (word.trim(), behind.chars().next().filter(|c| "({[\":".contains(*c)));
@@ -58,7 +59,7 @@ fn value(rest: &mut &str, most: usize) -> String {
     }
 }
 
-/// Takes values up to a closing bracket, and that.
+/// Consumes and shortens a list of values, up to and including its closing bracket.
 fn list(rest: &mut &str, most: usize) -> String {
     let mut values = Vec::new();
     loop {
@@ -72,7 +73,7 @@ fn list(rest: &mut &str, most: usize) -> String {
     }
 }
 
-/// Takes text up to a closing quote, and that.
+/// Consumes a string up to and including its closing quote, and returns its contents.
 fn string<'a>(rest: &mut &'a str) -> &'a str {
     let mut is_escaped = false;
     let closes = |c: char| {

@@ -25,7 +25,7 @@ impl DigestTrail {
     /// Records the digest after event number `event`, counted from 1, if a sample is due. When the trail is full, it
     /// drops every other sample and doubles the stride.
     pub fn push(&mut self, event: u64, digest: Digest) {
-        // A stride has only ever been doubled, so that no division is needed at each event.
+        // The stride is a power of two, so a mask can replace the division.
         if event & (self.stride - 1) != 0 {
             return;
         }

@@ -4,36 +4,36 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions};
 
-/// How long anything may take that has to happen.
+/// The timeout for anything that is expected to happen.
 pub const WITHIN: Duration = Duration::from_secs(30);
 
-/// Writes `value` at the key that these tests share.
+/// Writes `value` to the key that these tests share.
 ///
 /// # Errors
-/// What the member answers.
+/// Returns the member's or the transport's error.
 pub async fn put(url: &str, value: &str) -> Result<(), Error> {
     answered(async { Client::connect([url], None).await?.put("k", value, None).await.map(drop) }).await
 }
 
-/// What the member has in its own store, whatever the others have.
+/// Reads the shared key from the member's local store, with a serializable read.
 ///
 /// # Errors
-/// What the member answers.
+/// Returns the member's or the transport's error.
 pub async fn own_value(url: &str) -> Result<Option<String>, Error> {
     let own = GetOptions::new().with_serializable();
     let found = answered(async { Client::connect([url], None).await?.get("k", Some(own)).await }).await?;
     Ok(found.kvs().first().map(|kv| kv.value_str().expect("text").to_owned()))
 }
 
-/// A member may refuse, but not leave its client without a word.
+/// Awaits `call`, and panics if it hangs. A member may return an error, but it must respond.
 async fn answered<T>(call: impl Future<Output = T>) -> T {
     tokio::time::timeout(WITHIN, call).await.expect("the member answers, or ends the connection")
 }
 
-/// Asks until it is so.
+/// Polls until `is_there` returns true.
 ///
 /// # Panics
-/// It is not, within [`WITHIN`].
+/// If that takes longer than [`WITHIN`].
 pub fn wait_for(what: &str, is_there: impl Fn() -> bool) {
     let start = Instant::now();
     while !is_there() {

@@ -9,10 +9,10 @@ pub mod history;
 pub use detcd::rpc;
 pub use detcd_harness::{certificates, cluster, etcd, launch};
 
-/// Waits for what a client does.
+/// Runs `future` to completion on a new runtime.
 ///
 /// # Panics
-/// The system gives no runtime.
+/// If the runtime cannot be created.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
 }

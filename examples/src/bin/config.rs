@@ -84,7 +84,7 @@ async fn replace(client: &mut Client, key: &str, value: &[u8], seen: Option<i64>
         _ => None,
     };
     let revision = match newest {
-        // The answer to our first try may have been lost: then we find our own value.
+        // The response to an earlier attempt may have been lost. Then the key already has our value.
         Some(newest) if newest.value() == value => newest.mod_revision(),
         Some(newest) => {
             let (revision, value) = (newest.mod_revision(), String::from_utf8_lossy(newest.value()));

@@ -44,7 +44,7 @@ pub(crate) async fn run(client: Client, options: Options) -> Result<(), AppError
         () = follow_the_leader(client.clone()) => {}
         stop = stopped() => stop?,
     }
-    // The leader's key hangs on its lease: this resigns.
+    // The leader's key is attached to its lease, so revoking the lease resigns.
     if let Some(lease) = latest {
         lease.revoke().await;
     }
@@ -59,7 +59,7 @@ async fn campaign_forever(client: &Client, options: &Options, latest: &mut Optio
                 tokio::select! {
                     biased;
                     ended = lead(client.clone(), &lease, &options.name) => ended,
-                    // Whatever `lead` is about to do, it is dropped here.
+                    // If the lease may have expired, `lead` is canceled at once.
                     () = lease.clone().keep() => Ok(()),
                 }
             }
@@ -77,13 +77,13 @@ async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), AppEr
     let Some(leader) = won.leader() else { return Err(AppError("the campaign response has no leader key".into())) };
     let as_leader = ProclaimOptions::new().with_leader(leader.clone());
     for step in 1.. {
-        // Here the leader does what only one may do. It looks at the clock before each step: after a pause of this
-        // process, another one may lead already.
+        // The leader's exclusive work goes here. Check the lease before each step, because another process may have
+        // become the leader while this one was paused.
         if !lease.lives() {
             break;
         }
-        // Without an answer it says the same again, and the first words may still arrive late. Where that does harm,
-        // write as `lock.rs` does.
+        // A retry may proclaim the same value twice, and a delayed attempt may overwrite a later value. If that
+        // matters, make the write conditional as `lock.rs` does.
         let words = format!("{name} is at step {step}");
         retry_while(|| lease.lives(), async || client.proclaim(words.as_str(), Some(as_leader.clone())).await).await?;
         sleep(Duration::from_millis(500)).await;
@@ -94,7 +94,7 @@ async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), AppEr
 /// Prints every value that the current leader proclaims. The leader runs this, too.
 async fn follow_the_leader(mut client: Client) {
     loop {
-        // It begins with what was said last, so it can be begun anew at any time.
+        // `Observe` starts with the current value, so the stream can be reopened at any time.
         if let Ok(mut proclamations) = client.observe(ELECTION).await {
             while let Ok(Some(said)) = proclamations.message().await {
                 print_line(said.kv().map_or("".into(), |kv| String::from_utf8_lossy(kv.value())));

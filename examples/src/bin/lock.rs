@@ -42,7 +42,7 @@ async fn main() -> Result<(), AppError> {
 
 pub(crate) async fn run(mut client: Client, options: Options) -> Result<(), AppError> {
     let lease = Lease::grant(&client, options.ttl).await?;
-    // Nobody looks whether this succeeds: if the lease ends, the lock's key goes, and the next write is refused.
+    // The keepalive's result is not checked. If the lease expires, the lock key is deleted and the next write fails.
     let keeper = tokio::spawn(lease.clone().keep());
     let done = tokio::select! {
         biased;
@@ -57,7 +57,7 @@ pub(crate) async fn run(mut client: Client, options: Options) -> Result<(), AppE
 
 async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<(), AppError> {
     let name = &options.name;
-    // Whoever asks again with the same lease keeps his place in the queue.
+    // A retry with the same lease keeps its place in the queue.
     let with_lease = LockOptions::new().with_lease(lease.id);
     let lock = retry_while(|| lease.lives(), async || client.lock(LOCK, Some(with_lease.clone())).await).await?;
     let found = retry_while(a_few_times(), async || client.get(lock.key(), None).await).await?;
@@ -68,11 +68,11 @@ async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<
     print_line(format!("{name} has the lock"));
 
     let found = retry_while(a_few_times(), async || client.get(COUNTER, None).await).await?;
-    // Each write makes one more version, so the version is the number.
+    // Each write increments the key's version, so the version equals the counter.
     let counted = found.kvs().first().map_or(0, |kv| kv.version());
     for number in counted + 1..=counted + options.writes {
-        // If the answer is lost, the same write is tried again, and the first try may still arrive, even after later
-        // writes. So each has its turn: it does nothing unless the number before it stands there.
+        // If a response is lost, the write is retried, and the first attempt may still be applied, even after later
+        // writes. Comparing the version makes each write take effect at most once.
         let turn = Compare::version(COUNTER, CompareOp::Equal, number - 1);
         let write = Txn::new().when([turn]).and_then([TxnOp::put(COUNTER, number.to_string(), None)]);
         let proven = Txn::new().when([is_held.clone()]).and_then([TxnOp::txn(write)]);

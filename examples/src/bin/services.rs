@@ -65,12 +65,12 @@ async fn serve(mut client: Client, listen: &str, ttl: u32) -> Result<(), AppErro
         () = stay_registered(&client, &key, &address, ttl) => {}
         stop = stopped() => stop?,
     }
-    // So nobody has to wait for the end of the lease.
+    // Deregister at once, so that clients need not wait for the lease to expire.
     retry_while(a_few_times(), async || client.delete(key.as_str(), None).await).await?;
     Ok(())
 }
 
-/// The service itself: it greets whoever connects.
+/// The service itself, which greets every client that connects.
 async fn answer(socket: &TcpListener, address: &str) {
     loop {
         match socket.accept().await {

@@ -23,7 +23,7 @@ const SENT_MAX: usize = 100_000;
 pub(super) struct EventBuilder {
     members: Members,
     events: u64,
-    /// The last number of an operation or a watcher.
+    /// The last number that was assigned to an operation or a watcher.
     number: u64,
     keys: Keys,
     /// The events that sent frames, by receiver and fingerprint.
@@ -34,7 +34,7 @@ pub(super) struct EventBuilder {
 pub(super) struct MemberTrack {
     pub machine: MachineId,
     role: Role,
-    /// Its store after its last step, if the next one goes on from there.
+    /// The member's store after its last step, or `None` if its next step does not continue from there.
     store: Option<Followed>,
     disk: BTreeMap<DiskOp, u64>,
     calls: BTreeMap<CallId, OpId>,
@@ -215,7 +215,8 @@ impl EventBuilder {
             Happening::Input(input) => describe::input(input, &self.members),
         }];
         words.extend(facts.notes.iter().map(|note| describe::note(note, &self.members)));
-        // The others are told as the ends of operations, and as what watchers get.
+        // Omit pushes and replies with a definite outcome, which are shown as watch responses and as the ends of
+        // operations.
         let effects = step.out.effects.iter().filter(|effect| match effect {
             Effect::Reply { result, .. } => result.as_ref().is_err_and(|status| !says_nothing_was_done(*status)),
             other => !matches!(other, Effect::Push { .. }),

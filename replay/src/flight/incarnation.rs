@@ -77,7 +77,7 @@ impl Incarnation {
         let mut recorder = Recorder::new(settings).map_err(|error| wrong(&error))?;
         let (began, mut length) = (std::time::Instant::now(), self.inputs.len());
         while length > 0 {
-            // From the end, since a disk must not answer what was not asked.
+            // Go backwards, so that a disk completion is removed before the input that caused its action.
             let mut end = self.inputs.len().saturating_sub(1);
             while end > 0 && began.elapsed() < time && !interrupt::has_come() {
                 let part = end.saturating_sub(length)..end;

@@ -21,10 +21,10 @@ pub(super) struct Keys {
     shown: BTreeMap<MachineId, Revision>,
 }
 
-/// What is known of a member's store since it last got one whole.
+/// A member's store as of its last step, within one uninterrupted part of its recording.
 pub(super) struct Followed {
     view: StoreView,
-    /// This member's store has been the emitted one before, so the two have the same history.
+    /// Whether `Keys::emitted` has been taken from this member before, so that the two have the same history.
     was_emitted: bool,
     is_ready: bool,
 }
@@ -35,7 +35,7 @@ impl Keys {
         let (view, emitted) = (&step.view, self.emitted.revision());
         let is_ready = step.status.readiness == Readiness::Ready || step.since.steps > 0;
         let shown = is_ready.then(|| self.shown.insert(machine, view.revision())).flatten();
-        // A cluster that has gone back to older data, or begun anew, has its revisions a second time.
+        // Revisions repeat if the cluster has been rolled back to older data, or bootstrapped again.
         let is_another = view.founding() != 0 && ![0, view.founding()].contains(&self.emitted.founding());
         let is_founded = is_another && before.as_ref().is_none_or(|it| it.view.founding() != view.founding());
         let is_back = is_ready && before.as_ref().is_none_or(|it| !it.is_ready);
@@ -43,7 +43,7 @@ impl Keys {
         let (was_emitted, is_emitted) =
             (before.as_ref().is_some_and(|it| it.was_emitted), is_reset || (!is_another && view.revision() > emitted));
         if is_emitted {
-            // A step may compact what it has written.
+            // A step may have compacted revisions that it wrote itself. Their events can no longer be read.
             let had = before.map_or(view.revision(), |it| it.view.revision()).max(view.compacted());
             if is_reset || !was_emitted || had > emitted {
                 self.jump(view, facts);

@@ -31,7 +31,7 @@ const SILENCE_NS: u64 = 500_000_000;
 /// The flight recordings of one or more members of a cluster.
 pub struct Flight {
     recordings: Vec<Recording>,
-    /// They are `m1`, `m2` and so on, in the order of their names.
+    /// The recorded members, sorted by name. They are shown as `m1`, `m2` and so on.
     members: Vec<Member>,
     key: Option<PrivateKey>,
     /// The wall-clock time of the first step, in nanoseconds since the Unix epoch.
@@ -96,7 +96,7 @@ impl Flight {
             let (first, began_ns) = match (Player::new(files.clone(), flight.key.clone()).step(), beginnings.first()) {
                 (Ok(Some(step)), _) => ((*step.since).clone(), calendar_ns(&step)),
                 (Ok(None), _) => continue,
-                // It is told when it is played, and the others are played all the same.
+                // The replay reports this error later, and still replays the other members.
                 (Err(_), Some(first)) => (first.clone(), first.epoch_ns.saturating_add(first.opened_ns)),
                 (Err(stop), None) => return Err(refused(stop)),
             };
@@ -212,13 +212,13 @@ impl Flight {
             let mut player = self.player(recording);
             lanes.push((player.step().map_err(refused)?, player, MemberTrack::new(self.machine(recording))));
         }
-        // The lanes whose recordings have ended while they lived, and when.
+        // The members whose recordings ended while they were still running, with the time of their last step.
         let mut silent: Vec<(u64, MemberTrack)> = Vec::new();
         loop {
             let earliest = lanes.iter_mut().filter(|it| it.0.is_some()).min_by_key(|it| it.0.as_ref().map(calendar_ns));
             let Some((next, player, lane)) = earliest else { return Ok(ending) };
             let step = next.take().expect("it has one");
-            // A calendar may have been set back between two lives.
+            // Keep time monotonic: the wall clock may have been set back between two incarnations.
             at = at.max(calendar_ns(&step).saturating_sub(self.began_ns));
             if at >= window.end {
                 return Ok(ending);
@@ -233,7 +233,7 @@ impl Flight {
             } else if matches!(following, Ok(None)) {
                 silent.push((at, std::mem::replace(lane, MemberTrack::new(lane.machine))));
             }
-            // Its next incarnation may be in another directory.
+            // Such a member is down after `SILENCE_NS`, or once its next incarnation appears in another directory.
             let is_down = |(since, it): &mut (u64, MemberTrack)| {
                 at - *since > SILENCE_NS || (at > *since && it.machine == lane.machine)
             };

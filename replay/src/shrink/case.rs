@@ -17,7 +17,7 @@ use crate::origin::MS;
 /// A candidate run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Case {
-    /// No swarm, and without `[only]`.
+    /// The scenario, with the swarm's choices written out and without its `[only]` section.
     pub scenario: Scenario,
     pub only: Only,
     pub seed: u64,
@@ -30,7 +30,7 @@ impl Case {
         let plan = Plan::draw(scenario, seed, options);
         let mut scenario = Scenario { expect: scenario.expect.upper_bounds(), ..scenario.settled(seed) };
         let (planned_by, from_ms) = scenario.only.take().map_or((seed, 0), |only| (only.seed, only.from_ms));
-        // A swarm's times may lie behind the end of a short run, which a file may not say.
+        // A swarm may draw start times after the end of the fault phase, which a scenario file must not have.
         for times in scenario.faults.iter_mut().flatten().flat_map(|fault| &mut fault.at_ms) {
             times.retain(|at_ms| *at_ms < scenario.phases.faults_ms.max);
         }
@@ -156,7 +156,7 @@ mod tests {
                 let read = read.unwrap_or_else(|| panic!("{}:{seed} cannot be written", scenario.name)).scenario;
                 let [was, is] = [&scenario, &read].map(|one| {
                     let mut plan = Plan::draw(one, seed, &options);
-                    // Those behind the end are left out; the others are in its faults.
+                    // The case drops start times after the end of the run. The others are compared in `plan.faults`.
                     plan.templates.iter_mut().for_each(|template| template.at_ms = None);
                     format!("{plan:?}")
                 });

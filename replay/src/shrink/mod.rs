@@ -46,7 +46,7 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
             "--out must not end in .toml, which is for the scenario; use a name like small.json".into(),
         ));
     }
-    // Before any time is spent.
+    // Check that the output files can be created before spending time on shrinking.
     for path in [&repro, &scenario] {
         write_new(path, "")?;
         let _ = std::fs::remove_file(path);

@@ -13,10 +13,10 @@ use crate::origin::MS;
 /// candidate is tried with. Cheap levels come first, because what they remove speeds up every later run.
 const EFFORTS: [(usize, u64); 7] = [(4, 0), (16, 0), (4, 3), (64, 1), (8, 15), (usize::MAX, 3), (32, 40)];
 
-/// What may be left out of a scenario. Bounds of time are not among it: they are the oracle's.
+/// The sections that may be removed from a scenario. Time limits are kept, because they define what a failure is.
 const SECTIONS: [&str; 6] = ["clock", "disk", "knobs", "members", "network", "users"];
 
-/// One of the lists of `[only]`.
+/// Selects one of the lists of `[only]`: operations or faults.
 type List = fn(&mut Only) -> &mut BTreeSet<u64>;
 
 impl Search {
@@ -39,7 +39,7 @@ impl Search {
         }
     }
 
-    /// What was planned for after the violation.
+    /// Tries to remove everything that is planned after the violation, and then the injected crash point.
     fn cut_tail(&mut self) {
         let (plan, end) = (self.best.plan(), ended_at(&self.report));
         self.take_first([self.best.with(|case| {
@@ -57,7 +57,7 @@ impl Search {
         self.take_first(sizes.map(|nodes| best.with(|case| case.scenario.nodes = Span::fixed(nodes))));
     }
 
-    /// All operations of a kind at once.
+    /// Tries to remove all operations of one kind at once, for each kind.
     fn fewer_kinds(&mut self) {
         let (mut ops, mut kinds) = (self.best.plan().ops, Vec::new());
         while let Some(kind) = ops.first().map(|op| discriminant(&op.kind)) {
@@ -68,7 +68,7 @@ impl Search {
         self.leave_out(&kinds, |only| &mut only.operations);
     }
 
-    /// Delta debugging: all of a list, then halves, quarters and so on.
+    /// Delta debugging: tries to remove all of `ids` from `list`, then each half, each quarter and so on.
     fn thin(&mut self, mut ids: Vec<u64>, list: List, parts_max: usize) {
         let mut length = ids.len();
         while length > 0 && ids.len() / length <= parts_max {
@@ -78,7 +78,7 @@ impl Search {
         }
     }
 
-    /// Each group that the failure does not need.
+    /// Tries to remove each of `groups` from `list`, and keeps the removals with which the run still fails.
     fn leave_out(&mut self, mut groups: &[Vec<u64>], list: List) {
         loop {
             let best = self.best.clone();
@@ -88,14 +88,14 @@ impl Search {
         }
     }
 
-    /// The time before the first thing that is planned, and after the last.
+    /// Tries to cut the idle time after the last planned operation or fault, and before the first.
     fn less_time(&mut self) {
         let plan = self.best.plan();
         let starts = || plan.ops.iter().map(|op| op.at / MS).chain(plan.faults.iter().map(|fault| fault.start / MS));
         let (best, tail) = (self.best.clone(), (plan.heal_at / MS).saturating_sub(starts().max().unwrap_or(0) + 1));
         let cuts = [tail, tail / 2].into_iter().filter(|ms| *ms >= 200);
         self.take_first(cuts.map(|ms| best.with(|case| case.only.until_ms -= ms)));
-        // There has to be time for a first election, mostly.
+        // Leave some time at the start, because most failures need a first election.
         let (best, head) = (self.best.clone(), starts().min().unwrap_or(0));
         let cuts = [1_000, 2_500].into_iter().map(|left| head.saturating_sub(left)).filter(|ms| *ms >= 200);
         self.take_first(cuts.map(|ms| best.with(|case| case.only.from_ms += ms)));

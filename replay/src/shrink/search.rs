@@ -59,7 +59,7 @@ impl Search {
         None
     }
 
-    /// A bug may make a run go on for ever.
+    /// Waits for a candidate run, but only until the time limit, because a bug may make it run forever.
     fn wait(&self, run: &Receiver<(Case, RunReport)>) -> Option<(Case, RunReport)> {
         run.recv_timeout(self.time.saturating_sub(self.began.elapsed())).ok()
     }
@@ -75,7 +75,8 @@ fn start(case: Case) -> Receiver<(Case, RunReport)> {
 }
 
 fn fail_alike(one: &RunReport, other: &RunReport) -> bool {
-    // These checkers stand for many invariants. The first word names the bound, or the location of the assertion.
+    // `expect` and `program` each check many conditions, so the first word of the message must match, too. It names the
+    // exceeded bound, or the location of the assertion.
     let subject = |it: &Violation| {
         it.detail.split(' ').next().filter(|_| ["expect", "program"].contains(&it.checker)).map(String::from)
     };

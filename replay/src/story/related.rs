@@ -12,7 +12,8 @@ use crate::flow::Flow;
 use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
-/// Words in a message or a checker's name, with the words that mark related parts of events and related operations.
+/// Each topic has the words that select it in a message or a checker's name, and the words that identify its events and
+/// operations in a trace.
 const TOPICS: [(&[&str], &[&str]); 11] = [
     (&["elections", "vote", "leads"], &["votes for", "with a vote for", "is Candidate"]),
     (&["member", "reconfiguration"], &["has voters", "MemberAdd", "MemberRemove", "MemberPromote", "member_attr"]),
@@ -49,9 +50,9 @@ pub(super) struct Related<'a> {
     /// The named watch streams. Their numbers are local to a member.
     streams: BTreeSet<u64>,
     revisions: BTreeSet<u64>,
-    /// How the login of the named token spells it.
+    /// The text by which the login that issued the named token appears in the trace.
     token: Option<String>,
-    /// The named leases, as texts spell them.
+    /// The IDs of the named leases, formatted as in the trace.
     leases: Vec<String>,
     requests: BTreeMap<u64, String>,
     /// The last durable term and vote of each member.
@@ -90,7 +91,7 @@ impl<'a> Related<'a> {
         self.markers.iter().any(|marker| text.contains(marker))
     }
 
-    /// Returns why a part of a member's step is in the story, if it is.
+    /// Returns why this part of a member's trace text belongs in the story, or `None` if it does not.
     fn judge(&self, text: &str, is_accused: bool) -> Option<Part> {
         let ends_id = |c: char| !c.is_ascii_alphanumeric() && c != '-';
         let lease = text.split_once("lease ").and_then(|(_, rest)| rest.split(ends_id).next());
@@ -107,7 +108,7 @@ impl<'a> Related<'a> {
         }
     }
 
-    /// `is_accused` says whether the event is on a member that the message names.
+    /// Returns the related parts of an event. `is_accused` is whether it is on a member that the message names.
     pub fn of(&mut self, event: usize, flow: &Flow, is_accused: bool) -> Vec<(Part, String)> {
         let (line, about) = (&self.timeline.lines[event], &self.timeline.about[event]);
         let is_named = !about.is_disjoint(self.named);
@@ -142,9 +143,9 @@ impl<'a> Related<'a> {
                 _ => {}
             }
         }
-        // Calls are told once, as operations.
+        // Skip the parts about calls, which are already shown as operations.
         for part in line.text.split("; ").filter(|part| line.machine.is_some() && !part.contains("call ")) {
-            // Every fsync repeats the vote.
+            // Every fsync reports the vote again, so skip it unless it has changed.
             let vote = part.strip_prefix("is durable up to ").and_then(|rest| rest.split_once(", "));
             if vote.is_some_and(|(_, vote)| self.votes.insert(line.machine, vote) == Some(vote)) {
                 continue;

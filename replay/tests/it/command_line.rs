@@ -8,7 +8,7 @@ use detcd_scenarios::failure::Failure;
 use detcd_scenarios::size::Shrunk;
 use detcd_scenarios::{catalogue, must_fail, trial};
 
-/// Every message is lost, so nobody ever leads.
+/// A scenario that always fails: every message is lost, so no leader is ever elected.
 const HOPELESS: &str = "name = \"hopeless\"\nwhy = \"To fail.\"\nnodes = 3\n\n[network]\nloss_permille = 1_000\n
 [phases]\nfaults_ms = 2_000\nconverge_within_ms = 2_000\n";
 
@@ -16,7 +16,7 @@ fn detcd_replay(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_detcd-replay")).args(args).output().expect("it can be run")
 }
 
-/// The failure file of a run in this process; the program makes it again in its own.
+/// Writes the failure file of a run in this process, for `detcd-replay` to reproduce in its own.
 fn failure_in(folder: &Path) -> PathBuf {
     let source = catalogue::parse("hopeless.toml", HOPELESS).expect("it is right");
     let trial = trial::make(&source, 5, false, folder);
@@ -53,8 +53,8 @@ fn a_failure_is_reproduced_in_a_fresh_process() {
     assert!(text.starts_with("reproduced: hopeless (seed 5), ") && text.contains("liveness"), "{text}");
 }
 
-/// Version 0.1.0 wrote this file, as 7734d58. It is run as any other. Once detcd behaves differently, the runs part,
-/// and the answer names the other build as the likely reason.
+/// Version 0.1.0 (7734d58) wrote this file. If today's build behaves differently, the replay diverges, and the output
+/// names the other build as the likely reason.
 #[test]
 fn a_file_of_an_earlier_build_is_run_again() {
     let output = detcd_replay(&["run", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/found-by-an-earlier-build.json")]);

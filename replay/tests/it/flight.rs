@@ -16,7 +16,7 @@ fn on_stream(op: StreamOp) -> Input {
     Input::Stream { stream: StreamId(1), op }
 }
 
-/// An election, a watcher, and so many puts and gets.
+/// Returns the inputs for an election, a watcher, and `puts` puts and gets.
 fn inputs(puts: u64) -> Vec<Input> {
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "k1".into(), ..Default::default() });
     let watch = StreamOp::Request(pb::WatchRequest { request_union: Some(create) });
@@ -31,7 +31,7 @@ fn inputs(puts: u64) -> Vec<Input> {
     vec![Input::Wakeup; 40].into_iter().chain(watcher).chain(calls).collect()
 }
 
-/// `meddle` may make what is written down differ from what happened.
+/// Records a member that gets `inputs`. `meddle` may falsify the outputs before they are recorded.
 fn record(folder: &Path, bytes_max: u64, inputs: Vec<Input>, meddle: fn(&mut Outputs)) {
     record_as(beginning(1), folder, bytes_max, inputs, meddle);
 }
@@ -83,7 +83,7 @@ fn record_as(beginning: Beginning, folder: &Path, bytes_max: u64, inputs: Vec<In
     });
 }
 
-/// Runs the program in a folder, and looks for something in what it says.
+/// Runs `detcd-replay` in `folder`, checks its exit status and that its output contains `part`, and returns the output.
 #[track_caller]
 fn expect(folder: &Path, words: &str, status: i32, part: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_detcd-replay")).args(words.split(' ')).current_dir(folder).output();
@@ -228,7 +228,7 @@ fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
 fn large_steps_of_a_small_store_do_not_end_a_recording() {
     for (bytes, has_gaps) in [(250_000, false), (600_000, true)] {
         let folder = tempfile::tempdir().expect("a folder");
-        // What it would put is in the log, and never in the store.
+        // The put is in the branch that is not taken, so it is in the log but never in the store.
         let Request::Put(large) = put("never", bytes) else { panic!("that is what it says") };
         let failure = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(large)) }];
         let large = vec![Request::Txn(pb::TxnRequest { failure, ..Default::default() }); 3];
@@ -344,7 +344,7 @@ fn what_another_build_has_recorded_is_shown_with_a_warning() {
     }
 }
 
-/// A real member wrote it, in the first version of the format. Once the core behaves otherwise, the replay parts.
+/// A real member wrote this recording in the first version of the format. Its replay may diverge with today's core.
 #[test]
 fn a_recording_of_an_earlier_build_is_read() {
     let files = segments(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded-by-an-earlier-build"));

@@ -1,6 +1,6 @@
 //! The entry point of `detcd-sim`, which runs fault-injection scenarios on a simulated cluster.
 
-/// A simulated world makes and drops small things all the time; this allocator halves what that costs.
+/// A simulation makes many small, short-lived allocations. This allocator halves their cost.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -148,7 +148,7 @@ impl Zoo<'_> {
             seed: self.cli.seed.unwrap_or_else(fresh_seed),
             jobs: self.cli.jobs,
         };
-        // They belong to the build that was just replaced.
+        // Remove the failure files of the previous build of this bug.
         let _ = std::fs::remove_dir_all(self.tree.failures(slug));
         let mut catch = hunt.go(&binaries, &self.tree.failures(slug))?;
         if let Some(file) = catch.caught.as_ref().and_then(|row| row.repro.as_ref()).filter(|_| self.cli.shrink) {

@@ -46,7 +46,7 @@ impl Discovery {
         if std::mem::replace(&mut self.has_recorded, true) && new.is_empty() {
             return Ok(());
         }
-        // The line break comes first, to end a torn line.
+        // The line break comes first, so that a line that a crash has torn cannot corrupt this one.
         let line = format!("\n{}", json!([digest, new]));
         File::options().create(true).append(true).open(directory.join(FILE))?.write_all(line.as_bytes())
     }

@@ -8,7 +8,7 @@ use crate::campaign::results::SessionHeader;
 use crate::campaign::run_result::RunResult;
 use crate::campaign::seeds::{Shard, parse_shard};
 
-/// How many missing shards of one campaign are named.
+/// The maximum number of missing shards that are listed for one campaign.
 const NAMED_MAX: usize = 8;
 
 /// The runs and shards that `detcd-sim merge` has read so far.
@@ -33,8 +33,8 @@ impl MergeInputs {
     /// Records a run. Returns true if it is new, and false if the same run was recorded before.
     pub fn is_new(&mut self, row: &RunResult) -> bool {
         let RunResult { scenario, seed, digest, verdict, .. } = row;
-        // Builds and scenarios change, and with them what a seed means: the same run is one with the same events. A
-        // verdict that only one of two has must not get lost.
+        // The events of a seed change with the build and the scenario, so the digest is part of a run's identity. So is
+        // the verdict: if only one of two builds reports a failure, that must not be dropped as a duplicate.
         let run = format!("{scenario}\n{seed}\n{digest}\n{}", verdict.word());
         let is_new = self.runs.insert(Digest::of(run.as_bytes()));
         self.repeated += u64::from(!is_new);
@@ -63,7 +63,7 @@ impl MergeInputs {
 }
 
 impl Campaign {
-    /// Which shards are not among the `present` ones.
+    /// Describes the shards of this campaign that are not `present`, if there are any.
     fn missing(&self, present: &BTreeSet<u64>) -> Option<String> {
         let Campaign { seeds, parts, .. } = self;
         // With fewer seeds than shards some shards are empty, and have no results.

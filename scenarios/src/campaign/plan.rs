@@ -91,7 +91,7 @@ mod tests {
         let plan = Plan { scenarios: 3, seeds, shard, for_time: None, jobs, begin: 0 };
         let mut reported = Vec::new();
         let run = |scenario, seed| {
-            // Earlier places take longer, so that results arrive out of order.
+            // Earlier runs take longer, so that results arrive out of order.
             thread::sleep(Duration::from_micros(2_000 - 100 * seed));
             (scenario, seed)
         };

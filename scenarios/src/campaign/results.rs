@@ -16,7 +16,7 @@ use crate::campaign::signature::signature;
 use crate::catalogue::Source;
 use crate::failure::Build;
 
-/// The name of the format, in each head.
+/// The name of the format, which every session header has.
 const FORMAT: &str = "detcd-campaign";
 
 /// The version of the format that this build writes and reads.

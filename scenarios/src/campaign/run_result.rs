@@ -41,7 +41,7 @@ pub struct RunResult {
     pub repro: Option<String>,
 }
 
-/// What a run measured, and the knobs with which it did.
+/// The measurements of a run, and the knobs that it ran with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measurements {
     /// What the clients experienced.

@@ -28,7 +28,7 @@ fn shape(detail: &str) -> String {
     while let Some(c) = chars.next() {
         match c {
             '"' => {
-                // What is quoted is escaped, so that a quote ends it.
+                // Skip to the closing quote. Quotes inside the string are escaped.
                 let mut escaped = false;
                 for quoted in chars.by_ref() {
                     match quoted {
@@ -49,12 +49,12 @@ fn shape(detail: &str) -> String {
     without_repetitions(&shape)
 }
 
-/// Whether a number begins here: a digit, but not one in a name that letters begin, unless it counts members.
+/// Returns whether `c` starts a number. A digit after a letter is part of a name, except in a member name such as `m2`.
 fn is_number(c: char, before: &str) -> bool {
     c.is_ascii_digit() && !before.ends_with(|last: char| last.is_ascii_alphabetic() && last != 'm')
 }
 
-/// `#, #, #` and the like become one.
+/// Collapses repeated placeholders, such as `#, #, #`, into one.
 fn without_repetitions(shape: &str) -> String {
     let mut words: Vec<&str> = Vec::new();
     for word in shape.split(' ') {

@@ -23,7 +23,7 @@ struct Sum {
     safety: u64,
     liveness: u64,
     crash: u64,
-    /// The worst of any run. This and the next two are `None` if only older builds made the runs.
+    /// The longest write outage of any run. This and the next two are `None` if only older builds made the runs.
     write_outage_ms: Option<u64>,
     write_p99_ms: Option<u64>,
     /// The total of failed and indeterminate operations.
@@ -31,7 +31,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// One run.
+    /// Returns the totals of a single run. `counts` is whether it met its scenario's `[expect]` section.
     fn of(row: &RunResult, counts: bool) -> Sum {
         let is = |verdict: Verdict| u64::from(row.verdict == verdict);
         Sum {
@@ -163,7 +163,7 @@ impl Summary {
         let widths: Vec<usize> = (0..HEAD.len()).map(width).collect();
         let mut text = String::new();
         for line in &lines {
-            // Names and verdicts start at the left, numbers end at the right.
+            // Names and verdicts are left-aligned, and numbers right-aligned.
             let _ = write!(text, "{:<1$}", line[0], widths[0]);
             for column in 1..HEAD.len() - 1 {
                 let _ = write!(text, "  {:>1$}", line[column], widths[column]);

@@ -40,7 +40,7 @@ struct Sweep {
 impl Sweep {
     /// Selects at most `max` crashes: evenly spaced crash points, each with as many disk states as the budget allows.
     fn choose(moments: &[Moment], seed: u64, max: usize) -> Sweep {
-        // Rather many moments with a few outcomes each than few moments with many.
+        // Prefer many crash points with a few disk states each to a few crash points with many.
         let each = (max / moments.len().max(1)).clamp(max.min(4), IMAGES_MAX);
         let mut sweep = Sweep { points: Vec::new(), moments: moments.len(), moments_tried: 0, outcomes: 0 };
         let places = (max / each.max(1)).max(1);
@@ -148,7 +148,7 @@ fn run_sweep(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path)
 fn diverges_before_the_crash(report: &RunReport, moment: &Moment) -> Option<String> {
     match report.moments.first() {
         Some(struck) if struck == moment => None,
-        // A run that breaks off has said why.
+        // A run that fails before the crash point has a violation of its own to report.
         _ if runner::ending_of(report).is_some() => None,
         Some(struck) => Some(format!("the crash was injected at {struck:?}, not at {moment:?}")),
         None => Some(format!("the crash point {moment:?} was never reached")),
@@ -165,7 +165,7 @@ fn print_summary(args: &CrashPointsArgs, sweep: &Sweep, aggregate: &Aggregate) {
         let verdict = if aggregate.worst() == Verdict::Ok { "all runs passed" } else { "some runs failed" };
         format!("{}: {}; {verdict}\n{}", args.node, sweep.describe(), aggregate.text_without_coverage())
     };
-    // Without a reader the status has to do.
+    // If stdout is closed, the exit status still reports the verdict.
     let _ = io::stdout().write_all(text.as_bytes());
 }
 

@@ -25,7 +25,7 @@ pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
     inputs.notes().into_iter().for_each(|note| aggregate.note(note));
     aggregate.check_minimums(&args.at_least);
     let text = if args.json { format!("{}\n", aggregate.json()) } else { aggregate.text(true) };
-    // Without a reader the status has to do.
+    // If stdout is closed, the exit status still reports the verdict.
     let _ = to.write_all(text.as_bytes());
     Ok(aggregate.exit_status())
 }

@@ -22,7 +22,7 @@ use crate::catalogue::{self, Source};
 use crate::cli::args::{DEFAULT_OUT, RunArgs};
 use crate::usage::{EXIT_USAGE, UsageError};
 
-/// How long a campaign goes on when neither seeds nor a time were named.
+/// The duration of a campaign if neither seeds nor a time limit are given.
 const FOR_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Prints the name and the purpose of each built-in scenario.
@@ -34,7 +34,7 @@ pub fn list(mut to: impl Write) -> Result<(), UsageError> {
     let width = sources.iter().map(|source| source.scenario.name.len()).max().unwrap_or(0);
     for Source { scenario, .. } in &sources {
         match writeln!(to, "{:<width$}  {}", scenario.name, scenario.why) {
-            // Whoever reads the list may have read enough.
+            // A closed pipe, as after `| head`, is not an error.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 return Err(UsageError(format!("cannot write to standard output: {error}")));
             }
@@ -57,7 +57,7 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
         check_writable(&out)?;
         return Ok(execute(args, &sources, &plan, &out, Reporter::new(args, &sources, &plan)).exit_status());
     };
-    // The scenarios and seeds are looked at before the folder is made.
+    // Validate the scenarios and seeds before the directory is created.
     let checked = plan(args, catalogue::select(&args.scenarios)?.len(), &PastResults::default())?;
     let (mut results_file, past) = ResultsFile::open(directory)?;
     let sources = sources_of(args, &past)?;
@@ -281,11 +281,11 @@ impl Reporter {
         } else if self.is_single {
             self.say(&format!("\n{}\n", outcome.measured));
         }
-        // The same mistake on another seed is counted, and not told again.
+        // A failure is printed only for the first seed that has its signature.
         if let Some(notice) = outcome.notice.as_ref().filter(|_| is_new) {
             self.say(notice);
         }
-        // So is the same want.
+        // Likewise, each unmet expectation is printed only once per scenario.
         let (name, seed) = (&outcome.row.scenario, outcome.row.seed);
         let reported_shortfalls =
             outcome.shortfalls.iter().map(|want| format!("{name}{}", want.trim_start_matches(char::is_numeric)));
@@ -322,7 +322,7 @@ fn exit_if_unwritten(written: io::Result<()>) {
     }
 }
 
-/// A bar that fills up with the runs, if it is known how many there will be, and shows the time that went by.
+/// Returns a progress bar with the elapsed time. It also shows the share of finished runs, if their total is known.
 pub(super) fn progress(plan: &Plan) -> ProgressBar {
     let bounded = plan.runs().filter(|_| plan.for_time.is_none());
     let (bar, form) = match bounded {

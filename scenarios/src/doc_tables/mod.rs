@@ -8,7 +8,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-/// Set to `rewrite`, the tables are written anew instead of compared.
+/// If this environment variable is `rewrite`, the tables are updated instead of compared.
 const VARIABLE: &str = "DETCD_TABLES";
 
 fn path(document: &str) -> PathBuf {
@@ -54,7 +54,7 @@ pub fn check(document: &str, heading: &str, rows: &str) {
     }
 }
 
-/// Where the rows begin, behind the head of the table.
+/// Returns the offset of the first body row of the first table below `heading`.
 fn rows_below(text: &str, heading: &str) -> Option<usize> {
     let line = format!("\n{heading}\n");
     let below = if text.starts_with(&line[1..]) { 0 } else { text.find(&line)? } + line.len();

@@ -58,7 +58,7 @@ fn the_tables_are_those_of_the_code() {
     }
 }
 
-/// The fields that there are where `text` has one that there is not.
+/// Returns the allowed fields that the parser lists when it rejects the unknown field in `text`.
 fn fields_there(text: &str) -> Vec<String> {
     let error = Scenario::parse("x.toml", text).expect_err("it has an unknown field").to_string();
     let (_, fields) = error.split_once("expected one of").expect("it is told what there is");

@@ -62,7 +62,7 @@ impl Hunt {
         sim.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = sim.spawn().map_err(|error| format!("cannot run {}: {error}", binaries.sim.display()))?;
         let heard = self.listen(&mut child);
-        // It may be in the middle of its next run; nobody waits for that.
+        // Do not wait for the run that it may be in the middle of.
         let _ = child.kill();
         child.wait().map_err(|error| format!("cannot wait for detcd-sim to exit: {error}"))?;
         let mut catch = heard?;
@@ -104,7 +104,7 @@ impl Hunt {
     }
 }
 
-/// The lines of a program's output, as they come.
+/// Forwards the lines of a child's output to a channel, so that they can be awaited with a timeout.
 fn lines_of(output: ChildStdout) -> Receiver<String> {
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {

@@ -22,12 +22,12 @@ pub struct PlantedBug {
     pub hard: Option<String>,
 }
 
-/// What stands in `SLUG.toml`.
+/// The contents of `SLUG.toml`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Description {
     what: String,
-    /// Where the mistake was made in the real world; for readers only.
+    /// The real system or paper in which this bug occurred. It is only documentation.
     #[serde(rename = "source")]
     _source: String,
     expect: Vec<String>,
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use crate::zoo::tree::Tree;
 
-    /// Those that are no part of the oracle: a simulated member that panics or halts, a cluster that does not recover.
+    /// The checkers that are built into the event loop, and so are not in `check::all`.
     const OF_THE_WORLD: [&str; 7] = ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work"];
 
     fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 /// The path prefix by which a patch refers to files of raft-rs.
 pub const PREFIX: &str = "raft/";
 
-/// Where the workspace's manifest says which crates take the place of published ones.
+/// The section of the workspace's `Cargo.toml` that replaces published crates.
 const REPLACEMENTS: &str = "[patch.crates-io]\n";
 
-/// What it also says there in the scratch copy; the library lies beside that.
+/// The line that the scratch copy adds to that section. The copy of raft-rs is in a sibling directory.
 const REPLACEMENT: &str = "raft = { path = \"../raft\" }\n";
 
 /// Returns the directory in Cargo's registry cache that holds the raft-rs version named in `lock`, the text of a
@@ -52,7 +52,7 @@ pub fn lock(text: &str) -> String {
     text.replacen(entry, &local, 1)
 }
 
-/// The lines of raft-rs in a `Cargo.lock`.
+/// Returns the entry of raft-rs in a `Cargo.lock`.
 fn entry(lock: &str) -> Option<&str> {
     let begins = lock.find("name = \"raft\"\n")?;
     let rest = &lock[begins..];

@@ -37,7 +37,7 @@ impl ResumeState {
     /// Fails if the file or its directory cannot be written.
     pub fn begin(file: &Path, resumes: bool) -> Result<ResumeState, String> {
         let text = if resumes { fs::read_to_string(file).unwrap_or_default() } else { String::new() };
-        // What is not a whole line was cut off when the run was.
+        // Skip a line that was torn when the previous invocation was interrupted.
         let rows = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let wrong = |error| format!("{}: {error}", file.display());
         fs::create_dir_all(file.parent().expect("a file is in a folder")).map_err(wrong)?;

@@ -26,21 +26,21 @@ pub struct Tree {
     original: PathBuf,
     /// The published source of raft-rs.
     library: PathBuf,
-    /// Everything that is made, below `target/zoo`.
+    /// The directory for the scratch copy, its build and its results: `target/zoo`.
     home: PathBuf,
     is_server_level: bool,
 }
 
-/// What is never copied.
+/// The directories that are never copied.
 const LEFT_OUT: [&str; 2] = ["target", ".git"];
 
-/// What a build reads of the workspace, beside the manifests at its root.
+/// The directories of the workspace that a build reads, besides the manifests at its root.
 const BUILT_FROM: [&str; 6] = [".cargo/", "core/", "sim/", "scenarios/", "shim/recording/", "replay/"];
 
-/// What a build of the server level reads in addition.
+/// The additional directories that a build of the server level reads.
 const SERVER_BUILT_FROM: [&str; 2] = ["shim/", "testbed/server-sim/"];
 
-/// The new text of some files; nothing for those that are removed.
+/// The new text of each changed file, or `None` for a deleted file.
 type Changes = BTreeMap<String, Option<String>>;
 
 impl Tree {
@@ -152,7 +152,7 @@ impl Tree {
         cargo.args(["build", "--quiet", "--profile", "zoo", "--no-default-features"]);
         cargo.args(self.programs().into_iter().flat_map(|(package, name)| ["--package", package, "--bin", name]));
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
-        // What cargo sets for `cargo zoo` itself would make the build believe that it is another package.
+        // Remove the variables that Cargo set for `cargo zoo` itself, which describe the wrong package.
         for (name, _) in env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR") {
                 cargo.env_remove(name);
@@ -167,7 +167,7 @@ impl Tree {
         Err(format!("does not compile: {first}"))
     }
 
-    /// Copies the programs away, since the next plant's build replaces them.
+    /// Copies the built programs to a directory of their own, because the next bug's build overwrites them.
     fn keep(&self, slug: &str) -> Result<Binaries, String> {
         let directory = self.home.join("bin").join(slug);
         let built = self.home.join("target").join("zoo");
@@ -184,7 +184,7 @@ impl Tree {
     }
 }
 
-/// The paths of all files below a folder, relative to it, with `/` between their parts.
+/// Returns the paths of all files below `directory`, relative to it and with `/` as the separator.
 fn files_below(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut files = BTreeSet::new();
     let mut folders = vec![(directory.to_path_buf(), String::new())];
@@ -205,7 +205,8 @@ fn files_below(directory: &Path) -> io::Result<BTreeSet<String>> {
     Ok(files)
 }
 
-/// Makes `to` equal to `from` with some changes, and leaves alone what is equal already, so that its time stays.
+/// Makes `to` a copy of `from` with `changes` applied. Unchanged files keep their modification times, so that Cargo
+/// does not rebuild them.
 fn mirror(from: &Path, to: &Path, changes: &Changes) -> io::Result<()> {
     fs::create_dir_all(to)?;
     let mut names = files_below(from)?;

@@ -10,7 +10,7 @@ use detcd_scenarios::campaign::run_result::{RunResult, Verdict};
 const BRIEF: &str =
     "name = \"brief\"\nwhy = \"To be quick.\"\nnodes = 3\n\n[phases]\nwarmup_ms = 1_000\nfaults_ms = 2_000\n";
 
-/// Every message is lost, so nobody ever leads.
+/// A scenario that always fails: every message is lost, so no leader is ever elected.
 const HOPELESS: &str = "name = \"hopeless\"\nwhy = \"To fail.\"\nnodes = 3\n\n[network]\nloss_permille = 1_000\n
 [phases]\nfaults_ms = 2_000\nconverge_within_ms = 2_000\n";
 
@@ -31,7 +31,7 @@ fn names_in(folder: &Path) -> Vec<String> {
     entries.map(|entry| entry.expect("it can be read").file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// The one line on stderr with which a refused command ends; it printed nothing else and left nothing behind.
+/// Returns the single line on stderr of a rejected command, and checks that it printed and wrote nothing else.
 pub fn refused(folder: &Path, args: &[&str]) -> String {
     let before = names_in(folder);
     let output = detcd_sim(folder, args);
@@ -178,7 +178,7 @@ fn a_failure_has_its_exit_status_its_file_and_the_command_to_run_it_again() {
     assert!(said.contains("detcd-replay run failed/here/hopeless-5.json"), "{said}");
 }
 
-/// A run of a few simulated seconds in which members die, recorded.
+/// Records the history of a short simulated run in which members crash.
 fn recorded() -> (tempfile::TempDir, String) {
     let faults = "\n[[faults]]\nkind = \"crash\"\nat_ms = [200, 900]\nduration_ms = 400\n";
     let (folder, path) = folder_with("brief.toml", &format!("{BRIEF}{faults}"));
@@ -215,14 +215,14 @@ fn a_recorded_history_is_judged_and_its_spoilt_copies_are_refused_by_the_right_c
     };
     let revision = |line: &str| line.contains("\"event\":\"revision\"");
     assert_eq!(checked(folder.path(), &without(&revision))["checker"], "serializability");
-    // Of a watcher that received more later, so that it misses what is left out.
+    // Remove a response of a watcher that received more later, so that it has a gap.
     let events = |line: &&str| line.contains("\"event\":\"receive\"") && line.contains("\"events\"");
     let watcher = |line: &str| line.split("\"watcher\":").nth(1).map(str::to_string);
     let received: Vec<&str> = text.lines().filter(events).collect();
     let more = |place: &usize| received[place + 1..].iter().any(|later| watcher(later) == watcher(received[*place]));
     let missed = received[(0..received.len()).find(more).expect("somebody received twice")];
     assert_eq!(checked(folder.path(), &without(&|line: &str| line == missed))["checker"], "watches");
-    // The first answer to a put goes to another revision.
+    // Falsify the revision in the first response to a put.
     let put = text.lines().find(|line| line.contains("\"response\":{\"put\"")).expect("something was put");
     let lied = put.replacen("\"revision\":", "\"revision\":1", 1);
     assert_eq!(checked(folder.path(), &text.replacen(put, &lied, 1))["checker"], "serializability");
@@ -269,7 +269,7 @@ pub fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")
 }
 
-/// The runs in a campaign's results, without the planted one and without how long they took.
+/// Returns the runs in a campaign's results, without the canary and without their wall-clock times.
 fn kept(folder: &Path, campaign: &str) -> Vec<RunResult> {
     let results = fs::read_to_string(folder.join(campaign).join("results.jsonl")).expect("it is there");
     let runs = results.lines().filter(|line| !line.contains("\"planted\"") && !line.contains("\"format\""));
@@ -289,7 +289,7 @@ fn an_interrupted_campaign_goes_on_where_it_was_and_comes_to_the_same() {
     assert!(uninterrupted.contains("wal: a torn tail was cut") && uninterrupted.contains("abstract states"));
     let said = run(&["--seeds", "0..8", "--campaign", "parts"]);
     assert!(said.contains("the canary failure was reported"), "{said}");
-    // Somebody pulls the plug: three runs stay, and half of the next.
+    // Simulate a crash that leaves three runs and half of the next line.
     let path = folder.path().join("parts/results.jsonl");
     let results = fs::read_to_string(&path).expect("it is there");
     let whole: usize = results.lines().take(5).map(|line| line.len() + 1).sum();
@@ -306,7 +306,7 @@ fn an_interrupted_campaign_goes_on_where_it_was_and_comes_to_the_same() {
     assert!(others.contains("other seeds"), "{others}");
 }
 
-/// It had done two runs of four, and was cut off in the third.
+/// That campaign had finished two runs of four, and was killed during the third.
 #[test]
 fn a_campaign_of_7734d58_goes_on() {
     let (folder, _) = folder_with("brief.toml", include_str!("../released/brief.toml"));
@@ -328,7 +328,7 @@ fn a_campaign_does_not_go_on_with_a_scenario_that_was_changed() {
     fs::write(&path, format!("{BRIEF}\n[expect]\nops = 1\n")).expect("written");
     let line = refused(folder.path(), &args);
     assert!(line.contains("the scenario brief has changed since the campaign was started by build "), "{line}");
-    // What an older build began has no checksums, and goes on.
+    // A campaign that an older build started has no checksums, and can still be resumed.
     let results = folder.path().join("c/results.jsonl");
     let text = fs::read_to_string(&results).expect("it is there");
     let (before, rest) = text.split_once("\"texts\":[").expect("the head has checksums");

@@ -12,10 +12,10 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::run::RunOptions;
 use serde_json::Value;
 
-/// Three members that turn over segments and checkpoints all the time; `.ci/run` sweeps it further.
+/// Three members that constantly rotate WAL segments and write checkpoints. `.ci/run` tests more of its crash points.
 const SMALL: &str = include_str!("../crashpoints.toml");
 
-/// One member that has to converge before it can have been started again after a crash at the end.
+/// A single member whose time to converge is too short for a restart, so a crash near the end fails the run.
 const IMPATIENT: &str = "name = \"impatient\"\nwhy = \"To fail.\"\nnodes = 1\n
 [phases]\nwarmup_ms = 1_000\nfaults_ms = 1_000\nconverge_within_ms = 100\n";
 

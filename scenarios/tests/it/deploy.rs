@@ -13,7 +13,7 @@ fn deploy(file: &str) -> (PathBuf, String) {
     (path, text)
 }
 
-/// The commands of `detcd-sim` in a file, with their continued lines, and numbers in the place of variables.
+/// Returns the `detcd-sim` commands in a file, with continued lines joined and variables replaced by numbers.
 fn commands(text: &str) -> Vec<Vec<String>> {
     let mut commands = Vec::new();
     let mut lines = text.lines().peekable();
@@ -30,7 +30,7 @@ fn commands(text: &str) -> Vec<Vec<String>> {
     commands
 }
 
-/// The text with 3 for everything that a shell or a CI system puts in.
+/// Replaces every shell or CI substitution in `text` by 3.
 fn filled_in(text: &str) -> String {
     let mut text = text.to_string();
     for (open, close) in [("$((", "))"), ("${{", "}}")] {
@@ -59,8 +59,8 @@ fn every_command_is_one_of_ours() {
     }
 }
 
-/// What of YAML can be told without a parser: indentation by steps of two, no tabs, quotes and brackets that close on
-/// their line, and outside of folded text nothing but keys, items and comments.
+/// Checks what can be checked without a YAML parser: indentation in steps of two, no tabs, quotes and brackets that
+/// close on their line, and nothing but keys, items and comments outside of folded text.
 #[test]
 fn yaml_files_are_laid_out_as_yaml() {
     for file in ["kubernetes/job.yaml", "github/campaign.yml"] {

@@ -7,7 +7,7 @@ use detcd_history::check::{CheckReport, check_from, check_history};
 use detcd_history::import::Origin;
 use serde_json::{Value, json};
 
-/// A line is a second behind the one before it.
+/// Checks the history that consists of `parts`, with one second between lines.
 fn judged(parts: &[Vec<Value>]) -> CheckReport {
     let mut text = json!({"format": "detcd-history", "version": 1, "members": [1]}).to_string();
     for (second, mut line) in (0u64..).zip(parts.concat()) {
@@ -23,7 +23,7 @@ fn expect(parts: &[Vec<Value>], status: u8, part: &str) {
     assert!(checked.exit_status() == status && checked.to_string().contains(part), "{checked}");
 }
 
-/// Without an answer it never returns; a text is a refusal.
+/// Returns the lines of an operation. It never returns if `answer` is null, and fails if that is a string.
 fn call(op: u64, name: &str, request: Value, answer: Value) -> Vec<Value> {
     let end = match answer {
         Value::Null => None,
@@ -54,7 +54,7 @@ fn witness(event: Value) -> Vec<Value> {
     vec![json!({"event": "revision", "revision": event["kv"]["mod_revision"], "events": [event]})]
 }
 
-/// From revision 1, and without its created response.
+/// Returns the lines of a watcher that starts at revision 1, without its `created` response.
 fn watcher(events: &[Value]) -> Vec<Value> {
     vec![
         json!({"event": "watch", "watcher": 1, "client": 9, "request": {"key": "k", "start_revision": 1}}),

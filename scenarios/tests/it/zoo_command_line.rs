@@ -12,11 +12,11 @@ use detcd_scenarios::zoo::tree::Binaries;
 const BRIEF: &str =
     "name = \"brief\"\nwhy = \"To be quick.\"\nnodes = 3\n\n[phases]\nwarmup_ms = 1_000\nfaults_ms = 2_000\n";
 
-/// Every message is lost, so nobody ever leads.
+/// A scenario that always fails: every message is lost, so no leader is ever elected.
 const HOPELESS: &str = "name = \"hopeless\"\nwhy = \"To fail.\"\nnodes = 3\n\n[network]\nloss_permille = 1_000\n
 [phases]\nfaults_ms = 2_000\nconverge_within_ms = 2_000\n";
 
-/// The one line on stderr with which a refused command ends; it printed nothing else.
+/// Returns the single line on stderr of a rejected command, and checks that it printed nothing else.
 fn refused(folder: &Path, args: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_zoo")).args(args).current_dir(folder).output().expect("it runs");
     let line = String::from_utf8(output.stderr).expect("text");
@@ -45,7 +45,7 @@ fn hunt(scenario: &str, until_first: bool, seconds: u64) -> (tempfile::TempDir, 
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("hunted.toml");
     fs::write(&file, scenario).expect("written");
-    // It replays nothing: what it is given is no scenario.
+    // `detcd-sim` also stands in for `detcd-replay`. It rejects a failure file as a scenario, so no replay succeeds.
     let sim = PathBuf::from(env!("CARGO_BIN_EXE_detcd-sim"));
     let binaries = Binaries { sim: sim.clone(), replay: sim };
     let scenario = file.to_string_lossy().into_owned();

@@ -55,7 +55,7 @@ pub struct CheckReport {
     /// The time of the violation, or 0 if there is none.
     #[serde(skip)]
     pub violated_at_ns: u64,
-    /// Whether the header promises that every crash has its line.
+    /// Whether the header promises that the history has a line for every crash.
     #[serde(skip)]
     has_faults: bool,
     #[serde(skip)]
@@ -179,7 +179,7 @@ fn check_in_one_pass(mut reader: Reader<impl BufRead>) -> Result<CheckReport, Ba
             if let Some(gap) = gaps.find(event) {
                 return Ok(CheckReport { by_key: Some(format!("line {} has {gap}", checked.lines)), ..checked });
             }
-            // No operation of this history can have led there.
+            // A first revision that this history's operations cannot have reached means that the cluster was not empty.
             let reach = 2..=2 + checked.ops as i64;
             if checked.revisions == 1
                 && matches!(event, HistoryEvent::Revision { revision, .. } if !reach.contains(revision))
@@ -235,7 +235,7 @@ fn by_key(mut checked: CheckReport, header: &Header, lines: &[Line], numbers: &[
 }
 
 fn check_robustness_report(mut lines: Vec<Line>) -> CheckReport {
-    // Operations that only touch may be in any order.
+    // Invocations sort before responses with the same timestamp, so that such operations count as concurrent.
     let is_call = |line: &Line| matches!(line.what, What::History(HistoryEvent::Invoke { .. }));
     lines.sort_by_key(|line| (line.at, !is_call(line)));
     let checked = CheckReport { by_key: Some("there is no reference watcher".into()), ..CheckReport::default() };

@@ -98,7 +98,7 @@ fn elle(operations: &[Operation]) -> Vec<Exported> {
     }
     let one = |Operation { invoked, returned, steps, .. }: &Operation| {
         let micro = |(key, step): &(Bytes, Step)| {
-            // Nobody wrote 0.
+            // A value that no operation wrote becomes 0, which is the number of no write.
             let number = |value| numbers.get(&(key, value)).map_or(Some(0), |it| *it).map(|it: u64| it.to_string());
             let (f, value) = match step {
                 Step::Put { value, .. } => ("w", number(value.as_ref()?)?),
@@ -144,7 +144,7 @@ fn perfetto(lines: &[Line]) -> Vec<serde_json::Value> {
             }
             What::History(_) | What::Cluster(_) => return None,
         };
-        // Threads have small numbers, which differ from those of all processes and their threads.
+        // Thread IDs start at 4, so that they differ from the process IDs, and are unique across processes.
         let (next, ts) = (tracks.len() + 4, (line.at - lines[0].at) as f64 / 1_000.0);
         let mut event =
             json!({"ph": ph, "pid": pid, "tid": tracks.entry((pid, who)).or_insert(next), "ts": ts, "args": args});

@@ -19,7 +19,7 @@ use crate::format::{Header, Part, parts};
 
 #[derive(Debug, Default)]
 struct Lease {
-    /// Those that did not fail.
+    /// The grants of this lease ID that succeeded or may have.
     grants: BTreeSet<OpId>,
     revocations: BTreeMap<OpId, Nanos>,
     promised: Nanos,
@@ -30,14 +30,14 @@ struct Lease {
 pub(crate) struct LeaseTimes {
     skew_ppm: u64,
     steps: Nanos,
-    /// Operations that are open, or of unknown outcome.
+    /// The operations that are pending or have an unknown outcome, with the times of their invocations.
     unsettled: BTreeMap<OpId, (Nanos, Request)>,
     leases: BTreeMap<i64, Lease>,
     attached: BTreeMap<Bytes, i64>,
     last_reported: Revision,
     /// Revisions of acknowledged writes that the reference watcher has not reported yet.
     claimed: BTreeSet<Revision>,
-    /// Revisions that deleted a key of a lease, and that nobody has claimed.
+    /// The revisions that deleted a leased key and that no acknowledged write explains, with the time, lease and key.
     ends: BTreeMap<Revision, (Nanos, i64, Bytes)>,
     unjudged: u64,
 }

@@ -26,10 +26,10 @@ impl StreamingChecker {
         config.txn_ops_max = header.txn_ops_max;
         config.clock_skew_ppm_max = header.clock_skew_ppm_max;
         config.clock_steps = header.clock_steps;
-        // Nobody knows what quotas and disks the members had, and whether they compacted by themselves.
+        // The members' quotas, disk space, memory and auto-compaction are unknown, so assume that any may apply.
         (config.has_quota, config.has_full_disks, config.has_low_memory) = (true, true, true);
         config.auto_compactions = None;
-        // Nor who was allowed what.
+        // So are the users' permissions.
         config.token_ttl = header.has_users.then_some(0);
         let mut checkers = check::all(&config);
         checkers.retain(|checker| checker.interest().needs_clients() && checker.name() != check::permissions::NAME);

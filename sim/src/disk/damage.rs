@@ -19,14 +19,14 @@ const SNAP_DIR: &str = "member/snap/";
 /// The file with the durability watermarks. They refer to WAL segments, so corruption in this file may be reported for
 /// a segment.
 pub(crate) const MARKS_FILE: &str = "member/wal/durable.marks";
-/// The two marks stand at multiples of this; each is eleven numbers and the checksum of their bytes.
+/// The distance between the two watermark slots. Each slot has eleven `u64` fields and their checksum.
 const MARK_STRIDE_BYTES: u64 = 4_096;
 const MARK_BYTES: usize = 96;
-/// No segment of a simulated log is read further than this.
+/// The most bytes that are read of one WAL segment.
 const SEGMENT_READ_BYTES: u64 = 16 << 20;
-/// A record begins with its length.
+/// The size of the length field that starts a WAL record.
 const LENGTH_BYTES: usize = 8;
-/// Its length, kind and checksum, and the length of its data take no more than this.
+/// An upper bound on the size of a record's leading fields: its length, type, checksum and data length.
 const FIELDS_BYTES_MAX: usize = 32;
 
 /// A kind of disk corruption.
@@ -51,7 +51,7 @@ pub struct Damaged {
     pub what: String,
 }
 
-/// Up to where a mark proves the log durable.
+/// The part of the WAL that a watermark proves durable: from `first_segment` up to `offset` in `segment`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Proven {
     first_segment: u64,
@@ -59,7 +59,6 @@ struct Proven {
     offset: u64,
 }
 
-/// A stretch of a file.
 #[derive(Clone, Debug)]
 struct ByteRange {
     file: FileName,
@@ -97,7 +96,7 @@ impl Disk {
         (!files.is_empty()).then(|| Damaged { files, what: "the disk is empty".to_string() })
     }
 
-    /// What the newest whole mark says.
+    /// Reads the newest watermark that has a valid checksum.
     fn proven(&self) -> Option<Proven> {
         let bytes = self.durable_bytes(&MARKS_FILE.into(), 0, 2 * MARK_STRIDE_BYTES)?;
         let slots = [0, MARK_STRIDE_BYTES as usize].map(|at| bytes.get(at..at + MARK_BYTES));
@@ -110,7 +109,7 @@ impl Disk {
         marks.max_by_key(|(sequence, _)| *sequence).map(|(_, proven)| proven)
     }
 
-    /// The segments of the log from the first that counts on, oldest first, with their numbers.
+    /// Returns the sequence numbers and names of the WAL segments from `proven.first_segment` on, oldest first.
     fn segments(&self, proven: Proven) -> Vec<(u64, FileName)> {
         let number = |name: &FileName| {
             let name = name.strip_prefix(WAL_DIR)?.strip_suffix(".wal")?;
@@ -120,7 +119,7 @@ impl Disk {
         all.filter(|(number, _)| *number >= proven.first_segment).collect()
     }
 
-    /// The part of each segment that is proven durable.
+    /// Returns the part of each segment that the watermark covers.
     fn proven_ranges(&self, proven: Proven) -> Vec<ByteRange> {
         let segments = self.segments(proven).into_iter().filter(|(number, _)| *number <= proven.segment);
         let range = |(number, file): (u64, FileName)| {
@@ -135,7 +134,7 @@ impl Disk {
         frames(&bytes).last().map_or(0, |(_, end)| end as u64)
     }
 
-    /// A bit of one of the last records flips.
+    /// Flips a bit in one of the last four WAL records, unless the result would look like a torn write.
     fn flip_at_the_end(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
         let (number, file) = self.segments(proven).pop()?;
         let bytes = self.durable_bytes(&file, 0, SEGMENT_READ_BYTES)?;
@@ -153,7 +152,7 @@ impl Disk {
         Some(damaged(&file, format!("{file}: a bit flips at offset {at}, {where_to} what a mark covers")))
     }
 
-    /// The last sectors that a mark covers are gone.
+    /// Zeroes up to eight of the last sectors that the watermark covers.
     fn lose_the_end(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
         let end = self.proven_ranges(proven).pop()?;
         let sectors = 1 + below(nth(draw, 1), 8);
@@ -168,7 +167,7 @@ impl Disk {
         Some(damaged(&end.file, format!("{}: sectors from {from} up to {until} are lost", end.file)))
     }
 
-    /// A bit of something older flips.
+    /// Flips a bit in a checkpoint, in a watermark slot, or in the part of the WAL that the watermark covers.
     fn flip_older(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
         let mut choice = self.proven_ranges(proven);
         choice.extend(self.checkpoints());
@@ -186,7 +185,7 @@ impl Disk {
         Some(damaged(&range.file, format!("{}: a bit flips at offset {at}", range.file)))
     }
 
-    /// Some sectors are where others should be, and zeros where they should be.
+    /// Simulates a misdirected write: up to four sectors overwrite other data, and their own location is zeroed.
     fn misdirect(&mut self, proven: Proven, draw: u64) -> Option<Damaged> {
         let mut choice = self.proven_ranges(proven);
         choice.extend(self.checkpoints());
@@ -238,7 +237,7 @@ fn bounded(bytes: u64) -> usize {
     usize::try_from(bytes).expect("a simulated file fits into memory")
 }
 
-/// Start and end of each record from the start of a segment on, as their lengths say, until one has none.
+/// Returns the start and end offset of each record in a segment. Stops at a length that is zero or out of bounds.
 fn frames(bytes: &[u8]) -> impl Iterator<Item = (usize, usize)> + '_ {
     let mut start = 0;
     std::iter::from_fn(move || {
@@ -254,8 +253,8 @@ fn frames(bytes: &[u8]) -> impl Iterator<Item = (usize, usize)> + '_ {
     })
 }
 
-/// Whether a flipped byte at `at` of a record that begins at `start` of its file can be told from what a crash leaves:
-/// in each piece of the record, as sectors divide it, something other than zeros is left.
+/// Returns whether recovery can distinguish a record from a torn write once its byte `at` is `flipped`. That requires a
+/// non-zero byte in each of the record's sectors. `start` is the record's offset in its file.
 fn is_flip_detectable(record: &[u8], start: usize, at: usize, flipped: u8) -> bool {
     let mut record = record.to_vec();
     record[at] = flipped;
@@ -268,7 +267,8 @@ fn is_flip_detectable(record: &[u8], start: usize, at: usize, flipped: u8) -> bo
         }
         from = to;
     }
-    // A wrong length leads into the zeros behind the log, unless what follows it in its sector gives it away.
+    // A corrupt length can point into the zeros after the log, like a torn write. It is detected only if the fields
+    // that contradict it are in the same sector.
     at >= LENGTH_BYTES || start % sector + FIELDS_BYTES_MAX <= sector
 }
 

@@ -19,7 +19,7 @@ fn write(disk: &mut Disk, file: &str, size_bytes: u64, offset: u64, bytes: &[u8]
     }
 }
 
-/// A record of `len` bytes with its length before it.
+/// Returns a record of `len` bytes, preceded by its length field.
 fn record(len: usize, fill: u8) -> Vec<u8> {
     let mut frame = (len as u64).to_le_bytes().to_vec();
     frame.resize(LENGTH_BYTES + len.next_multiple_of(8), fill);
@@ -34,7 +34,7 @@ fn mark(sequence: u64, offset: u64) -> Vec<u8> {
     slot
 }
 
-/// Ten records of 400 bytes; the newest mark covers the first six of them.
+/// Returns a disk with ten records of 400 bytes. The newest watermark covers the first six.
 fn prepared() -> Disk {
     let mut disk = Disk::default();
     let records: Vec<u8> = (1..=10).flat_map(|fill| record(392, fill)).collect();

@@ -18,15 +18,15 @@ pub struct LostChange {
 /// The kinds of [`LostChange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its creation, or its rename to this name.
+    /// The file's creation, or its rename to this name.
     Name,
-    /// Its removal.
+    /// The file's removal.
     Removal,
     /// A write, or a part of one.
     Write {
         /// Where the write began.
         offset: u64,
-        /// Its length.
+        /// The length of the write.
         bytes: u64,
         /// Whether a part of it survived.
         is_torn: bool,

@@ -97,17 +97,17 @@ enum Change {
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What the running system reads.
+    /// The contents that reads return, including unsynced writes.
     live: Rope,
-    /// What every crash leaves.
+    /// The contents that survive any crash.
     durable: Rope,
-    /// What a crash may leave or not, with the number of its issue.
+    /// The changes that a crash may keep or lose, each with the sequence number of its action.
     unsynced: Vec<(u64, Change)>,
 }
 
 impl Inode {
-    /// Drops the writes before an operation that failed: systems take pages whose writing failed for clean. Sizes are
-    /// kept, which belong to the file's metadata.
+    /// Discards the unsynced writes that were issued before a failed operation, because kernels mark pages as clean
+    /// after a failed writeback. Size changes are kept, because they are metadata.
     fn drop_writes(&mut self, issue: u64, reverts: bool) {
         let is_dropped = |(number, change): &(u64, Change)| *number < issue && matches!(change, Change::Write(..));
         self.unsynced.retain(|change| !is_dropped(change));
@@ -140,7 +140,7 @@ pub struct Disk {
     durable_names: BTreeMap<FileName, u64>,
     unsynced_names: Vec<(u64, FileName, Entry)>,
     failing: Option<Failing>,
-    /// While it is full: what its member may have on it in all, in bytes.
+    /// The total number of bytes that the member's files may take while the disk is full.
     quota_bytes: u64,
 }
 
@@ -155,7 +155,7 @@ impl Disk {
         self.names.values().map(|inode| self.inodes[inode].live.len()).sum()
     }
 
-    /// Whether a file may be so long while the disk is full.
+    /// Returns whether `file` may grow to `size_bytes` while the disk is full.
     fn fits(&self, file: &FileName, size_bytes: u64) -> bool {
         let had_bytes = self.names.get(file).map_or(0, |inode| self.inodes[inode].live.len());
         self.used_bytes() + size_bytes.saturating_sub(had_bytes) <= self.quota_bytes
@@ -236,7 +236,7 @@ impl Disk {
         }
     }
 
-    /// If this is the action that has to fail, how it does. Nothing of it happens.
+    /// If the pending injected failure applies to `action`, returns its error. The action is then not performed.
     fn fail(&mut self, action: &DiskAction) -> Option<Completion> {
         let failing = self.failing?;
         let file = match action {
@@ -383,7 +383,7 @@ impl Disk {
                 self.durable_names.remove(&name);
             }
             Entry::Rename(from, to, inode) => {
-                // Whether the creation under the old name survived or not, the file has one name now.
+                // A crash may or may not have kept the old name. Either way, the file has only the new one now.
                 if self.durable_names.get(&from) == Some(&inode) {
                     self.durable_names.remove(&from);
                 }
@@ -411,7 +411,7 @@ fn apply(rope: &mut Rope, change: Change) {
     }
 }
 
-/// Applies some of the pieces of `grain_bytes` that a write touches.
+/// Applies a torn write: a random subset of the blocks of `grain_bytes` that it touches.
 fn tear(rope: &mut Rope, change: Change, grain_bytes: u64, draw: u64) {
     let Change::Write(offset, bytes) = change else { return };
     for (at, piece) in pieces(offset, &bytes, grain_bytes) {
@@ -421,7 +421,7 @@ fn tear(rope: &mut Rope, change: Change, grain_bytes: u64, draw: u64) {
     }
 }
 
-/// What a write at `offset` puts into each piece of `grain_bytes` that it touches, and where.
+/// Splits a write at multiples of `grain_bytes`, and returns each piece with its offset.
 fn pieces(offset: u64, bytes: &Bytes, grain_bytes: u64) -> impl Iterator<Item = (u64, Bytes)> {
     let mut from = 0;
     std::iter::from_fn(move || {
@@ -434,12 +434,12 @@ fn pieces(offset: u64, bytes: &Bytes, grain_bytes: u64) -> impl Iterator<Item = 
     })
 }
 
-/// The directory of a file: what is before the last `/`, or nothing.
+/// Returns the directory of a file: the part before the last `/`, or the empty string.
 fn parent(file: &FileName) -> FileName {
     Arc::from(file.rsplit_once('/').map_or("", |(dir, _)| dir))
 }
 
-/// A directory's name as [`parent`] gives it.
+/// Normalizes a directory name to the form that [`parent`] returns.
 fn tidy(dir: &FileName) -> FileName {
     match dir.trim_end_matches('/') {
         "." | "" => Arc::from(""),

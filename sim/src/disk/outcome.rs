@@ -7,7 +7,6 @@ use crate::prng::nth;
 /// that the corresponding block survives. If a change has more than 64 blocks, every 64th block shares a bit.
 pub type Image = Vec<u64>;
 
-/// Enumeration of the unsynced changes of a disk.
 impl Disk {
     /// Returns, for each unsynced change, the number of blocks that a crash keeps or loses independently. For a write
     /// that is the number of `grain_bytes` blocks that it touches, and otherwise 1. Directory changes come first, then
@@ -55,7 +54,7 @@ fn count_pieces(change: &Change, grain_bytes: u64) -> u64 {
     }
 }
 
-/// The bits of so many pieces.
+/// Returns the mask in which all of `pieces` blocks survive.
 fn all_of(pieces: u64) -> u64 {
     if pieces >= 64 { u64::MAX } else { (1 << pieces) - 1 }
 }
@@ -77,8 +76,9 @@ pub fn images(unsynced: &[u64], images_max: usize, draw: u64) -> (Vec<Image>, u1
         image[place] = mask & all[place];
         image
     };
-    // Each write torn in its middle; then a disk that writes in order, cut at each change and in the middle of it; then
-    // each change alone, and all but it.
+    // In this order: each write torn in the middle; each prefix of the changes, as on a disk that writes in order, with
+    // and without half of the next one; each change as the only one kept, as the only one lost, and torn after its
+    // first block.
     let places = || (0..unsynced.len()).rev();
     let half = |place: usize| all_of(unsynced[place].min(64) / 2);
     for place in places().filter(|place| unsynced[*place] > 1) {
@@ -100,7 +100,7 @@ pub fn images(unsynced: &[u64], images_max: usize, draw: u64) -> (Vec<Image>, u1
     (images, total)
 }
 
-/// Counts through all masks, the first change fastest.
+/// Enumerates all combinations of masks. The mask of the first change varies fastest.
 fn every_image(unsynced: &[u64]) -> Vec<Image> {
     let mut images = vec![Image::new()];
     for pieces in unsynced.iter().rev() {
@@ -145,7 +145,7 @@ mod tests {
         disk
     }
 
-    /// What is left: the files' sizes, and the first byte of each sector of the old one.
+    /// Crashes the disk to `image`. Returns the file sizes, and the first byte of each sector of the old file.
     fn left(image: &[u64]) -> (Vec<(String, u64)>, Vec<u8>) {
         let mut disk = disk();
         disk.crash_to(image, 512);

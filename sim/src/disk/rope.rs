@@ -28,7 +28,7 @@ impl Rope {
             return;
         }
         let end = offset + length(&bytes);
-        // Most of the time it comes after everything that is there.
+        // Most writes append, and then there is nothing to clear.
         let covers = |(start, extent): (&u64, &Bytes)| start + length(extent) > offset;
         if self.extents.last_key_value().is_some_and(covers) {
             self.clear(offset, end);
@@ -37,7 +37,7 @@ impl Rope {
         self.grow(end);
     }
 
-    /// Forgets what is from `offset` up to `end`.
+    /// Discards the data in `offset..end`.
     fn clear(&mut self, offset: u64, end: u64) {
         if let Some((&start, extent)) = self.extents.range_mut(..offset).next_back() {
             let extent_end = start + length(extent);

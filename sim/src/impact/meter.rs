@@ -45,7 +45,7 @@ struct Class {
     pending: u64,
     /// Since when clients have been waiting for a success.
     wanted_since: Option<Nanos>,
-    /// When an operation last failed, if one has since then.
+    /// When an operation last failed, if one has failed since `wanted_since`.
     failed_at: Option<Nanos>,
     /// The start and end of each wait, in order.
     outages: Vec<(Nanos, Nanos)>,
@@ -54,9 +54,9 @@ struct Class {
 
 #[derive(Clone, Debug)]
 struct Lease {
-    /// The earliest time at which it may expire.
+    /// The earliest time at which the lease may expire.
     valid_until: Nanos,
-    /// Whether a keepalive was sent before that.
+    /// Whether its owner sent a keepalive before `valid_until`.
     is_wanted: bool,
 }
 
@@ -80,7 +80,7 @@ impl Meter {
     /// Adds the next event of the history.
     pub fn history(&mut self, at: Nanos, event: &HistoryEvent) {
         match event {
-            // A probe insists on one member, which may lag while the cluster is available.
+            // A probe is pinned to one member, which may lag although the cluster is available.
             HistoryEvent::Invoke { op, .. } if PROBES.contains(&op.0) => {}
             HistoryEvent::Invoke { op, request, .. } => {
                 let call = self.invoke(at, request);
@@ -97,7 +97,7 @@ impl Meter {
             HistoryEvent::WatchEnd { watcher } => _ = self.watchers.remove(watcher),
             HistoryEvent::WatchReceive { watcher, response } => {
                 let oldest = response.events.first().and_then(|event| event.kv.as_ref());
-                // The reference watcher of a recording may be later than this one.
+                // In a recorded history, this watcher may get the event before the reference watcher does.
                 let committed_at = oldest.map(|kv| self.committed_at.get(&kv.mod_revision).copied().unwrap_or(at));
                 let due_at = committed_at.zip(self.watchers.get(watcher)).map(|(it, opened_at)| it.max(*opened_at));
                 let is_measurable = self.started_at.is_some() && !self.committed_at.is_empty();
@@ -214,7 +214,7 @@ impl Meter {
             let next = faults.get(faults.partition_point(|other| other.start <= fault.start));
             let end = fault.end.unwrap_or(now);
             let until = end.max(next.map_or(now, |next| next.start - 1));
-            // An outage that begins after this fault and lasts into the next one belongs to that.
+            // An outage that begins after this fault has ended and lasts into the next fault counts for that one.
             let window_end = |class: usize| {
                 let outages = &self.classes[class].outages;
                 let last = outages.get(outages.partition_point(|it| it.1 <= until));

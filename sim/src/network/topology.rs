@@ -10,7 +10,7 @@ use crate::scenario::{LinkSpec, NetworkSpec, Span};
 /// The properties of all links of a run.
 #[derive(Clone, Debug)]
 pub struct Topology {
-    /// By sender and receiver.
+    /// The links between machines, by sender and receiver.
     pub(super) between: PerMachine<PerMachine<LinkOdds>>,
     /// The loss that `[network]` sets.
     pub(super) usual_loss_permille: u64,

@@ -216,7 +216,7 @@ impl Mutex {
         pb::RangeRequest { key: self.key.clone(), ..Default::default() }
     }
 
-    /// The key below the prefix that was created first.
+    /// Returns the request for the oldest key under the lock's prefix, which is the owner's.
     fn first(&self) -> pb::RangeRequest {
         let mut end = self.prefix.to_vec();
         *end.last_mut().expect("a prefix") += 1;

@@ -15,7 +15,7 @@ use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{MemberSpec, Mix, Span, WorkloadSpec};
 
 const MS: u64 = 1_000_000;
-/// An operation of the mix has up to so many numbers: a lease is granted, attached, renewed, revoked.
+/// The number of IDs reserved for each operation of the mix and its follow-ups, such as the renewals of a lease.
 const STEPS: u64 = 64;
 /// The number of keys that the workload uses besides the hot keys and those of locks.
 pub(crate) const OTHER_KEYS: u64 = request::WIDE_KEYS + extreme::LARGE_KEYS + 1;
@@ -170,7 +170,7 @@ impl Workload {
     }
 }
 
-/// Changes of members are numbered from here on.
+/// The operation ID of the first membership change.
 const FIRST_CHANGE: u64 = 1 << 38;
 
 /// Draws the membership changes that clients request between `from` and `until`.
@@ -247,28 +247,29 @@ fn kind(mix: &Mix, nodes: u64, draw: u64, at: u64, until: u64) -> OpKind {
             None => return kind,
         }
     }
-    // A mix of nothing but zeros.
+    // All weights of the mix are zero.
     OpKind::Get
 }
 
-/// Any id but 0 of all that an i64 can be; often a small one.
+/// Draws a non-zero lease ID: half of the time a small positive one, and otherwise one from the whole `i64` range.
 fn lease_id(draw: u64) -> i64 {
     let any = i64::from_le_bytes(nth(draw, 0).to_le_bytes());
     if draw.is_multiple_of(2) { 1 + (any & 0xffff_ffff) } else { any | 1 }
 }
 
-/// A few seconds; one in four is long enough for some checkpoints of its remaining time.
+/// Draws a TTL of a few seconds. One in four is long enough for the lease to be checkpointed several times.
 fn lease_ttl_s(draw: u64) -> i64 {
     let short = 1 + below_i64(draw, 5);
     if below(nth(draw, 0), 4) == 0 { short + 5 } else { short }
 }
 
-/// A fifth of all watches last to the end of the run.
+/// Draws the time at which a watch ends. A fifth of all watches last to the end of the run.
 fn watch_end(draw: u64, at: u64, until: u64) -> u64 {
     if below(draw, 5) == 0 { u64::MAX } else { at + below(nth(draw, 0), until.saturating_sub(at)) }
 }
 
-/// What is done with a lease after it was granted: keys, renewals, questions, and an end by choice or by neglect.
+/// Plans the operations that follow the grant of a lease: puts that attach keys, renewals and queries. The lease is
+/// then revoked, or left to expire.
 fn lease_steps(grant: &PlannedOp, lease: i64, ttl_s: i64, until: u64, ops: &mut Vec<PlannedOp>) {
     let ttl_ms = u64::try_from(ttl_s).expect("a positive TTL") * 1_000;
     let draw = grant.draw;
@@ -328,14 +329,14 @@ fn burst_steps(first: &PlannedOp, clients: u32, until: u64, ops: &mut Vec<Planne
     }
 }
 
-/// An alarm does not stay on for long, or nothing would be written any more.
+/// Plans the deactivation of an alarm soon after it was raised, because an active alarm blocks writes.
 fn alarm_steps(alarm: &PlannedOp, member: u64, clients: u32, until: u64, ops: &mut Vec<PlannedOp>) {
     for step in 1..=2 {
         let draw = nth(alarm.draw, 100 + step);
         let at = alarm.at + below(nth(draw, 0), 600) * MS;
         if at < until {
             let kind = OpKind::AlarmOff { member };
-            // Another client, so that two may be at it at the same time.
+            // Use another client, so that activation and deactivation can be concurrent.
             let client = (alarm.client + 1) % clients;
             ops.push(PlannedOp { id: alarm.id + step, client, at, draw: alarm.draw, kind });
         }

@@ -12,10 +12,10 @@ use super::seen::Seen;
 use super::{OpKind, PlannedOp, Workload, below_i64, extreme, lease_id};
 use crate::prng::{below, nth, permille};
 
-/// More digits no number has.
+/// The number of decimal digits of `u64::MAX`.
 const DIGITS_MAX: usize = 20;
 
-/// How many keys there are that few operations touch.
+/// The size of the larger key set, besides the hot keys. Few operations touch each of its keys.
 pub(super) const WIDE_KEYS: u64 = 400;
 
 /// Builds the request for `op`.
@@ -76,8 +76,8 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
     }
 }
 
-/// Two of three are put on, the others listed. Where there are no leases, some are of the kind that forbids even that
-/// leases end.
+/// Draws an alarm request: two in three activate an alarm, and the others list alarms. CORRUPT is used only in
+/// workloads without leases, because it also blocks their expiry.
 fn alarm(draw: u64, load: &Workload, member_id: u64) -> pb::AlarmRequest {
     use pb::alarm_request::AlarmAction;
     let action = if below(nth(draw, 5), 3) > 0 { AlarmAction::Activate } else { AlarmAction::Get };
@@ -86,7 +86,7 @@ fn alarm(draw: u64, load: &Workload, member_id: u64) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id, alarm: alarm.into() }
 }
 
-/// Of the present, or of a revision that was seen, which may be compacted meanwhile.
+/// Draws a `HashKV` request for the current revision, or for an older one that may have been compacted.
 fn hash_kv(draw: u64, seen: &Seen) -> pb::HashKvRequest {
     let revision = if permille(nth(draw, 1), 500) { 0 } else { seen.older(nth(draw, 2), 40) };
     pb::HashKvRequest { revision }
@@ -161,7 +161,7 @@ fn wide_key(draw: u64) -> String {
     }
 }
 
-/// One of the keys that most operations are about.
+/// Returns one of the few keys that most operations use.
 fn hot_key(number: u64) -> Bytes {
     let mut key = Vec::with_capacity(8);
     write_hot_key(number, &mut key);
@@ -173,7 +173,7 @@ fn write_hot_key(number: u64, out: &mut Vec<u8>) {
     write_digits(number, out);
 }
 
-/// Writes a number in decimal digits; without the machinery that formats anything, for every write has some.
+/// Appends a number in decimal. Every write needs this, and `format!` is much slower.
 fn write_digits(number: u64, out: &mut Vec<u8>) {
     if number < 10 {
         return out.push(b'0' + number as u8);
@@ -211,7 +211,7 @@ fn value(id: u64, place: u64, load: &Workload) -> Bytes {
     padded(id, place, value_bytes(id, place, load))
 }
 
-/// How long the value of a write is at least; now and then it is a long one.
+/// Returns the minimum size of a write's value. Occasionally it is several sectors.
 fn value_bytes(id: u64, place: u64, load: &Workload) -> u64 {
     let draw = nth(id, place);
     let is_long = permille(draw, load.long_values_permille);
@@ -241,7 +241,7 @@ fn write_padded(id: u64, place: u64, bytes: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Key and value are parts of one message, as in what a server receives.
+/// Builds a put whose key and value share one buffer, as they do in a request that a server has decoded.
 fn put(op: &PlannedOp, load: &Workload, place: u64) -> pb::PutRequest {
     let bytes = value_bytes(op.id, place, load);
     let mut text = Vec::with_capacity(128);
@@ -291,19 +291,19 @@ fn range(draw: u64, load: &Workload) -> pb::RangeRequest {
     if permille(nth(draw, 15), 200) { sorted(asked, nth(draw, 11)) } else { asked }
 }
 
-/// A range in another order than that of its keys.
+/// Adds a random sort order and a sort target other than the key to a range request.
 fn sorted(asked: pb::RangeRequest, draw: u64) -> pb::RangeRequest {
     let small = |n: u64, bound: u64| i32::try_from(below(nth(draw, n), bound)).expect("a small bound");
     pb::RangeRequest { sort_order: small(0, 3), sort_target: small(1, 5), ..asked }
 }
 
-/// Now and then only what was made or changed within some revisions, of which any bound may be left out, and which may
-/// be none.
+/// Occasionally adds bounds on the mod and create revisions to a range request. Each bound is optional, and together
+/// they may match nothing.
 fn filtered(asked: pb::RangeRequest, draw: u64, seen: &Seen) -> pb::RangeRequest {
     if !permille(draw, 150) {
         return asked;
     }
-    // A filter changes whether the limit applies before or after the sort, so the three have to meet.
+    // A filter changes whether the limit applies before or after the sort, so often combine all three.
     let limit = 1 + below_i64(nth(draw, 21), 3);
     let asked =
         if permille(nth(draw, 20), 400) { sorted(pb::RangeRequest { limit, ..asked }, nth(draw, 22)) } else { asked };
@@ -317,8 +317,7 @@ fn filtered(asked: pb::RangeRequest, draw: u64, seen: &Seen) -> pb::RangeRequest
     }
 }
 
-/// A transaction that only reads, so that it goes past the log; now and then one that any member may answer from what
-/// it has.
+/// Draws a read-only transaction, which bypasses the log. One in four is serializable.
 fn read_txn(draw: u64, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     let serializable = permille(nth(draw, 1), 250);
     let read = |n: u64| {
@@ -333,13 +332,13 @@ fn read_txn(draw: u64, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     }
 }
 
-/// A read at an older revision; now and then at one that does not exist yet.
+/// Draws a read at a revision from [`past`].
 fn history(draw: u64, load: &Workload, seen: &Seen) -> pb::RangeRequest {
     let base = if permille(nth(draw, 8), 500) { get(key(nth(draw, 0), load), draw) } else { range(draw, load) };
     pb::RangeRequest { revision: past(nth(draw, 9), seen), ..base }
 }
 
-/// An older revision; now and then one that does not exist yet, or that may just have come to exist.
+/// Draws a revision to read at: usually an old one, and occasionally a future one or one that may just have committed.
 fn past(draw: u64, seen: &Seen) -> Revision {
     match below(nth(draw, 0), 40) {
         0 => seen.revision + 1_000,
@@ -363,7 +362,7 @@ pub(super) fn compare_mod(key: Bytes, revision: Revision) -> pb::Compare {
     }
 }
 
-/// A condition of any kind, on one key or on some.
+/// Draws a comparison of any kind, on one key or on a range.
 fn compare(draw: u64, load: &Workload, seen: &Seen) -> pb::Compare {
     let key = key(nth(draw, 0), load);
     let last = seen.modified(&key);
@@ -387,7 +386,7 @@ pub(super) fn op_of(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(op) }
 }
 
-/// Swap a key's value if it is as the client last saw it; else read it.
+/// Draws a transaction that puts a key if it has not changed since the client last saw it, and otherwise reads it.
 fn compare_and_swap(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     let put = put(op, load, 0);
     let last = seen.modified(&put.key);
@@ -399,8 +398,8 @@ fn compare_and_swap(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequ
     }
 }
 
-/// Writes some hot keys, each once, and reads in between; some only under conditions. Now and then there is
-/// something among it that may not be.
+/// Draws a transaction that writes several hot keys once each, with reads in between and up to two comparisons.
+/// Occasionally it includes an [`odd_op`].
 fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::TxnRequest {
     let draw = nth(op.draw, 40 + place);
     let mut success = Vec::new();
@@ -408,7 +407,7 @@ fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::Tx
     let writes = load.txn_writes.map_or(load.keys.min(2 + below(nth(draw, 1), 2)), |span| span.pick(nth(draw, 1)));
     for n in 0..writes {
         let key = Bytes::from(format!("k{}", (first + n) % load.keys.max(writes)));
-        // The eighth number is that of the odd one.
+        // Each value needs a unique number, and `8 * place + 7` is reserved for the `odd_op` below.
         let number = if n < 7 { 8 * place + n } else { 100 + n };
         success.push(op_of(match below(nth(draw, 10 + n), 4) {
             0 => Op::RequestDeleteRange(delete(key, nth(draw, 20 + n))),
@@ -430,8 +429,8 @@ fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::Tx
     pb::TxnRequest { compare, success, failure }
 }
 
-/// An operation that may make its whole transaction impossible: only the state tells, or it writes what another one
-/// writes, too.
+/// Draws an operation that may make its whole transaction fail: either because of the store's state, such as a missing
+/// lease, or because it writes the key `written` a second time.
 fn odd_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &Seen) -> Op {
     let any = key(nth(draw, 1), load);
     let put = |key: Bytes| pb::PutRequest { key, value: value.clone(), ..Default::default() };
@@ -451,7 +450,7 @@ fn odd_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &Seen)
     }
 }
 
-/// A transaction whose one branch has another in it.
+/// Draws a transaction with another transaction in one of its branches.
 fn nested_txn(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     let inner = multi_txn(op, load, seen, 1);
     let outer_key = Bytes::from(wide_key(nth(op.draw, 0)));

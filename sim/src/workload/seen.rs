@@ -9,7 +9,7 @@ use detcd_core::types::Revision;
 use super::below_i64;
 use crate::index_key::IndexKey;
 
-/// So much news waits to be put in order, at most.
+/// The maximum number of buffered updates.
 const NEWS_MAX: usize = 256;
 
 /// The revisions that one client has seen in responses.
@@ -17,9 +17,9 @@ const NEWS_MAX: usize = 256;
 pub struct Seen {
     /// The newest store revision that the client has seen.
     pub revision: Revision,
-    /// The newest revision of each key, before the news.
+    /// The last mod revision seen for each key, without the updates that are still in `news`.
     modified: BTreeMap<IndexKey, Revision>,
-    /// What was learnt of keys since, oldest first: most of it nobody ever asks for.
+    /// Buffered updates to `modified`, oldest first. They are merged lazily, because few requests need them.
     news: Vec<(IndexKey, Option<Revision>)>,
 }
 

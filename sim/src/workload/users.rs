@@ -15,9 +15,9 @@ use super::{MS, OpKind, PlannedOp, Workload};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{Span, UserSpec};
 
-/// Edits and logins are numbered from here on.
+/// The operation ID of the first edit or login.
 const FIRST_EDIT: u64 = 1 << 37;
-/// So many edits come at the beginning, one after the other.
+/// The number of edits that client 0 makes one after the other at the start of a run.
 const FIRST_EDITS: u64 = 40;
 const ROOT: &str = "root";
 
@@ -69,7 +69,7 @@ impl Users {
         (0..edits + count(self.logins_per_minute)).map(op).collect()
     }
 
-    /// Now and then it is root.
+    /// Draws a user name, which is occasionally root.
     fn user(&self, draw: u64) -> String {
         if permille(nth(draw, 0), 40) { ROOT.into() } else { format!("u{}", below(nth(draw, 1), self.users)) }
     }
@@ -88,7 +88,7 @@ impl Users {
             |age: u64| Caller::User { name: name.as_str().into(), auth_revision: revision.saturating_sub(age) };
         let guests_permille = match op.kind {
             OpKind::LogIn => return signed(below(nth(draw, 1), 12).saturating_sub(8)),
-            // An alarm that stays on ends all writes.
+            // Always sent as root, because an alarm that stayed active would block all writes.
             OpKind::AlarmOff { .. } => 0,
             OpKind::EditUsers | OpKind::ChangeMembers => self.guests_permille / 3,
             _ => self.guests_permille,

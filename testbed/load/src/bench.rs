@@ -208,7 +208,7 @@ impl Turn {
     }
 }
 
-/// Everything that is compared, in order: watches once for each number of watchers.
+/// Returns the benchmark cases in order. `watch` has one for each watcher count.
 fn turns(options: &BenchOptions) -> Vec<Turn> {
     let mut turns = Vec::new();
     for operation in options.op.iter().copied() {
@@ -227,7 +227,7 @@ fn key_space(options: &BenchOptions) -> u64 {
     options.key_space.unwrap_or(preloaded)
 }
 
-/// Writes the keys that were asked for, or those that will be read.
+/// Preloads both clusters with `--preload` keys, or with the keys that the read operations need.
 fn preload_both(
     options: &BenchOptions,
     servers: &Pair<Server>,
@@ -273,7 +273,7 @@ fn member_sizes(server: &Server) -> Result<Vec<MemberSize>, BenchError> {
     Ok(statuses.map_err(|error| server.failed(error))?.into_iter().zip(pids).map(size).collect())
 }
 
-/// Compares each pair. All take turns in each round.
+/// Benchmarks one case on each pair of clusters. In every round, each cluster is loaded once.
 fn compare_operation(
     options: &BenchOptions,
     turn: &Turn,
@@ -307,7 +307,7 @@ fn compare_operation(
     Ok(compared)
 }
 
-/// Loads one server once.
+/// Runs one round of load against one cluster.
 fn take(options: &BenchOptions, turn: &Turn, server: &Server, round: u32) -> Result<Report, BenchError> {
     let report = run(&load_options(options, turn, server, round)).map_err(|error| server.failed(error))?;
     if report.operations == 0 || report.errors * 1000 > report.operations {
@@ -327,7 +327,7 @@ fn load_options(options: &BenchOptions, turn: &Turn, server: &Server, round: u32
         op: turn.operation,
         key_space: key_space(options),
         shape: options.shape.clone(),
-        // They are there already.
+        // `preload_both` has already written the keys.
         preload: Some(0),
         watchers: turn.watchers,
         seconds: turn.seconds,

@@ -80,7 +80,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads as many keys as asked for: from this one on, or the last ones.
+    /// Reads `limit` consecutive keys from index `number` on, or the last `limit` keys if too few follow it.
     async fn read_range(&mut self, number: u64) -> Result<(), Status> {
         let count = self.task.limit;
         let first = number.min(self.task.key_space - count);
@@ -99,7 +99,7 @@ impl Client {
     }
 }
 
-/// A read that finds less than was written measures something else than what was asked for.
+/// Fails if a read returned the wrong number of keys, because it would then measure a different workload.
 fn expect_keys(response: &pb::RangeResponse, count: u64) -> Result<(), Status> {
     if response.kvs.len() as u64 == count {
         return Ok(());

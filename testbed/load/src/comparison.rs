@@ -24,7 +24,7 @@ impl<T> Pair<T> {
         json!({"detcd": of(&self.detcd), "etcd": of(&self.etcd)})
     }
 
-    /// One line of the table, unless a figure is missing.
+    /// Writes one line of the table, unless a server lacks the figure.
     fn line(
         &self,
         f: &mut fmt::Formatter<'_>,
@@ -81,7 +81,7 @@ impl OperationComparison {
     pub fn cpu_ratio(&self) -> Option<f64> {
         let cpu = |series: &Series| series.median(Report::server_cpu_us);
         let (ours, theirs) = (cpu(&self.series.detcd)?, cpu(&self.series.etcd)?);
-        // Too short a turn for the clock of processes.
+        // A very short round may measure 0, because CPU time is counted in clock ticks.
         (theirs > 0.0).then(|| ours / theirs)
     }
 
@@ -189,7 +189,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-/// The middle of the values, or the mean of the two in the middle.
+/// Returns the median. For an even count, that is the mean of the two middle values.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     assert!(!values.is_empty(), "there is at least one round");
     values.sort_by(f64::total_cmp);
@@ -197,7 +197,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     if values.len() % 2 == 1 { values[middle] } else { f64::midpoint(values[middle - 1], values[middle]) }
 }
 
-/// The mean, if each has a value and there is one.
+/// Returns the mean, or `None` if there are no values or one of them is missing.
 fn mean(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     let values: Vec<f64> = values.collect::<Option<_>>()?;
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)

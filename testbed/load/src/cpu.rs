@@ -31,7 +31,7 @@ impl CpuMeter {
 /// Fields 14 and 15 of `/proc/PID/stat`, by proc(5): user and system time.
 fn ticks(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is the program's name in brackets, and may hold anything, also blanks and brackets.
+    // The second field is the program's name in parentheses, which may itself contain spaces and parentheses.
     let (_, after_name) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
     let user: u64 = fields.get(11)?.parse().ok()?;
@@ -58,7 +58,7 @@ mod tests {
         let meter = CpuMeter::new(vec![std::process::id()]);
         let before = meter.read().expect("Linux tells");
         let used = || meter.read().expect("Linux tells") - before;
-        // Other work may take the core away, so it may take a while.
+        // Loop until the CPU time has been used, because other processes may preempt this one.
         let begin = std::time::Instant::now();
         let mut sum = 0u64;
         while used() < Duration::from_millis(20) {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_process_that_is_gone_gives_nothing() {
-        // Process numbers end at 4,194,304.
+        // Linux has no PID above 4,194,304.
         assert_eq!(CpuMeter::new(vec![u32::MAX]).read(), None);
     }
 }

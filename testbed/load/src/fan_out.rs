@@ -108,7 +108,7 @@ async fn follow(
     }
 }
 
-/// Which revisions some watchers of a stream have and others still miss. Every write has a revision of its own.
+/// Counts the deliveries of each revision that some watchers of a stream still lack. Each write has its own revision.
 struct Deliveries {
     watchers: u32,
     begun: BTreeMap<i64, u32>,
@@ -119,8 +119,8 @@ impl Deliveries {
         Deliveries { watchers, begun: BTreeMap::new() }
     }
 
-    /// One watcher was told of `revision`; gives it if that was the last to be told. Each has its events in order, so
-    /// then all earlier ones have come, too.
+    /// Counts one delivery of `revision`, and returns it if all watchers now have it. They then have all earlier
+    /// revisions, too, because events arrive in order.
     fn add(&mut self, revision: i64) -> Option<i64> {
         let count = self.begun.entry(revision).or_default();
         *count += 1;

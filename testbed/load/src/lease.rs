@@ -8,7 +8,7 @@ use tonic::{Status, Streaming};
 
 use detcd::rpc::lease_client::LeaseClient;
 
-/// Long enough that none ends while it is measured: revokes would be paid for by other operations.
+/// Long enough that no lease expires during a run, which would add its cost to the measured operations.
 const TTL_S: i64 = 24 * 3600;
 
 /// Grants a lease with a TTL of one day and returns its ID.
@@ -36,7 +36,7 @@ impl KeptLease {
         let mut leases = LeaseClient::new(channel);
         let id = grant(&mut leases).await?;
         let (requests, outgoing) = mpsc::channel(1);
-        // A server may answer the call itself only together with its first response.
+        // Send first, because a server may withhold the response headers until it has a message to send.
         send(&requests, id).await?;
         let responses = leases.lease_keep_alive(ReceiverStream::new(outgoing)).await?.into_inner();
         let mut kept = KeptLease { id, requests, responses };

@@ -43,7 +43,7 @@ mod tests {
         let memory = Memory::of(std::process::id()).expect("Linux tells");
         assert!(memory.resident_bytes > 100_000, "{memory:?}");
         assert!(memory.peak_bytes >= memory.resident_bytes, "{memory:?}");
-        // Process numbers end at 4,194,304.
+        // Linux has no PID above 4,194,304.
         assert_eq!(Memory::of(u32::MAX), None);
     }
 }

@@ -12,10 +12,10 @@ use tonic::transport::Channel;
 use crate::operation::{key, put};
 use detcd::rpc::kv_client::KvClient;
 
-/// One transaction carries at most about this many bytes: servers refuse those above 1.5 MiB.
+/// The approximate maximum size of one transaction. Servers reject requests above 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// What a put takes in a request beside key and value, generously.
+/// An upper bound on the encoded size of a put, besides its key and value.
 const PUT_OVERHEAD_BYTES: usize = 64;
 
 /// The parameters of a preload.
@@ -43,7 +43,7 @@ impl Preload {
             writers.spawn(write_batches(self.clone(), channel.clone(), next.clone()));
         }
         while let Some(ended) = writers.join_next().await {
-            // The others are dropped with the set.
+            // On an error, dropping the `JoinSet` cancels the other writers.
             ended.expect("writing does not panic")?;
         }
         Ok(())

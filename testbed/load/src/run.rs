@@ -202,7 +202,7 @@ async fn drive(options: &LoadOptions) -> Result<Report, LoadError> {
     })
 }
 
-/// Lets all clients repeat their operation until time or budget are used up.
+/// Lets all clients repeat their operation until `--seconds` or `--ops` is reached.
 async fn repeat_all(options: &LoadOptions, clients: Vec<Client>) -> Tally {
     let budget = Arc::new(AtomicU64::new(options.ops.unwrap_or(u64::MAX)));
     let until = Instant::now() + Duration::from_secs_f64(options.seconds);
@@ -218,7 +218,7 @@ async fn repeat_all(options: &LoadOptions, clients: Vec<Client>) -> Tally {
     total
 }
 
-/// What was used when something began.
+/// The wall-clock and CPU times at the start of a measurement.
 pub(crate) struct Meters {
     begin: Instant,
     servers: Option<(CpuMeter, Option<Duration>)>,
@@ -239,7 +239,7 @@ impl Meters {
         }
     }
 
-    /// What passed since: time, processor time of the servers and of this process.
+    /// Returns the elapsed time, the CPU time of the servers, and the CPU time of this process.
     pub fn stop(self) -> (Duration, Option<Duration>, Option<Duration>) {
         let elapsed = self.begin.elapsed();
         let used = |(meter, before): (CpuMeter, Option<Duration>)| {
@@ -257,7 +257,7 @@ fn value(options: &LoadOptions) -> Bytes {
     Bytes::from(vec![b'v'; options.shape.value_bytes])
 }
 
-/// Writes the keys that have to be there first; gives how many.
+/// Writes the keys that the run needs, and returns their number.
 async fn preload_over(options: &LoadOptions, channels: &[Channel]) -> Result<u64, LoadError> {
     let keys = options.preload.unwrap_or(if options.op.reads() { options.key_space } else { 0 });
     let (batch, in_flight) = (options.shape.preload_batch, options.clients);
@@ -306,7 +306,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// Which key comes next: a function of the seed, the client and the number of the operation.
+/// Chooses a client's keys, as a function of the seed, the client and the number of the operation.
 struct Draws {
     seed: u64,
     client: u64,
@@ -327,7 +327,7 @@ async fn repeat(mut client: Client, draws: Draws, budget: Arc<AtomicU64>, until:
             Ok(()) => tally.succeeded(begin.elapsed()),
             Err(status) => {
                 tally.failed(&status);
-                // A server that is down answers at once; without a pause the run would only count refusals.
+                // A server that is down refuses connections at once, so pause to avoid a busy loop.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
@@ -335,7 +335,7 @@ async fn repeat(mut client: Client, draws: Draws, budget: Arc<AtomicU64>, until:
     tally
 }
 
-/// What one client counted.
+/// The latencies and errors of one client.
 pub(crate) struct Tally {
     pub latencies_us: Histogram<u64>,
     pub errors: u64,

@@ -42,7 +42,7 @@ pub struct TooFewKeys {
     pub key_space: u64,
 }
 
-/// Reads the length of a value, which has to fit in a request with its key.
+/// Parses the size of a value, which must fit into one request together with its key.
 fn value_bytes(text: &str) -> Result<usize, String> {
     match text.parse::<usize>() {
         Ok(bytes) if bytes <= 1_500_000 => Ok(bytes),

@@ -31,7 +31,7 @@ impl WatchStream {
         let request = pb::WatchRequest { request_union: Some(union) };
         let (requests, outgoing) = mpsc::channel(1);
         let closed = |_| Status::internal("the watch stream is closed");
-        // A server may answer the call itself only together with its first response.
+        // Send first, because a server may withhold the response headers until it has a message to send.
         requests.send(request.clone()).await.map_err(closed)?;
         let mut watches = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let responses = watches.watch(ReceiverStream::new(outgoing)).await?.into_inner();

@@ -24,7 +24,7 @@ impl Mirror {
         self.state.view()
     }
 
-    /// Follows a note of the node, and appends it to `notes` unless only the mirror has asked for it.
+    /// Follows a note of the node, and appends it to `notes`. `Applying` is dropped, because only the mirror needs it.
     pub fn follow(&mut self, note: Note, notes: &mut Vec<Note>) {
         match &note {
             Note::Applying(entry) if self.is_in_sync => return self.apply(entry),
@@ -43,7 +43,7 @@ impl Mirror {
         self.state.apply_for(entry.index, &command, Asker::IsElsewhere);
     }
 
-    /// Copies the node's store at the end of a step, unless the notes have led to it.
+    /// Copies the node's store at the end of a step, unless the mirror is already in sync.
     pub fn catch_up(&mut self, view: previous::StoreView) {
         let (index, cluster_id, digest) = (view.applied(), view.cluster_id(), view.digest());
         if self.is_in_sync || cluster_id.0 == 0 {

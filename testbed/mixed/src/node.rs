@@ -38,8 +38,8 @@ impl PreviousNode {
         out.effects.extend(effects.into_iter().filter_map(|effect| self.effect(effect)));
     }
 
-    /// Reads and hashes are computed here, by the previous release's code. Their views are immutable, so it does not
-    /// matter when.
+    /// Converts an effect. Reads and hashes are executed here, by the previous release's code. Their views are
+    /// immutable, so executing them early does not change the result.
     fn effect(&mut self, effect: previous::Effect) -> Option<Effect> {
         use previous::Effect as Previous;
         Some(match effect {

@@ -23,7 +23,7 @@ use crate::host::volume::Interrupt;
 use crate::pki::{Authority, Defect, Subject};
 use crate::world::{MS, Machine, SECOND, World, host_name, sleep, within};
 
-/// How long a shutdown may take, besides two election timeouts. It drains its connections twice for a second.
+/// How long a shutdown may take, in addition to two election timeouts. It drains connections twice, for a second each.
 const SHUTDOWN_TIME_MAX: Nanos = 6 * SECOND;
 
 pub(crate) struct Cluster {
@@ -178,8 +178,8 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
     }
 }
 
-/// Runs `detcd` with `arguments` beside the running process of a machine, whose fate it shares. Returns its output or
-/// its error, or `None` if there is no such process or it has ended.
+/// Runs a second `detcd` with `arguments` on a machine. It is paused and killed together with the member's process.
+/// Returns its output or its error, or `None` if the member is not running or dies meanwhile.
 pub(crate) async fn run_beside(
     world: &World,
     machine: MachineId,

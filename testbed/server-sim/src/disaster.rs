@@ -37,7 +37,7 @@ const BACKUP: &str = "backup.db";
 pub(crate) async fn recover(clients: &Rc<Clients>) {
     let (world, draw) = (clients.world(), nth(clients.world().settings.draw, 1));
     let Some(survivor) = some_of(voters(world), Count::One, draw).pop() else { return };
-    // What a member has served, it must not forget.
+    // The recovered cluster must have at least the revision that the survivor has served.
     let Some(served) = read_all(clients, survivor, 0).await else { return };
     let served = served.header.unwrap_or_default().revision;
     clients.cluster.is_supervised.set(false);
@@ -52,7 +52,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     let before = {
         let machines = &mut world.lock().machines;
         machines.iter_mut().for_each(|machine| (machine.first_log_end, machine.first_view) = (None, None));
-        // Otherwise its disk may have more or fewer entries.
+        // Unless the member had applied and fsynced its whole log, its disk may differ from its last view.
         machines[survivor].is_settled.then(|| machines[survivor].view.clone())
     };
     let recovered = match (below(nth(draw, 0), 3), clients.last_backup.take()) {
@@ -69,7 +69,7 @@ pub(crate) async fn recover(clients: &Rc<Clients>) {
     }
 }
 
-/// What a recovered cluster must have.
+/// The state that a recovered cluster must have.
 struct Recovered {
     members: Vec<MachineId>,
     /// A revision of the lost cluster, and what `--bump-revision` has added to it.

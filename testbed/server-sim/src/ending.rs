@@ -41,7 +41,7 @@ pub(crate) async fn converge(clients: &Rc<Clients>) {
     }
 }
 
-/// Repeats `attempt` until it succeeds, or the time to converge has passed `since` then.
+/// Repeats `attempt` until it succeeds, or until the time allowed for convergence has passed, counted from `since`.
 pub(crate) async fn retry<T>(
     world: &World,
     since: Nanos,
@@ -134,8 +134,8 @@ fn broken_link(world: &World) -> Option<String> {
     })
 }
 
-/// Disconnects all clients, and checks that the members release what they had for them. If the clients' host `crashes`,
-/// the members are not told.
+/// Disconnects all clients, and checks that the members release their resources. If the clients' host `crashes`, the
+/// members receive no FIN or RST.
 pub(crate) async fn check_leaks(clients: &Rc<Clients>, crashes: bool) {
     let world = clients.world();
     world.lock().tcp.close_clients(crashes, world.now());

@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Served(MachineId, HistoryEvent, Option<Status>),
     /// A fault has ended this watcher of a user's program.
     WatchBroken(WatcherId),
-    /// A user's program logged this, or this happened to it.
+    /// A line that a user's program logged, or a description of what happened to the program.
     Noted(String),
     /// A service may execute these requests for a client, at most once each and at any later time.
     Delegated(Vec<Request>),
@@ -35,7 +35,7 @@ pub(crate) enum Event {
     Stepped { machine: MachineId, status: NodeStatus, notes: Vec<Note>, view: StoreView },
     /// A server process started with these arguments.
     Started(MachineId, Vec<String>),
-    /// A server process ended, in this way.
+    /// A server process ended, for this reason.
     Ended(MachineId, String),
     /// A member logged a line. It is only formatted in a traced run.
     Logged(MachineId, String),
@@ -57,8 +57,8 @@ pub(crate) enum Event {
     Recovered { revision: Revision, keys: Vec<mvccpb::KeyValue> },
     /// The clients' history is complete. Later steps belong to a recovered cluster.
     HistoryEnded,
-    /// The run reached a situation that is worth counting.
+    /// The run reached this coverage mark.
     Mark(&'static str),
-    /// A violation that its observer could establish by itself.
+    /// A violation that was detected where it happened, and needs no checker.
     Violation(ViolationKind, &'static str, String),
 }

@@ -89,7 +89,7 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
     flags
 }
 
-/// Returns the flags that the members lack if they serve a user's program.
+/// Draws a member's optional flags. The members that serve a user's program have none of them.
 fn optional(world: &World, machine: MachineId) -> Vec<String> {
     let has = |number, odds| world.settings.has(machine, number, odds);
     let mut flags = vec!["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))];
@@ -99,7 +99,7 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
         (has(3, 300), &["warning-unary-request-duration=20ms"]),
         (has(7, 200), &["warning-apply-duration=0s"]),
         (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),
-        // etcd takes these values. They stand for the default, or are reduced to a limit, or have no effect.
+        // Unusual values that etcd accepts. They mean the default, are clamped to a limit, or have no effect.
         (has(9, 200), &["max-concurrent-streams=0", "self-signed-cert-validity=0x1000", "pre-vote=false"]),
         (has(10, 200), &["auto-compaction-mode=revision", "auto-compaction-retention=1h"]),
         (world.settings.has_console(machine), &["enable-console"]),
@@ -156,7 +156,7 @@ pub(crate) fn in_any_form(world: &World, machine: MachineId, flags: Vec<String>)
         0 => pairs.map(|(name, value)| format!("ETCD_{}={value}", name.to_uppercase().replace('-', "_"))).collect(),
         1 => {
             let text = yaml(pairs);
-            // As Windows PowerShell saves it.
+            // UTF-16 with a byte order mark, as Windows PowerShell saves files.
             let utf16 = || format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
             let file: Vec<u8> = if world.settings.has(machine, 11, 300) { utf16() } else { text.clone().into() };
             world.lock().machines[machine].volume.provision("etcd.yaml", &file);

@@ -23,8 +23,8 @@ impl Machine {
         self.keys.as_ref().map(|_| format!("--encryption-key-file=/{FILE}"))
     }
 
-    /// Puts a new key first. It turns encryption off only after a complete rewrite, so that no report of an earlier
-    /// one can be mistaken for that of this one.
+    /// Rotates the active key, or sometimes turns encryption off. It does the latter only after a complete rewrite, so
+    /// that a report about an earlier plaintext phase cannot be mistaken for one about this phase.
     pub fn change_key(&mut self, draw: u64) {
         let Some(mut keys) = self.keys.clone() else { return };
         let may_turn_off = !keys.is_required && self.has_rewritten();

@@ -52,9 +52,9 @@ pub(crate) fn paused_runtime(builder: &mut Builder) -> Runtime {
 /// Calls `poll` until it is ready.
 pub(crate) fn drive<T>(runtime: &Runtime, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
     runtime.block_on(async {
-        // All tasks share one task of tokio's, and so would share its budget.
+        // All simulated tasks run in one tokio task, so turn off its cooperative budget, which they would share.
         let output = tokio::task::unconstrained(poll_fn(poll)).await;
-        // `block_on` would drop the wakers of the tasks that have just yielded.
+        // Yield once more, because `block_on` would otherwise drop the wakers of the tasks that have just yielded.
         tokio::task::yield_now().await;
         output
     })

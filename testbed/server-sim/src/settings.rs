@@ -19,7 +19,7 @@ pub(crate) struct Settings {
     pub request_bytes_max: Option<u32>,
     pub has_tls: bool,
     pub has_intermediate_ca: bool,
-    /// The kinds of key of the root CA, and of the members and clients.
+    /// The key type of the root CA. `leaf_key` is that of the members and clients.
     pub ca_key: KeyKind,
     pub leaf_key: KeyKind,
     pub has_jwt: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Settings {
     pub memory_budget_bytes: usize,
     pub range_chunk_bytes: usize,
     pub range_streams_max: usize,
-    /// A power of two, so small that ordinary responses come in pieces.
+    /// The size of the pieces of a long response: a power of two, small enough that ordinary responses are split.
     pub response_piece_bytes: usize,
     /// The source of all remaining choices that must not change when a run is shrunk.
     pub draw: u64,
@@ -56,7 +56,7 @@ impl Settings {
             has_tls: has(0, spec.tls_permille),
             has_intermediate_ca: has(12, 400),
             ca_key: if has(13, 300) { KeyKind::draw(nth(draw, 14)) } else { KeyKind::Ed25519 },
-            // Only these have signatures of a fixed length.
+            // Only these key types have signatures of a fixed length, which determinism requires.
             leaf_key: if has(15, 100) { KeyKind::Rsa } else { KeyKind::Ed25519 },
             has_jwt: has(1, spec.jwt_permille),
             has_discovery: has(2, spec.discovery_permille),

@@ -96,10 +96,10 @@ pub(crate) struct Machine {
     pub boots: u32,
     /// The status of the running node.
     pub status: Option<NodeStatus>,
-    /// The store after the node's last step, and whether that had applied its whole log and fsynced it.
+    /// The store after the node's last step. `is_settled` says whether the node had applied and fsynced its whole log.
     pub view: StoreView,
     pub is_settled: bool,
-    /// The end of the log with which a node first served, and the store once it had applied that.
+    /// The node's last log index when it first served. `first_view` is its store once it had applied that index.
     pub first_log_end: Option<LogIndex>,
     pub first_view: Option<StoreView>,
     /// Whether the running node has received a frame.
@@ -112,7 +112,7 @@ pub(crate) struct Machine {
     pub keys: Option<KeyFile>,
     /// How many `low-memory` faults are active.
     pub memory_faults: u32,
-    /// How many faults keep the member down, and how many pause it.
+    /// The number of active faults that keep the member down. `pauses` counts those that pause it.
     pub downs: u32,
     pub pauses: u32,
     /// The end of the last fault that may delay the member's disk or threads.
@@ -124,7 +124,7 @@ pub(crate) struct Machine {
     pub looks_up_until: Nanos,
     /// Whether the member's process has logged that it is ready.
     pub is_ready: bool,
-    /// The running process exits upon a message here.
+    /// Sends termination signals to the running process.
     pub signals: Option<tokio::sync::mpsc::UnboundedSender<()>>,
     /// When the running process was first sent a signal.
     pub signalled_at: Option<Nanos>,

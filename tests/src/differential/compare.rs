@@ -6,26 +6,26 @@ use detcd_core::proto::etcdserverpb as pb;
 
 use super::step::{Answer, Reply};
 
-/// How many equal lines are shown around those that differ.
+/// The number of equal lines that are shown around a difference.
 const CONTEXT_LINES: usize = 3;
 
-/// More lines than this are not shown of one side.
+/// The maximum number of lines that are shown of each side.
 const LINES_MAX: usize = 120;
 
 /// Longer lines are cut: values may have hundreds of kilobytes.
 const COLUMNS_MAX: usize = 160;
 
-/// What is shown on one line ends here.
+/// The maximum length of a value that is formatted on one line.
 const BRIEF_MAX: usize = 2_000;
 
-/// Takes away what is each server's own: the cluster, the member, and the term of its log.
+/// Clears the header fields that differ between servers: the cluster ID, the member ID and the Raft term.
 pub(super) fn strip(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
     }
 }
 
-/// An answer without what is the server's own.
+/// Returns a response with [`strip`] applied to its header.
 pub(super) fn stripped(mut answer: Answer) -> Answer {
     if let Ok(response) = &mut answer {
         strip(response.header_mut());
@@ -33,7 +33,7 @@ pub(super) fn stripped(mut answer: Answer) -> Answer {
     answer
 }
 
-/// A reply on a watch stream without what is the server's own.
+/// Returns a watch response with [`strip`] applied to its header.
 pub(super) fn stripped_reply(mut reply: Reply) -> Reply {
     if let Ok(response) = &mut reply {
         strip(&mut response.header);
@@ -41,7 +41,7 @@ pub(super) fn stripped_reply(mut reply: Reply) -> Reply {
     reply
 }
 
-/// Where two values differ, as lines: `-` those of etcd, `+` those of detcd.
+/// Returns a line diff of two values if they differ: `-` marks etcd's lines and `+` detcd's.
 pub(super) fn difference<T: Debug + PartialEq>(etcd: &T, detcd: &T) -> Option<String> {
     if etcd == detcd {
         return None;
@@ -66,12 +66,12 @@ pub(super) fn difference<T: Debug + PartialEq>(etcd: &T, detcd: &T) -> Option<St
     Some(text)
 }
 
-/// A value over several lines, each cut to a length that a screen can take.
+/// Formats a value over several lines.
 pub(super) fn pretty(value: &impl Debug) -> String {
     format!("{value:#?}")
 }
 
-/// A value on one line, as long as that is readable.
+/// Formats a value on one line, truncated to [`BRIEF_MAX`].
 pub(super) fn brief(value: &impl Debug) -> String {
     format!("{value:?}").chars().take(BRIEF_MAX).collect()
 }

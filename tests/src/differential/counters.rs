@@ -9,13 +9,13 @@ use super::step::Refusal;
 /// How often an option was used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Use {
-    /// In how many requests.
+    /// The number of requests that used the option.
     pub asked: u64,
-    /// In how many of them it showed an effect, or at least was no reason to refuse.
+    /// The number of those in which it had a visible effect, or at least caused no error.
     pub succeeded: u64,
 }
 
-/// The uses of all options, and the refusals.
+/// How often each option was used, and how often each error was returned.
 #[derive(Clone, Debug)]
 pub struct Counters {
     options: BTreeMap<String, Use>,
@@ -23,7 +23,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Counters of these options, all at zero.
+    /// Creates a counter at zero for each of `options`.
     pub(super) fn new(options: impl IntoIterator<Item = String>) -> Counters {
         let options = options.into_iter().map(|name| (name, Use::default())).collect();
         Counters { options, refusals: BTreeMap::new() }
@@ -51,7 +51,7 @@ impl Counters {
         self.options.get_mut(name).unwrap_or_else(|| panic!("the option {name:?} is not declared"))
     }
 
-    /// Counts an answer that was a refusal.
+    /// Counts an error response.
     pub(super) fn refused(&mut self, refusal: &Refusal) {
         *self.refusals.entry(format!("{:?}: {}", refusal.code, refusal.text)).or_default() += 1;
     }
@@ -61,7 +61,7 @@ impl Counters {
         self.options.iter().filter(|(_, used)| used.succeeded == 0).map(|(name, _)| name.as_str()).collect()
     }
 
-    /// How often each refusal was given, by `Code: text`.
+    /// Returns how often each error was returned, by `Code: text`.
     pub fn refusals(&self) -> &BTreeMap<String, u64> {
         &self.refusals
     }

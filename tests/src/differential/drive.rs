@@ -20,47 +20,47 @@ use super::step::{Answer, Step};
 use super::stream::{Stream, Watcher};
 use super::world::{STREAMS, World};
 
-/// So many steps may pass before everything that the watchers were told is compared.
+/// The watchers' events are compared at least once in this many steps.
 const SETTLE_EVERY: u64 = 25;
 
-/// After so long etcd has looked for watchers that lag several times.
+/// Within this time, etcd's loop that syncs lagging watchers has run several times.
 const SYNCED_AFTER: Duration = Duration::from_millis(500);
 
 /// How long a lease may outlive its TTL of two seconds.
 const EXPIRES_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often is looked whether a lease has ended.
+/// The interval at which a lease is polled until it expires.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What was found at a step.
+/// A mismatch between the two servers.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// The answers differ; the stores may still be equal.
+    /// The responses differ, but the stores may still be equal, so the run continues.
     Difference(String),
-    /// Nothing that follows could be compared.
+    /// The servers have diverged, so nothing that follows can be compared.
     Divergence(String),
 }
 
-/// Both servers and what was learnt of them.
+/// Both servers, and what their responses have shown about their state.
 #[derive(Debug)]
 pub(super) struct Run {
     seed: u64,
     members: usize,
-    /// The member that is asked in the present step.
+    /// The index of the member that gets the request of the current step.
     place: usize,
     etcd: Server,
     detcd: Server,
     streams: Vec<Stream>,
-    /// Watches everything from the start.
+    /// The reference watcher, which watches all keys from the first revision on.
     observer: Stream,
-    /// What it saw.
+    /// The events that the reference watcher has received.
     history: Vec<Event>,
-    /// The terms of the leaders, of etcd and of detcd, when they were told first, and whether one has changed.
+    /// The first Raft terms that etcd and detcd reported. `had_election` says whether either has changed since.
     terms: [u64; 2],
     is_led_anew: bool,
     generator: Generator,
     world: World,
-    /// What was asked since everything that the watchers were told was compared.
+    /// The steps since the watchers' events were last compared.
     uncompared: Vec<Step>,
     /// How often options were used.
     pub counters: Counters,
@@ -69,7 +69,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// A run of `seed` on two fresh servers.
+    /// Starts a run on two fresh servers.
     pub async fn new(etcd: Server, detcd: Server, settings: &Settings) -> Result<Run, Found> {
         let Settings { seed, members, .. } = *settings;
         let open = |place| open(&etcd, &detcd, place, members);
@@ -103,13 +103,13 @@ impl Run {
         })
     }
 
-    /// The next step.
+    /// Draws the next step.
     pub fn next(&mut self) -> Step {
         self.generator.next(&self.world)
     }
 
-    /// Does step number `position`. What the watchers say to it may be compared some steps later; then the text says
-    /// which steps those were.
+    /// Performs step number `position`. The watch events that it causes may be compared only some steps later; the
+    /// description of a difference then lists the steps in question.
     pub async fn perform(&mut self, position: u64, step: &Step) -> Result<(), Found> {
         if position.is_multiple_of(SETTLE_EVERY) {
             self.settle().await?;
@@ -140,14 +140,14 @@ impl Run {
         }
     }
 
-    /// Which member is asked at a position, the same of both.
+    /// Draws the index of the member that gets the request at `position`. It is the same in both clusters.
     fn draw_place(&self, position: u64) -> usize {
         let place = Prng::new(!self.seed, position).below(self.members as u64);
         usize::try_from(place).expect("few members")
     }
 
-    /// Of several members one may be behind those that answered before; a linearizable read brings it to them, so that
-    /// what it answers from its own store is the same on both servers.
+    /// Makes the current member apply all acknowledged writes, by a linearizable read. Otherwise it might lag, and the
+    /// two clusters' responses to local reads could differ.
     async fn catch_up_member(&mut self) -> Result<(), Found> {
         if self.members == 1 {
             return Ok(());
@@ -161,7 +161,7 @@ impl Run {
         }
     }
 
-    /// Compares everything that the watchers were told.
+    /// Compares all events that the watchers have received.
     pub async fn settle(&mut self) -> Result<(), Found> {
         let seen = self.history.last().map_or(1, super::stream::mod_revision);
         if seen < self.world.head {
@@ -181,22 +181,22 @@ impl Run {
         Ok(())
     }
 
-    /// The steps whose effect on the watchers was not compared yet, a line each.
+    /// Lists the steps whose watch events have not been compared yet, one per line.
     pub fn uncompared(&self) -> String {
         self.uncompared.iter().fold(String::new(), |text, step| format!("{text}  {}\n", brief(step)))
     }
 
-    /// Waits until no watcher lags, after [`Run::settle`]. In etcd even one that is told of nothing lags at first.
+    /// Runs [`Run::settle`], and waits until no watcher lags. In etcd, even one without events is unsynced at first.
     async fn sync(&mut self) -> Result<(), Found> {
         self.settle().await?;
         if !self.streams.iter().flat_map(|stream| stream.watchers.values()).any(|watcher| watcher.lags) {
             return Ok(());
         }
         if self.history.is_empty() || self.world.head == self.world.compacted {
-            // There is nothing that a new watcher is sure to be told of.
+            // No event is certain to reach a probing watcher, so wait for a fixed time instead.
             tokio::time::sleep(SYNCED_AFTER).await;
         } else {
-            // Those of one member catch up together, and there is a stream to each.
+            // The watchers of one member catch up together, so probe one stream on each member.
             for stream in &mut self.streams[..self.members] {
                 stream.sync(self.world.head).await.map_err(Found::Divergence)?;
             }
@@ -219,11 +219,11 @@ impl Run {
 
     async fn call(&mut self, request: &Request) -> Result<(), Found> {
         if matches!(request, Request::Compact(_)) {
-            // A watcher that lags may lose its place to a compaction, or may not.
+            // Whether a compaction cancels a lagging watcher depends on timing.
             self.sync().await?;
         }
         if matches!(request, Request::HashKv(_)) {
-            // Whether anything lived at its revision has to be known.
+            // Comparing hashes needs the complete history, to know whether any key existed at their revision.
             self.settle().await?;
         }
         if let Some(unexecuted) = known::taken_by_etcd(request) {
@@ -243,10 +243,11 @@ impl Run {
         let (etcd, detcd) =
             tokio::join!(self.etcd.ask(self.place, request.clone()), self.detcd.ask(self.place, request.clone()));
         if let (Request::Compact(compaction), Ok(_)) = (request, &etcd) {
-            // etcd knows the hash of a compaction when all of it is done, and only if the one before was done by then.
+            // etcd has the hash of a compaction only once it is finished, and only if the previous one was finished
+            // before it began. So wait for it on each member, with a physical compaction at the same revision.
             let again = Request::Compact(pb::CompactionRequest { physical: true, ..*compaction });
             for place in 0..self.members {
-                // It is refused, after that.
+                // It returns an error, but only after the first one has finished.
                 let _ = self.etcd.ask(place, again.clone()).await;
             }
         }
@@ -265,7 +266,7 @@ impl Run {
         difference(&etcd, &detcd).map_or(Ok(()), |text| Err(Found::Difference(text)))
     }
 
-    /// Learns from the terms in two answers whether there was an election.
+    /// Detects an election from the terms in the two servers' responses.
     fn learn_terms(&mut self, answers: [&Answer; 2]) {
         for (known, answer) in self.terms.iter_mut().zip(answers) {
             let header = answer.as_ref().ok().and_then(Response::header);
@@ -310,7 +311,7 @@ impl Run {
 
     async fn watch(&mut self, stream: usize, request: &pb::WatchRequest) -> Result<(), Found> {
         match request.request_union {
-            // etcd says nothing of progress while a watcher of the stream lags.
+            // etcd does not answer a progress request while any watcher of the stream lags.
             Some(RequestUnion::ProgressRequest(_)) => self.sync().await?,
             _ => self.settle().await?,
         }
@@ -348,7 +349,7 @@ impl Run {
             return Ok(());
         }
         if options.contains(&options::NOTHING) {
-            // It is told of nothing, and that is its success.
+            // This watcher filters out all events, so its creation already counts as a success.
             self.counters.succeeded(options::NOTHING);
         }
         if (1..compacted).contains(&create.start_revision) {
@@ -360,8 +361,8 @@ impl Run {
         self.catch_up(stream).await
     }
 
-    /// A new watcher is canceled, because it begins before the compacted revision. Its client cancels it, too, and gets
-    /// a reply.
+    /// Handles a new watcher that starts before the compacted revision: the server cancels it. The client then cancels
+    /// it, too, and gets a reply.
     async fn compacted(&mut self, stream: usize, watch_id: i64) -> Result<(), Found> {
         let watched = &mut self.streams[stream];
         let canceled = watched.reply().await.map_err(Found::Divergence)?;
@@ -378,7 +379,8 @@ impl Run {
         }
     }
 
-    /// A request for progress is answered if there is a watcher and none waits for the future (contract, section 1.2).
+    /// Handles a progress request. It is answered if the stream has watchers and none of them starts at a future
+    /// revision (contract, section 1.2).
     async fn progress(&mut self, stream: usize) -> Result<(), Found> {
         let head = self.world.head;
         let watched = &mut self.streams[stream];
@@ -389,13 +391,13 @@ impl Run {
             watched.reply().await.map_err(Found::Divergence)?;
             self.counters.succeeded("watch progress request");
         } else {
-            // A server that read the request only after the next write could answer it after all.
+            // No reply is due now. But a server that handled the request only after the next write might send one.
             watched.await_earlier_requests().await.map_err(Found::Divergence)?;
         }
         Ok(())
     }
 
-    /// Asks for nothing until the lease is gone on both, and learns what that did.
+    /// Sends no writes until the lease has expired on both servers, and then learns which keys that deleted.
     async fn await_expiry(&mut self, id: i64) -> Result<(), Found> {
         let begin = Instant::now();
         for server in [&mut self.etcd, &mut self.detcd] {
@@ -421,7 +423,7 @@ impl Run {
     }
 }
 
-/// A new watch stream to the member at `place` of each, who have so many `members`.
+/// Opens a watch stream to the member at `place` in both clusters, which have `members` members each.
 fn open(etcd: &Server, detcd: &Server, place: usize, members: usize) -> Stream {
     Stream::new(etcd.open_watch(place), detcd.open_watch(place), members == 1)
 }

@@ -9,16 +9,16 @@ use tokio::task::JoinHandle;
 
 use super::step::Reply;
 
-/// An event as one watcher is told of it.
+/// An event as one watcher received it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Told {
-    /// What happened.
+    /// The put or deletion.
     pub event: Event,
     /// The revision in the header of the response.
     pub header_revision: i64,
 }
 
-/// One end of a watch stream. Dropping it ends the stream.
+/// The client's end of a watch stream to one server. Dropping it ends the stream.
 #[derive(Debug)]
 pub(super) struct Feed {
     requests: mpsc::Sender<pb::WatchRequest>,
@@ -26,14 +26,14 @@ pub(super) struct Feed {
     reader: JoinHandle<()>,
     /// Replies without events, in order.
     pub replies: VecDeque<Reply>,
-    /// Events that nobody has looked at, by watcher.
+    /// The events that have not been compared yet, by watch ID.
     pub events: BTreeMap<i64, VecDeque<Told>>,
-    /// How many responses were pieces of a longer one.
+    /// The number of responses that were fragments.
     pub fragments: u64,
 }
 
 impl Feed {
-    /// A feed of a stream that `reader` reads.
+    /// Creates a feed of the responses that the task `reader` forwards.
     pub fn new(
         requests: mpsc::Sender<pb::WatchRequest>,
         told: mpsc::UnboundedReceiver<Reply>,
@@ -43,13 +43,13 @@ impl Feed {
         Feed { requests, told, reader, replies, events, fragments: 0 }
     }
 
-    /// Asks for something on the stream.
+    /// Sends a request on the stream.
     pub async fn send(&self, request: pb::WatchRequest) {
-        // A stream that has ended has told so, and that is compared.
+        // If the stream has ended, its final status is among the replies, and is compared there.
         let _ = self.requests.send(request).await;
     }
 
-    /// Takes in what has arrived.
+    /// Sorts the responses that have arrived into `replies` and `events`.
     pub fn drain(&mut self) {
         while let Ok(reply) = self.told.try_recv() {
             match reply {
@@ -66,12 +66,12 @@ impl Feed {
         self.events.entry(response.watch_id).or_default().extend(told);
     }
 
-    /// How many events of a watcher nobody has looked at.
+    /// Returns the number of a watcher's events that have not been compared yet.
     pub fn waiting(&self, watch_id: i64) -> usize {
         self.events.get(&watch_id).map_or(0, VecDeque::len)
     }
 
-    /// The events of a watcher that nobody has looked at; they are looked at now.
+    /// Removes and returns a watcher's events that have not been compared yet.
     pub fn events_of(&mut self, watch_id: i64) -> Vec<Told> {
         self.events.remove(&watch_id).unwrap_or_default().into()
     }

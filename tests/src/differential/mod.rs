@@ -31,24 +31,24 @@ use self::server::Server;
 pub use self::server::ServerError;
 pub use self::step::{Answer, Refusal, Reply, Step};
 
-/// The most members that a run can ask in turn: there has to be a watch stream to each.
+/// The maximum cluster size. Each member needs a watch stream of its own.
 pub const MEMBERS_MAX: usize = world::STREAMS;
 
-/// After so many differences a run ends.
+/// A run stops after this many differences.
 const DIFFERENCES_MAX: usize = 20;
 
-/// What to compare.
+/// The parameters of a differential run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How many requests.
+    /// The number of requests.
     pub requests: u64,
-    /// What they are drawn from.
+    /// The seed from which the requests are drawn.
     pub seed: u64,
-    /// How many members each of the two has, from one to [`MEMBERS_MAX`].
+    /// The number of members in each cluster, from one to [`MEMBERS_MAX`].
     pub members: usize,
-    /// What detcd is compared with: an etcd of the version that detcd says to be.
+    /// The path of an etcd binary of the version that detcd reports.
     pub etcd: PathBuf,
-    /// The detcd.
+    /// The path of the detcd binary.
     pub detcd: PathBuf,
 }
 
@@ -57,24 +57,24 @@ pub struct Settings {
 pub struct Difference {
     /// The number of the request, from 1.
     pub position: u64,
-    /// What was asked.
+    /// The request.
     pub step: Step,
     /// Where the answers differ.
     pub text: String,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// How many requests were sent to both.
     pub requests: u64,
-    /// What they were drawn from.
+    /// The seed from which the requests are drawn.
     pub seed: u64,
-    /// What both were asked for.
+    /// How often each request option was used.
     pub counters: Counters,
-    /// The differences that have a reason, and how often they were met.
+    /// How often each known difference occurred.
     pub known: Counts,
-    /// Those that have none.
+    /// The differences that are not known, which fail the test.
     pub differences: Vec<Difference>,
 }
 
@@ -92,12 +92,13 @@ impl fmt::Display for Report {
     }
 }
 
-/// Starts both servers, asks them, and ends them. Of several members the one that is asked is drawn, the same of both.
+/// Starts both clusters, compares their responses, and stops them. Each request goes to a random member, which has the
+/// same index in both.
 ///
 /// # Errors
-/// One of them does not come up.
+/// Fails if a cluster does not start.
 pub async fn run(settings: &Settings) -> Result<Report, ServerError> {
-    // Nothing has to survive these servers.
+    // The data need not survive a crash, so etcd can skip its fsyncs.
     let etcd = Server::start(settings.etcd.clone(), settings.members, vec!["--unsafe-no-fsync".to_owned()]).await?;
     let detcd = Server::start(settings.detcd.clone(), settings.members, Vec::new()).await?;
     let mut run = match Run::new(etcd, detcd, settings).await {

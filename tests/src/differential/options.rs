@@ -13,7 +13,7 @@ use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
 use super::counters::Counters;
 use super::step::{Answer, Chunks};
 
-/// The options of ranges, plain ones and those inside of transactions, without sorts.
+/// The options of range requests, except for sorting. They are counted separately inside transactions.
 const RANGES: [&str; 15] = [
     "linearizable",
     "serializable",
@@ -32,7 +32,7 @@ const RANGES: [&str; 15] = [
     "revision: past",
 ];
 
-/// All others, but for compares.
+/// All other options, except for comparisons.
 const OTHERS: [&str; 79] = [
     "range stream",
     "range stream: several chunks",
@@ -115,13 +115,13 @@ const OTHERS: [&str; 79] = [
     "downgrade: cancel",
 ];
 
-/// A watcher that is told of nothing.
+/// A watcher that filters out all events.
 pub(super) const NOTHING: &str = "watch no put, no delete";
 
-/// A watcher that takes long responses in pieces.
+/// A watcher that accepts fragments.
 pub(super) const FRAGMENT: &str = "watch fragment";
 
-/// A compare with a target or a result that does not exist; etcd takes it.
+/// A comparison with an unknown target or result, which etcd accepts.
 const UNKNOWN_COMPARE: &str = "compare: unknown target or result";
 
 /// The names of all options.
@@ -148,7 +148,7 @@ fn sort_name(prefix: &str, order: SortOrder, target: SortTarget) -> String {
     format!("{prefix} sort {} {}", order.as_str_name(), target.as_str_name())
 }
 
-/// All that do not exist are one option.
+/// Returns the option name of a comparison. All unknown targets and results share one.
 fn compare_name(compare: &pb::Compare) -> String {
     match (CompareTarget::try_from(compare.target), CompareResult::try_from(compare.result)) {
         (Ok(target), Ok(result)) => format!("compare: {} {}", target.as_str_name(), result.as_str_name()),
@@ -156,8 +156,8 @@ fn compare_name(compare: &pb::Compare) -> String {
     }
 }
 
-/// Counts the options of a request and of its answer, `head` being the newest and `compacted` the compacted revision
-/// when it was asked.
+/// Counts the options of a request and its response. `head` and `compacted` are the current and the compacted revision
+/// when it was sent.
 pub(super) fn count(counters: &mut Counters, request: &Request, answer: &Answer, head: i64, compacted: i64) {
     if let Err(refusal) = answer {
         counters.refused(refusal);
@@ -212,7 +212,7 @@ pub(super) fn count(counters: &mut Counters, request: &Request, answer: &Answer,
     }
 }
 
-/// Counts what a range in chunks has shown.
+/// Counts the outcome of a `RangeStream` call.
 pub(super) fn count_chunks(counters: &mut Counters, answer: &Chunks) {
     if let Err(refusal) = answer {
         counters.refused(refusal);
@@ -223,8 +223,8 @@ pub(super) fn count_chunks(counters: &mut Counters, answer: &Chunks) {
     counters.count("range stream: cut by its limit", chunks.last().is_some_and(|chunk| chunk.more));
 }
 
-/// Counts a hash by the standing of its revision: that of a compacted one is told by being refused, unless a compaction
-/// left it.
+/// Counts a `HashKV` call by the kind of its revision. For a compacted revision, an error is the expected outcome,
+/// unless the server has kept the hash from a compaction at that revision.
 fn hash_kv(counters: &mut Counters, revision: i64, ok: bool, head: i64, compacted: i64) {
     match revision {
         0 => counters.count("hash kv: revision 0", ok),
@@ -312,7 +312,7 @@ fn range(
     }
 }
 
-/// Counts at which revision a plain range was answered.
+/// Counts a successful range request by the kind of its revision.
 fn standing(counters: &mut Counters, request: &pb::RangeRequest, head: i64, compacted: i64) {
     match request.revision {
         revision if revision < 0 => counters.count("range revision: negative", true),
@@ -363,7 +363,7 @@ fn levels(request: &pb::TxnRequest) -> usize {
     1 + nested.max().unwrap_or(0)
 }
 
-/// Counts what a transaction has executed; how many levels of it.
+/// Counts the options of the branches that a transaction executed, and returns their nesting depth.
 fn txn(counters: &mut Counters, request: &pb::TxnRequest, response: &pb::TxnResponse, head: i64) -> usize {
     counters.count(if response.succeeded { "txn: then" } else { "txn: else" }, !response.responses.is_empty());
     for compare in &request.compare {
@@ -413,7 +413,8 @@ fn kind_of_txn(counters: &mut Counters, request: &pb::TxnRequest) {
     }
 }
 
-/// The options of a watcher, whose success shows in the events that it is told; `head` and `compacted` as in [`count`].
+/// Returns the options of a watcher, which count as successful once it receives events. `head` and `compacted` are as
+/// in [`count`].
 pub(super) fn of_watcher(create: &pb::WatchCreateRequest, head: i64, compacted: i64) -> Vec<&'static str> {
     let (no_put, no_delete) = (FilterType::Noput as i32, FilterType::Nodelete as i32);
     let filters = (create.filters.contains(&no_put), create.filters.contains(&no_delete));

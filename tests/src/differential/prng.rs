@@ -3,7 +3,7 @@
 
 use detcd_core::seed::draw_below;
 
-/// The draws of one position of a run.
+/// The random numbers for one request.
 #[derive(Debug)]
 pub struct Prng {
     seed: u64,
@@ -12,7 +12,7 @@ pub struct Prng {
 }
 
 impl Prng {
-    /// The draws of request number `position` of the run of `seed`.
+    /// Creates the PRNG for request number `position` of the run with this seed.
     pub fn new(seed: u64, position: u64) -> Prng {
         Prng { seed, position, drawn: 0 }
     }
@@ -23,13 +23,13 @@ impl Prng {
         draw_below(self.seed, &[self.position, self.drawn], bound)
     }
 
-    /// A number from `low` to `high`, both included; `low` if there is none.
+    /// Returns a number in `low..=high`, or `low` if that range is empty.
     pub fn between(&mut self, low: i64, high: i64) -> i64 {
         let width = u64::try_from(high.saturating_sub(low)).unwrap_or(0);
         low + i64::try_from(self.below(width + 1)).expect("at most the width")
     }
 
-    /// True in `percent` of a hundred cases.
+    /// Returns true with a probability of `percent` in 100.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -40,7 +40,7 @@ impl Prng {
         choices[usize::try_from(place).expect("less than a length")]
     }
 
-    /// One of `choices`, each as often as its weight says.
+    /// Returns one of `choices`, with a probability that is proportional to its weight.
     pub fn weighted<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
         let mut rest = self.below(choices.iter().map(|(weight, _)| weight).sum());
         for (weight, choice) in choices {

@@ -18,35 +18,35 @@ use crate::rpc::lease_client::LeaseClient;
 use crate::rpc::maintenance_client::MaintenanceClient;
 use crate::rpc::watch_client::WatchClient;
 
-/// A server that takes longer than this to answer does not.
+/// The timeout of a request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// How many requests may wait on a stream; one at a time is sent.
+/// The capacity of a stream's request channel. Only one request is sent at a time.
 const STREAM_REQUESTS: usize = 4;
 
-/// Why there is no server to ask.
+/// Why a server could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// Its process does not come up.
+    /// A process failed to start.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// Nobody can connect to it.
+    /// Connecting to a member failed.
     #[error("{url}: {source}")]
     Connect {
-        /// Where.
+        /// The member's client URL.
         url: String,
-        /// Why not.
+        /// The transport's error.
         source: tonic::transport::Error,
     },
 }
 
-/// A cluster and everything that is open to it.
+/// A running cluster, with the connections to its members.
 #[derive(Debug)]
 pub(super) struct Server {
     // Ends the processes when the server is dropped.
     _cluster: Cluster,
     members: Vec<Member>,
-    /// The lease whose id the server drew; 0 after a grant that was refused.
+    /// The last lease ID that the server chose, or 0 after a grant that failed.
     pub drawn: i64,
 }
 
@@ -67,7 +67,7 @@ struct KeepAlive {
 }
 
 impl Server {
-    /// Starts so many `members` of `program` with further `flags` and connects to them.
+    /// Starts a cluster of `members` processes of `program` with additional `flags`, and connects to them.
     pub async fn start(program: PathBuf, members: usize, flags: Vec<String>) -> Result<Server, ServerError> {
         let cluster = Cluster::start(&ClusterOptions { program, members, flags })?;
         let mut members = Vec::new();
@@ -85,7 +85,7 @@ impl Server {
         Ok(Server { _cluster: cluster, members, drawn: 0 })
     }
 
-    /// Asks the member at `place` for one thing and waits for the answer.
+    /// Sends a request to the member at `place`, and waits for the response.
     pub async fn ask(&mut self, place: usize, request: Request) -> Answer {
         let is_grant = matches!(request, Request::LeaseGrant(_));
         let answer = self.members[place].send(request);
@@ -96,14 +96,14 @@ impl Server {
         answer
     }
 
-    /// Asks the member at `place` for a range in chunks and waits for the last one.
+    /// Sends a `RangeStream` request to the member at `place`, and collects all chunks.
     pub async fn ask_chunks(&mut self, place: usize, request: pb::RangeRequest) -> Chunks {
         let chunks = self.members[place].chunks(request);
         tokio::time::timeout(ANSWER_WITHIN, chunks).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Opens a watch stream to the member at `place`. A server may say nothing on it before it is asked something, so
-    /// nothing is waited for.
+    /// Opens a watch stream to the member at `place`. It does not wait for the response headers, which a server may
+    /// withhold until the first request.
     pub fn open_watch(&self, place: usize) -> Feed {
         self.members[place].open_watch()
     }

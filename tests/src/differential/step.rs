@@ -6,15 +6,15 @@ use detcd_core::proto::etcdserverpb as pb;
 /// One step of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// A request with one answer.
+    /// A unary call.
     Call(Request),
-    /// A range that is told in chunks.
+    /// A `RangeStream` call.
     Chunks(pb::RangeRequest),
     /// A request on the watch stream of this number.
     Watch {
         /// Which stream, from 0.
         stream: usize,
-        /// What is asked on it.
+        /// The request.
         request: pb::WatchRequest,
     },
     /// The watch stream of this number is dropped with its watchers, and a new one takes its place.
@@ -22,21 +22,21 @@ pub enum Step {
         /// Which stream, from 0.
         stream: usize,
     },
-    /// The lease whose id each server drew for itself is revoked.
+    /// Revokes the lease whose ID each server chose itself.
     RevokeDrawn,
-    /// Nothing is asked until this lease has ended by itself on both servers.
+    /// Waits until this lease has expired on both servers.
     AwaitExpiry {
         /// The lease.
         id: i64,
     },
 }
 
-/// Why a server refused a request.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The code of gRPC.
+    /// The gRPC status code.
     pub code: tonic::Code,
-    /// The text that goes with it.
+    /// The status message.
     pub text: String,
 }
 
@@ -49,8 +49,8 @@ impl From<tonic::Status> for Refusal {
 /// A server's answer to a request.
 pub type Answer = Result<Response, Refusal>;
 
-/// The chunks of a range, or why there are no more.
+/// The chunks of a `RangeStream` call, or its error.
 pub type Chunks = Result<Vec<pb::RangeResponse>, Refusal>;
 
-/// What came on a watch stream besides events: a reply, or why the stream ended.
+/// A watch response without events, or the error that ended the stream.
 pub type Reply = Result<pb::WatchResponse, Refusal>;

@@ -15,33 +15,33 @@ use super::feed::{Feed, Told};
 use super::known::{Counts, Known};
 use super::options::FRAGMENT;
 
-/// How long a server may take to tell what it has to tell.
+/// How long a server may take to send an expected watch response.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
 
-/// The id of the watcher that shows that all others are synced; nobody else asks for it.
+/// The watch ID of the probe, a temporary watcher that shows when a stream has caught up. No other watcher uses it.
 const PROBE: i64 = 8_000_000;
 
-/// How often is looked whether something came.
+/// The interval at which a stream is polled for responses.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// A watcher and what it still has to be told.
+/// A watcher, and the events that it has yet to receive.
 #[derive(Debug)]
 pub(super) struct Watcher {
     create: pb::WatchCreateRequest,
-    /// The newest revision when it was created: what it is told up to there is history.
+    /// The store's revision when the watcher was created. Events up to it come from the history.
     created_at: i64,
-    /// The first revision that it is told of.
+    /// The first revision that the watcher receives.
     start: i64,
-    /// Whether it may lag in etcd, which looks for such watchers every 100 ms.
+    /// Whether it may still be unsynced in etcd, which syncs such watchers every 100 ms.
     pub lags: bool,
     expected: VecDeque<Event>,
     told: u64,
-    /// The options whose success shows in what it is told.
+    /// Its request's options, which count as successful once it receives events.
     options: Vec<&'static str>,
 }
 
 impl Watcher {
-    /// A watcher with these `options` that was created at revision `created_at`, until which `history` happened.
+    /// Creates a watcher at revision `created_at`. `history` has all events up to that revision.
     pub fn new(
         create: pb::WatchCreateRequest,
         options: Vec<&'static str>,
@@ -65,7 +65,7 @@ impl Watcher {
         watcher
     }
 
-    /// Takes note of an event that it has to be told of if it concerns it.
+    /// Adds `event` to the expected ones if it matches the watcher's request.
     pub fn expect(&mut self, event: &Event) {
         let unwanted = if event.r#type() == EventType::Put { FilterType::Noput } else { FilterType::Nodelete };
         let Some(pair) = &event.kv else { return };
@@ -85,12 +85,12 @@ impl Watcher {
         }
     }
 
-    /// Whether it waits for a revision that is yet to come.
+    /// Returns whether the watcher starts at a future revision.
     pub fn is_early(&self, head: i64) -> bool {
         self.create.start_revision > head
     }
 
-    /// The options whose success is to be counted, once; that of fragments waits until there were some.
+    /// Removes and returns the options that now count as successful. `fragment` does so only if there were fragments.
     pub fn take_options(&mut self, has_fragments: bool) -> Vec<&'static str> {
         let is_shown = |option: &&str| has_fragments || *option != FRAGMENT;
         let (shown, rest) = std::mem::take(&mut self.options).into_iter().partition(is_shown);
@@ -98,19 +98,19 @@ impl Watcher {
         shown
     }
 
-    /// Whether it was told of anything yet.
+    /// Returns whether the watcher has received any event.
     pub fn has_told(&self) -> bool {
         self.told > 0
     }
 }
 
-/// When an event happened.
+/// Returns the revision of an event.
 pub(super) fn mod_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-/// Takes the revisions of the headers out that may differ for an event; see [`Known::HeaderOfHistory`] for watchers
-/// that lag, and [`Known::HeaderOfBatch`] for members that follow others.
+/// Removes a known difference in the header revision of an event: [`Known::HeaderOfHistory`] if the watcher `lags`, and
+/// [`Known::HeaderOfBatch`] if its member `follows` another.
 fn reconcile_header(etcd: &mut Told, detcd: &Told, lags: bool, follows: bool, counts: &mut Counts) {
     let at = mod_revision(&etcd.event);
     let (theirs, ours) = (etcd.header_revision, detcd.header_revision);
@@ -128,34 +128,34 @@ fn reconcile_header(etcd: &mut Told, detcd: &Told, lags: bool, follows: bool, co
     etcd.header_revision = ours;
 }
 
-/// A stream to each server: etcd's, and detcd's.
+/// A pair of watch streams, one to etcd and one to detcd, that get the same requests.
 #[derive(Debug)]
 pub(super) struct Stream {
     etcd: Feed,
     detcd: Feed,
-    /// Whether their members may hear of writes from others.
+    /// Whether the cluster has several members, so that this one may be a follower.
     follows: bool,
-    /// The watchers of it, by id.
+    /// The stream's watchers, by watch ID.
     pub watchers: BTreeMap<i64, Watcher>,
 }
 
 impl Stream {
-    /// A stream without watchers, to members that are alone or not.
+    /// Creates a stream without watchers. `alone` is whether the clusters have a single member.
     pub fn new(etcd: Feed, detcd: Feed, alone: bool) -> Stream {
         Stream { etcd, detcd, follows: !alone, watchers: BTreeMap::new() }
     }
 
-    /// Asks both for the same.
+    /// Sends `request` to both servers.
     pub async fn send(&self, request: pb::WatchRequest) {
         tokio::join!(self.etcd.send(request.clone()), self.detcd.send(request));
     }
 
-    /// Whether both have sent pieces of a response that was too long.
+    /// Returns whether both servers have sent fragments.
     pub fn has_fragments(&self) -> bool {
         self.etcd.fragments > 0 && self.detcd.fragments > 0
     }
 
-    /// Waits until `is_there`, or until that takes too long; whether it is.
+    /// Polls until `is_there` holds, for at most `within`. Returns whether it does.
     async fn wait(&mut self, within: Duration, mut is_there: impl FnMut(&Stream) -> bool) -> bool {
         let begin = Instant::now();
         loop {
@@ -171,10 +171,10 @@ impl Stream {
         }
     }
 
-    /// The next reply of both.
+    /// Returns the next response without events, on which both servers must agree.
     ///
     /// # Errors
-    /// One of them does not reply, or they differ, or the stream has ended.
+    /// Fails if a server does not reply, if the replies differ, or if the stream has ended.
     pub async fn reply(&mut self) -> Result<pb::WatchResponse, String> {
         self.wait(TOLD_WITHIN, |stream| !stream.etcd.replies.is_empty() && !stream.detcd.replies.is_empty()).await;
         let etcd = self.etcd.replies.pop_front().map(stripped_reply);
@@ -187,10 +187,10 @@ impl Stream {
         }
     }
 
-    /// What both tell the watcher of number 0, who watches everything, up to revision `head`.
+    /// Returns the events of the reference watcher, whose ID is 0, up to revision `head`.
     ///
     /// # Errors
-    /// What differs, or that they do not tell that much.
+    /// Fails if the servers' events differ, or do not reach `head` in time.
     pub async fn observe(&mut self, head: i64) -> Result<(Vec<Event>, Counts), String> {
         let reached = |feed: &Feed| {
             let events = feed.events.get(&0).and_then(VecDeque::back);
@@ -211,11 +211,11 @@ impl Stream {
         Ok((etcd.into_iter().map(|told| told.event).collect(), counts))
     }
 
-    /// Waits until no watcher of any stream to this member lags: a new one from revision `head` on, which has events,
-    /// is told of them together with all others that lag.
+    /// Waits until no watcher on this member lags. It creates a probe that starts at `head`, which must have events:
+    /// etcd syncs all lagging watchers together, so they are synced once the probe gets those events.
     ///
     /// # Errors
-    /// The replies differ, or there are none.
+    /// Fails if the replies differ or do not arrive.
     pub async fn sync(&mut self, head: i64) -> Result<(), String> {
         let everything = Bytes::from_static(b"\0");
         let create = pb::WatchCreateRequest {
@@ -256,10 +256,10 @@ impl Stream {
         Ok(())
     }
 
-    /// Waits until every watcher was told of everything, and compares what it was told.
+    /// Waits until every watcher has received its expected events, and compares them.
     ///
     /// # Errors
-    /// What differs, between the two or from what happened.
+    /// Fails if the events differ between the servers, or from those of the reference watcher.
     pub async fn catch_up(&mut self) -> Result<Counts, String> {
         let is_told = |feed: &Feed, stream: &Stream| {
             stream.watchers.iter().all(|(id, watcher)| feed.waiting(*id) >= watcher.expected.len())
@@ -291,7 +291,7 @@ impl Stream {
 }
 
 impl Watcher {
-    /// Takes out what may differ; see [`reconcile_header`].
+    /// Applies [`reconcile_header`] to each pair of events.
     fn reconcile(&self, etcd: &mut [Told], detcd: &[Told], follows: bool, counts: &mut Counts) {
         for (etcd, detcd) in etcd.iter_mut().zip(detcd) {
             let lags = self.lags || mod_revision(&etcd.event) <= self.created_at;
@@ -299,7 +299,7 @@ impl Watcher {
         }
     }
 
-    /// Compares what both have told with what happened.
+    /// Compares the events on which both servers agree with those that the reference watcher predicts.
     fn judge(&mut self, told: &[Told]) -> Result<(), String> {
         let identity = |event: &Event| (event.r#type, event.kv.clone());
         let told: Vec<_> = told.iter().map(|told| identity(&told.event)).collect();

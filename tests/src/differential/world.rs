@@ -11,7 +11,7 @@ use super::step::Answer;
 /// How many watch streams a run keeps open, besides the observer's.
 pub(super) const STREAMS: usize = 3;
 
-/// What both servers have told so far.
+/// The state of the stores, as far as their responses have shown it.
 #[derive(Debug)]
 pub(super) struct World {
     /// The newest revision.
@@ -22,14 +22,14 @@ pub(super) struct World {
     pub compactions: Vec<i64>,
     /// All leases, with the TTL in seconds that the grant named.
     pub leases: BTreeMap<i64, i64>,
-    /// The pairs of the newest revision that the observer has told of.
+    /// The existing keys, as of the last revision that the reference watcher has reported.
     pub live: BTreeMap<Bytes, KeyValue>,
     /// Ids of the watchers of each stream.
     pub watchers: Vec<BTreeSet<i64>>,
 }
 
 impl World {
-    /// The world of two fresh stores.
+    /// Returns the state of two empty stores.
     pub fn new() -> World {
         World {
             head: 1,
@@ -41,7 +41,7 @@ impl World {
         }
     }
 
-    /// Learns from an answer that both servers gave.
+    /// Updates the state from a response on which both servers agree.
     pub fn learn(&mut self, request: &Request, answer: &Answer) {
         let Ok(response) = answer else { return };
         if let Some(header) = response.clone().header_mut() {
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Learns what an event did.
+    /// Updates the state from an event of the reference watcher.
     pub fn observe(&mut self, event: &Event) {
         let Some(pair) = &event.kv else { return };
         if event.r#type() == EventType::Put {

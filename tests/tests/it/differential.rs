@@ -14,7 +14,7 @@ use detcd_tests::{block_on, etcd, launch};
 /// How many requests, unless the environment says otherwise.
 const REQUESTS: u64 = 3_000;
 
-/// What they are drawn from, unless the environment says otherwise.
+/// The default seed.
 const SEED: u64 = 1;
 
 fn number(variable: &str) -> Option<u64> {
@@ -23,7 +23,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{variable}={text}: a number such as 100000 is wanted")))
 }
 
-/// How many members each of the two has.
+/// Returns the number of members in each cluster.
 fn members() -> usize {
     let members = number("DETCD_DIFFERENTIAL_MEMBERS").unwrap_or(1);
     let members = usize::try_from(members).ok().filter(|members| (1..=MEMBERS_MAX).contains(members));
@@ -45,16 +45,16 @@ fn detcd_answers_as_etcd_does() {
     let report = block_on(run(&settings)).unwrap_or_else(|error| panic!("{error}"));
     eprintln!("{report}");
     assert!(report.differences.is_empty(), "{} differences", report.differences.len());
-    // A run that was told to be shorter cannot use everything.
+    // A shortened run may not get to use every option.
     let unused = report.counters.unused();
     assert!(requests < REQUESTS || unused.is_empty(), "never used with success: {unused:?}");
 }
 
-/// Debian's, for example, which many people have in `PATH`.
+/// Such as Debian's etcd 3.4, which many people have in `PATH`.
 #[test]
 fn an_etcd_that_the_list_of_differences_is_not_for_is_passed_over_loudly() {
     let folder = tempfile::tempdir().expect("a folder");
-    // The shell writes it: what this process has open for writing, none of its threads could start.
+    // Let a shell write the script. If this process had it open for writing, executing it could fail with ETXTBSY.
     let write = "printf '#!/bin/sh\necho etcd Version: 3.4.23\n' >etcd && chmod +x etcd";
     let written = Command::new("sh").args(["-c", write]).current_dir(folder.path()).status();
     assert!(written.expect("there is a shell").success());

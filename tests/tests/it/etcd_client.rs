@@ -14,7 +14,7 @@ use etcd_client::{
     WatchStream,
 };
 
-/// How long anything may take that is waited for.
+/// The timeout for anything that is expected to happen.
 const WITHIN: Duration = Duration::from_secs(30);
 
 /// A TTL in seconds that no test outlives.
@@ -41,17 +41,17 @@ impl Three {
     }
 }
 
-/// A pair on one line.
+/// Formats a key-value pair as `key=value`.
 fn told(pair: &KeyValue) -> String {
     format!("{}={}", pair.key_str().expect("text"), pair.value_str().expect("text"))
 }
 
-/// The pairs of an answer on one line.
+/// Formats the key-value pairs of a response on one line.
 fn pairs(response: &GetResponse) -> String {
     response.kvs().iter().map(told).collect::<Vec<String>>().join(" ")
 }
 
-/// The text of a refusal by a member.
+/// Returns the message of the gRPC error that the call must have failed with.
 fn refusal<T: std::fmt::Debug>(answer: Result<T, Error>) -> String {
     match answer {
         Err(Error::GRpcStatus(status)) => status.message().to_owned(),
@@ -132,7 +132,7 @@ fn kv_get_takes_every_option() {
         assert_eq!((counted.more(), counted.count()), (false, 3));
         let refused = three.client.get("a/1", Some(GetOptions::new().with_revision(99))).await;
         assert_eq!(refusal(refused), "etcdserver: mvcc: required revision is a future revision");
-        // What a member acknowledged is in its own store.
+        // A member has applied each write that it has acknowledged, so a serializable read there sees it.
         let mut first = three.member(0).await;
         first.put("own", "store", None).await.expect("written");
         let own = first.get("own", Some(GetOptions::new().with_serializable())).await.expect("read");
@@ -324,7 +324,7 @@ fn event(event: &Event) -> String {
     }
 }
 
-/// As many of the next events as are wanted, each on one line.
+/// Receives the next `count` events, and formats each on one line.
 async fn events(stream: &mut WatchStream, count: usize) -> Vec<String> {
     let mut found = Vec::new();
     while found.len() < count {
@@ -360,7 +360,7 @@ fn watch_takes_every_range_start_and_filter() {
             let mut stream = client.watch(key, Some(options.clone())).await.expect("a stream");
             assert!(next(&mut stream).await.created());
             assert_eq!(events(&mut stream, expected.len()).await, expected, "{options:?}");
-            // Nothing comes behind them but the answer to this.
+            // The next response is that to this cancellation, which shows that no further events were sent.
             stream.cancel(0).await.expect("sent");
             let last = next(&mut stream).await;
             assert!(last.canceled() && last.events().is_empty(), "{options:?}: {last:?}");
@@ -397,7 +397,7 @@ fn watchers_share_a_stream_have_ids_and_are_canceled() {
         client.put("a", "2", None).await.expect("written");
         let left = next(&mut stream).await;
         assert_eq!((left.watch_id(), left.events().len()), (6, 1));
-        // The two halves of a stream do the same.
+        // The same works on a stream that is split into its two halves.
         let (mut requests, mut responses) = stream.split();
         requests.cancel(6).await.expect("sent");
         let canceled = responses.message().await.expect("no error").expect("no end");
@@ -473,7 +473,7 @@ fn status_and_defragment_are_answered_by_each_member() {
         let mut ids = Vec::new();
         for place in 0..3 {
             let mut member = three.member(place).await;
-            // The linearizable read brings the member to what was written.
+            // A linearizable read makes the member apply all acknowledged writes.
             member.get("b", None).await.expect("read");
             let status = member.status().await.expect("told");
             let header = status.header().expect("a header");
@@ -509,7 +509,7 @@ fn hashes_of_all_members_are_equal() {
         let mut whole = Vec::new();
         for place in 0..3 {
             let mut member = three.member(place).await;
-            // The linearizable read brings the member to all that was acknowledged.
+            // A linearizable read makes the member apply all acknowledged writes.
             member.get("b", None).await.expect("read");
             let hash = member.hash_kv(0).await.expect("hashed");
             assert_eq!((hash.hash_revision(), hash.compact_version()), (6, 3));

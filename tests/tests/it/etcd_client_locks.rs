@@ -6,9 +6,9 @@ use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;
 use etcd_client::{Client, Error, LeaderKey, LockOptions, ProclaimOptions, ResignOptions};
 
-/// How long anything may take that does happen.
+/// The timeout for anything that is expected to happen.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long is waited for what must not happen.
+/// How long a test waits to see that something does not happen.
 const QUIET: Duration = Duration::from_millis(300);
 
 async fn three_members() -> (Cluster, Client) {
@@ -21,7 +21,7 @@ async fn grant(client: &mut Client) -> i64 {
     client.lease_grant(60, None).await.expect("a lease").id()
 }
 
-/// What the server said, word for word.
+/// Returns the message of the gRPC error that the call must have failed with.
 fn refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
     match result {
         Err(Error::GRpcStatus(status)) => status.message().to_owned(),

@@ -58,7 +58,7 @@ fn run(args: &SweepArgs, variants: &mut [Variant]) -> Verdict {
     sources.iter().for_each(catalogue::warn_about);
     let (bar, mut worst) = (progress(&plan), Verdict::Ok);
     interrupt::catch();
-    // The failure files of two variants would have the same name.
+    // Each variant has its own directory, because their failure files would have the same names.
     let out = |index: usize| args.out.join(format!("variant-{}", index + 1));
     let run = |index: usize, seed| (index, runner::run_seed(&sources[index], seed, false, &out(index)));
     plan.execute(run, |(index, outcome)| {

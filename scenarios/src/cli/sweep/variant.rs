@@ -27,7 +27,7 @@ pub(super) const FIGURES: [Figure; 9] = [
 /// A scenario with one value for each varied field, and the results of its runs.
 pub(super) struct Variant {
     pub source: Source,
-    /// Its value on the axis.
+    /// The variant's value of the varied field, as shown on the axis.
     pub label: String,
     /// The value of each varied field.
     pub values: Table,
@@ -116,7 +116,7 @@ impl Axis {
             set(&mut root, &path, &values[field]).map_err(refuse)?;
         }
         let text = toml::to_string(&root).expect("a table is TOML");
-        // A line number would refer to a text that the user has never seen.
+        // Parse here first to drop the line number, which would refer to generated text that the user has not seen.
         Scenario::parse(name, &text).map_err(|error| refuse(error.what))?;
         let label = values.get(self.name()).map_or(name.clone(), |value| value.to_string().replace('"', ""));
         Ok(Variant { source: catalogue::parse(name, &text)?, label, values, runs: Vec::new(), valid: 0, failures: 0 })

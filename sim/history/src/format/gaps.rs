@@ -68,7 +68,7 @@ pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) ->
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     open: BTreeMap<OpId, Request>,
-    /// Watchers that have received nothing yet, with the id and the start revision that they asked for.
+    /// The watchers that have received nothing yet, with the watch ID and the start revision that they requested.
     uncreated: BTreeMap<WatcherId, (i64, Revision)>,
     /// The highest revision that any client has seen.
     pub newest: Revision,
@@ -108,14 +108,14 @@ impl Gaps {
                 };
                 self.header(header_revision(response)?).or(parts(&request, Some(response)).into_iter().find_map(gap))
             }
-            // The revision of a created response counts only for a watcher that starts there.
+            // The revision of a `created` response is needed only if the watcher has no start revision.
             HistoryEvent::WatchReceive { watcher, response }
                 if response.created && self.uncreated.get(watcher).is_some_and(|(_, start)| *start > 0) =>
             {
                 self.header(response.header.map_or(0, |header| header.revision));
                 None
             }
-            // etcd's response for a compaction has no revision.
+            // When etcd cancels a watcher because of a compaction, its response has no revision.
             HistoryEvent::WatchReceive { response, .. } if !response.canceled => {
                 self.header(response.header.map_or(0, |header| header.revision)).or(gap_in(&response.events))
             }

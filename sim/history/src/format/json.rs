@@ -246,7 +246,7 @@ macro_rules! message {
             }
 
             fn to_json(&self) -> Value {
-                // A field that is added to the message has to be added here.
+                // The pattern has no `..`, so a field that is missing from the list is a compile error.
                 let $type { $($field),* } = self;
                 #[allow(unused_mut, reason = "a message may have no fields")]
                 let mut object = Map::new();

@@ -22,7 +22,7 @@ pub(super) fn header_to_json(header: &Header) -> Value {
         "format": FORMAT, "version": 1, "members": members, "witness": witness,
         "max_txn_ops": txn_ops_max, "clock_skew_ppm": clock_skew_ppm_max, "clock_steps_ns": clock_steps,
     });
-    // Builds without users read all other histories.
+    // Omitted if false, so that builds that do not know this field can read such histories.
     if *has_users {
         json["users"] = Value::from(true);
     }
@@ -161,7 +161,7 @@ pub(super) fn from_json(value: &Value) -> Result<Line, JsonError> {
     Ok(Line { at, what })
 }
 
-/// The fields of a line, taken one by one; in the end none may be left.
+/// The fields of a line that have not been parsed yet. Any that are left at the end are unknown, and an error.
 struct Fields<'a> {
     fields: &'a Map<String, Value>,
     taken: Vec<&'static str>,
@@ -223,7 +223,7 @@ impl<'a> Fields<'a> {
             (Some(response), None, None, None) => {
                 response_from_json(response).map(Outcome::Ok).map_err(|wrong| wrong.inside("response"))
             }
-            // An error of availability claims only that nothing was done.
+            // An unrecognized message becomes `NoLeader`, from which checkers infer only that nothing was applied.
             (None, Some(text), None, None) => {
                 Ok(Outcome::Failed(Status::of_message(&text).unwrap_or(Status::NoLeader)))
             }

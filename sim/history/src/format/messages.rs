@@ -74,7 +74,7 @@ message! {
     }
 }
 
-/// A `oneof` whose cases are told apart by the name of the only field there is.
+/// Implements [`Json`] for a message with a `oneof`, as an object whose only field names the case.
 macro_rules! one_of {
     ($($type:ty, $field:ident: $union:path { $($variant:ident = $name:literal),* $(,)? })*) => {$(
         impl Json for $type {
@@ -94,7 +94,7 @@ macro_rules! one_of {
             fn from_json(value: &Value) -> Result<Self, JsonError> {
                 use $union as Union;
                 const NAMES: &[&str] = &[$($name),*];
-                // An operation without content is something that a client can send.
+                // A client can send an operation with no case set.
                 if fields(value)?.is_empty() {
                     return Ok(Self::default());
                 }
@@ -137,7 +137,8 @@ impl Json for pb::Compare {
         let result_name = CompareResult::try_from(*result).ok().map(|value| value.as_str_name());
         let target_name = CompareTarget::try_from(*target).ok().map(|value| value.as_str_name());
         let mut object = Map::new();
-        // Spelt out even if they are the defaults: a comparison reads badly without.
+        // These fields are written even if they have their default values, because a comparison is hard to read without
+        // them.
         object.insert("result".to_string(), enumeration(*result, result_name));
         object.insert("target".to_string(), enumeration(*target, target_name));
         object.insert("key".to_string(), key.to_json());
@@ -192,20 +193,20 @@ impl Json for pb::Compare {
     }
 }
 
-/// The calls that histories hold, with their messages in JSON. Others have a name, too, and no place in a file.
+/// Declares the RPCs that the format supports, and converts their messages to and from JSON.
 macro_rules! calls {
     ($($variant:ident = $name:literal),* $(,)?) => {
         /// The names of the RPCs that the history format supports.
         pub(super) const CALLS: &[&str] = &[$($name),*];
 
-        /// The request in JSON, if histories hold its call.
+        /// Converts a request to JSON. Returns `None` if the format does not support its RPC.
         #[allow(unreachable_patterns, reason = "a new call of the table comes here when it is recorded")]
         pub(super) fn request_to_json(request: &Request) -> Option<Value> {
             let message = match request { $(Request::$variant(message) => message.to_json(),)* _ => return None };
             Some(Value::Object(Map::from_iter([(request.name().to_string(), message)])))
         }
 
-        /// The response in JSON, if histories hold its call.
+        /// Converts a response to JSON. Returns `None` if the format does not support its RPC.
         #[allow(unreachable_patterns, reason = "a new call of the table comes here when it is recorded")]
         pub(super) fn response_to_json(response: &Response) -> Option<Value> {
             let message = match response { $(Response::$variant(message) => message.to_json(),)* _ => return None };

@@ -98,10 +98,10 @@ struct Validator {
     used_watchers: Numbers,
 }
 
-/// A set of numbers that nearly always come one after the other.
+/// A set of mostly consecutive numbers, stored as intervals.
 #[derive(Debug, Default)]
 struct Numbers {
-    /// The first and the last of each run.
+    /// The first and the last number of each interval.
     runs: BTreeMap<u64, u64>,
 }
 

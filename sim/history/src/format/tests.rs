@@ -23,7 +23,7 @@ fn written(header: &Header, lines: &[Line]) -> String {
     String::from_utf8(writer.end().expect("memory takes it")).expect("JSON is text")
 }
 
-/// What is wrong with these lines behind a right first one.
+/// Returns the error for a history that has these lines after a valid header.
 fn refused(lines: &[&str]) -> String {
     read(&format!("{FIRST}{}", lines.join("\n"))).expect_err("it is wrong").to_string()
 }

@@ -30,14 +30,14 @@ pub(crate) struct Dialect {
 
 const TYPES: [&str; 4] = ["invoke", "ok", "fail", "info"];
 
-/// `:process`, `:type`, `:f`, `:value` and `:key`.
+/// The fields `:process`, `:type`, `:f`, `:value` and `:key` of a history entry.
 type Entry<'a> = [Edn<'a>; 5];
 
 pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
     let (mut history, mut open) = (History::default(), BTreeMap::new());
     let mut unknown = Vec::new();
     entries(text, &mut |line, entry| {
-        // The others are the nemesis.
+        // An entry whose process is not a number belongs to the nemesis, and is skipped.
         let Edn::Int(process) = entry[0] else { return Ok(()) };
         let kind = TYPES
             .iter()
@@ -174,7 +174,7 @@ impl Dialect {
             };
             return Some(list(value)?.iter().map(one).collect::<Option<Vec<_>>>()?.concat());
         }
-        // Independent keys are `[key value]`, and the value of Jepsen's test of etcd is `[version value]`.
+        // Tests with independent keys write `[key value]`. In Jepsen's etcd test, that value is `[version value]`.
         let pair = |value| list(value).filter(|it| it.len() == 2 && (word(f) != "cas" || list(&it[1]).is_some()));
         let Some([key, value]) = pair(value).filter(|_| *key == Edn::Nil) else {
             return self.on_key(key, word(f), value, is_ok);

@@ -62,7 +62,7 @@ fn header(resp: &Value) -> Option<pb::ResponseHeader> {
 }
 
 fn kv(it: &Value) -> KeyValue {
-    // Long values stand as their FNV-1a, but not in what a transaction puts.
+    // A report replaces long values by their FNV-1a hash, except in a transaction's puts. Hash those here.
     let fnv = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(16_777_619);
     let value = match (number(&it["Value"]["Hash"]), text(&it["Value"]["Value"])) {
         (0, value) if value.len() < 20 => value,
@@ -147,7 +147,7 @@ fn operation(it: &Value, op: u64) -> Option<Vec<(u64, HistoryEvent)>> {
 fn watch(it: &Value, watcher: u64) -> Option<Vec<(u64, HistoryEvent)>> {
     let (asked, watcher) = (&it["Request"], WatcherId(watcher));
     let (key, start_revision) = (text(&asked["Key"]), number(&asked["Revision"]));
-    // No text ends with the last byte there is.
+    // Keys are UTF-8, which has no byte 0xff, so the increment cannot overflow.
     let behind = key.split_last().map_or(vec![0], |(last, first)| [first, &[last + 1]].concat());
     let range_end = if asked["WithPrefix"] == true { behind.into() } else { Bytes::new() };
     let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };

@@ -24,7 +24,7 @@ use self::search::{Call, Found};
 /// The parts of a history that could not be checked: a description of each kind, and how often it occurred.
 pub type Unchecked = BTreeMap<&'static str, u64>;
 
-/// What an operation did and saw, key by key. One that did nothing is left out.
+/// The reads and writes of one operation, key by key. Operations without any are omitted.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub number: u64,

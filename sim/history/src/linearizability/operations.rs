@@ -113,7 +113,7 @@ fn guards(call: &Invocation<'_>) -> Steps {
 fn conditions(txn: &TxnRequest, hold: bool) -> Steps {
     use {CompareResult as Is, CompareTarget as Of, TargetUnion as With};
     let one = |compare: &Compare| {
-        // What is so if the two are equal.
+        // What an equality would mean: that `fact` is true or false, as `is_so` says.
         let (fact, is_so) = match (compare.target(), compare.target_union.clone()) {
             (Of::Version, None | Some(With::Version(0)))
             | (Of::Create, None | Some(With::CreateRevision(0)))
@@ -130,7 +130,7 @@ fn conditions(txn: &TxnRequest, hold: bool) -> Steps {
         };
         compare.range_end.is_empty().then(|| (compare.key.clone(), Step::Finds(fact, is_so == are_equal)))
     };
-    // Of several, nobody knows which one failed.
+    // If several comparisons failed as a whole, it is unknown which one was false.
     txn.compare.iter().filter(|_| hold || txn.compare.len() == 1).filter_map(one).collect()
 }
 

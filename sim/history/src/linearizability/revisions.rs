@@ -28,7 +28,7 @@ struct Claims {
     floors: BTreeMap<u64, Revision>,
     owners: BTreeMap<Revision, u64>,
     written: BTreeSet<(Bytes, Bytes)>,
-    /// With the value, unless nobody told it.
+    /// The key changes that clients have seen, each with its value if that is known.
     changes: BTreeMap<Change, Bytes>,
 }
 
@@ -160,9 +160,9 @@ fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
 
 struct Watcher<'a> {
     request: &'a WatchCreateRequest,
-    /// The first revision that it has still to get; 0 if nobody knows.
+    /// The first revision that the watcher has yet to receive, or 0 if that is unknown.
     next: Revision,
-    /// What came in fragments.
+    /// The events that it has received in the fragments of an incomplete response.
     got: Vec<Change>,
 }
 
@@ -182,7 +182,7 @@ impl Watcher<'_> {
             self.next = 0;
             return Ok(());
         }
-        // Filters have the numbers of the types of events that they leave out.
+        // A filter has the same number as the event type that it excludes.
         let wants = |(_, kind, of): &Change| !filters.contains(kind) && KeyRange::new(key, range_end).contains(of);
         let said = |(revision, _, key): &Change| format!("the event of {} in revision {revision}", shown(key));
         let is_late =

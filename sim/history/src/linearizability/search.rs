@@ -17,7 +17,7 @@ use super::register::{Held, Step, Values, shown};
 /// The work limit of a search, in addition to 100 units per operation. It bounds time and memory.
 const WORK_MAX: usize = 3_000_000;
 
-/// An operation, as far as it concerns the key.
+/// The steps of one operation on the key that is being checked.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub number: u64,
@@ -40,7 +40,7 @@ struct State {
     /// The indexes of later calls that are already linearized, sorted.
     placed: Vec<usize>,
     key: Option<Held>,
-    /// The last write was of unknown outcome, and nobody has seen it yet.
+    /// Whether the last write has an unknown outcome, and no read has observed it yet.
     is_unseen: bool,
 }
 
@@ -79,7 +79,7 @@ impl Search {
         for call in calls.extract_if(.., |call| call.returned.is_none()) {
             stocks.entry(call.steps).or_default().push(call.invoked);
         }
-        // What can be used in fewer states is spent first.
+        // Conditional writes come before blind ones, because they apply in fewer states.
         let mut stocks: Vec<_> = stocks.into_iter().filter(|(steps, _)| !steps.iter().all(Step::is_read)).collect();
         stocks.sort_by_key(|(steps, _)| steps[0].is_blind());
         let mut open = vec![Vec::new(); calls.len()];
@@ -148,7 +148,8 @@ impl Search {
     fn go(&self, key: Option<Held>, stocks_end: bool) -> Found {
         let first = self.settled(State { next: 0, placed: Vec::new(), key, is_unseen: false });
         let mut visited: HashMap<State, Vec<Spent>> = HashMap::new();
-        // Stocks are touched only when nothing goes on without them, and then as late in the history as can be.
+        // `free` has the states that can go on without a write of unknown outcome. Only when it is empty is such a
+        // write tried, on the states in `dear` that got furthest in the history.
         let (mut free, mut dear) = (vec![(first, Spent::default())], BTreeMap::<_, Vec<(State, Spent)>>::new());
         let mut work = 0;
         while work < WORK_MAX + 100 * self.calls.len() {
@@ -212,7 +213,7 @@ mod tests {
     use super::super::Fact;
     use super::*;
 
-    /// Tries all orders, on plain strings.
+    /// Returns whether `calls` are linearizable, by trying all orders. It is the reference for the real search.
     fn has_order(calls: &[Call], key: Option<Vec<u8>>) -> bool {
         let step = |key: Option<Vec<u8>>, step: &Step| match step {
             Step::Finds(Fact::Value(value), is_so) => ((key.as_deref() == Some(value)) == *is_so).then_some(key),

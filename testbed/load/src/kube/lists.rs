@@ -23,7 +23,7 @@ impl Pages {
         keys.sort_unstable();
         let all = keys.len().div_ceil(PAGE_KEYS);
         let read = sample.map_or(all, |sample| all.min(sample as usize));
-        // The middle page of each part, because etcd's cost of a page is linear in the keys that follow it.
+        // Sample the middle page of each part, because in etcd the cost of a page is linear in the keys that follow it.
         let firsts = (0..read).map(|part| (2 * part + 1) * all / (2 * read) * PAGE_KEYS);
         let starts = firsts.map(|first| (keys[first].clone(), keys.len() - first)).collect();
         Pages { starts, share: read as f64 / all as f64 }

@@ -18,7 +18,7 @@ const CREATED_BYTES: usize = 10_000;
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 enum Values {
-    /// One template per deployment. A twentieth of an object is its own, and each update changes its status.
+    /// One template per deployment. A twentieth of each object is unique, and each update changes its status.
     Templated(Vec<Vec<u8>>),
     Random(usize),
     Dumped(Vec<dump::Object>),
@@ -64,7 +64,7 @@ impl Values {
             }
             Values::Dumped(objects) => {
                 let versions = &objects[object as usize % objects.len()].versions;
-                // A fill and one update end on the newest version.
+                // Start at the second newest version, so that a fill followed by one update ends on the newest.
                 let mut value =
                     versions[(versions.len().saturating_sub(2) + version as usize) % versions.len()].to_vec();
                 let copy = object / objects.len() as u64;

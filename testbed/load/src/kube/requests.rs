@@ -30,7 +30,7 @@ pub fn get(key: impl Into<Bytes>) -> pb::RangeRequest {
 
 pub fn prefix_range(prefix: &str) -> pb::RangeRequest {
     let (key, end) = match prefix.as_bytes().split_last() {
-        // UTF-8 has no byte 0xff.
+        // UTF-8 has no byte 0xff, so the increment cannot overflow.
         Some((last, start)) => (prefix.into(), [start, &[last + 1]].concat()),
         None => (vec![0], vec![0]),
     };

@@ -42,14 +42,14 @@ const WATCH: u8 = 11;
 const FAULT: u8 = 16;
 const PROGRAM: u8 = 40;
 
-/// The operations and clients that stand for the work of a service are numbered from here on.
+/// The first operation and client ID for the requests that the Lock and Election services make on behalf of clients.
 const FIRST_DELEGATED: u32 = 1 << 31;
 
 pub(crate) struct Checkers<'a> {
     record: Record<'a>,
-    /// `None` once the history has ended, and with a user's program.
+    /// Checks the clients' history. `None` once the history has ended, and if the client is a user's program.
     history: Option<StreamingChecker>,
-    /// Only with a user's program.
+    /// Finds typical mistakes of clients. `None` unless the client is a user's program.
     mistakes: Option<Mistakes>,
     /// The mistakes that the program has made.
     pub warnings: Vec<String>,
@@ -75,13 +75,13 @@ pub(crate) struct Checkers<'a> {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The ID in the header of the history. An added member gets its real ID only later.
+    /// The ID that stands for this member in the history's header, because an added member gets its real ID only later.
     alias: u64,
     id: NodeId,
     started_at: Nanos,
     /// When another node last received a frame from this one.
     heard_at: Option<Nanos>,
-    /// When it was last the only voter. `Nanos::MAX` while it is.
+    /// The last time at which the member was the only voter, or `Nanos::MAX` while it is.
     alone_until: Option<Nanos>,
 }
 
@@ -149,7 +149,7 @@ impl<'a> Checkers<'a> {
 
     fn warn(&mut self, now: Nanos) -> Result<(), Violation> {
         for warning in self.mistakes.as_mut().map(|mistakes| mistakes.take_found(now)).unwrap_or_default() {
-            // Without the pending log lines, so that the text starts with the prefix.
+            // Leave out the pending log lines, so that the event's text starts with `WARNING`.
             self.record.begin(now, PROGRAM, None);
             self.record.say(|| format!("{WARNING}{warning}"));
             self.warnings.push(warning);
@@ -262,7 +262,7 @@ impl<'a> Checkers<'a> {
         let is_alone =
             view.members().all(|other| other.is_learner || other.id == status.member.0) && view.applied().0 > 0;
         member.alone_until = if is_alone { Some(Nanos::MAX) } else { member.alone_until.map(|until| until.min(now)) };
-        // A node reports no ID while it loads or after it halts, but its votes still need a name.
+        // A node reports no ID while it loads or after it halts. Keep the previous one, to name its votes.
         if status.member != NodeId(0) {
             member.id = status.member;
         }

@@ -21,7 +21,7 @@ pub(super) fn noise(draw: u64, bytes: usize) -> Bytes {
 
 /// Large values that are written over one protocol come back unchanged over another, from any member.
 pub(super) async fn large_values(drill: &Drill) -> DrillResult {
-    // A value that takes many round trips would hold up the heartbeats behind it.
+    // A value that takes many round trips to send would delay the Raft heartbeats queued behind it.
     let bytes_max = (512 << drill.pick(0, 11)).min(8 * drill.world.settings.socket_buffer_bytes).min(300 << 10);
     let (writer, reader) = (drill.session(1).await?, drill.session_anywhere(2).await?);
     let mut written = Vec::new();

@@ -64,7 +64,7 @@ macro_rules! drills {
     };
 }
 
-/// Each drill with its coverage mark. Those that restart a member come last, because a restart ends its leaks.
+/// Each drill with its coverage mark. Those that restart a member come last, because a restart would hide leaks.
 const DRILLS: &[(&str, Body)] = drills![
     messages::large_values,
     messages::size_limits,
@@ -95,7 +95,7 @@ const DRILLS: &[(&str, Body)] = drills![
     peers::new_url,
 ];
 
-/// Why an attempt at a drill has not passed.
+/// Why an attempt at a drill did not pass.
 enum DrillError {
     /// The run lacks what the drill needs.
     Skipped,
@@ -121,7 +121,7 @@ fn skip_unless(applies: bool) -> DrillResult {
     if applies { Ok(()) } else { Err(DrillError::Skipped) }
 }
 
-/// Fails the attempt if something that it needed has not happened.
+/// Fails the attempt, so that it is retried, if `result` is `None`.
 fn or_retry<T>(result: Option<T>, what: &str) -> DrillResult<T> {
     result.ok_or_else(|| DrillError::Failed(format!("{what} fails")))
 }
@@ -133,7 +133,7 @@ struct Drill {
     /// The voter that is drilled. All attempts have the same one, and the same `draw`.
     machine: MachineId,
     draw: u64,
-    /// The keys and users of this attempt begin with it. The guest may read the keys.
+    /// The prefix of this attempt's keys and user names. The guest user may read these keys.
     prefix: String,
 }
 
@@ -190,7 +190,7 @@ impl Drill {
         Ok(())
     }
 
-    /// Returns the drill's choice number `n`, below `bound`.
+    /// Returns the drill's random choice number `n`, in `0..bound`.
     fn pick(&self, n: u64, bound: usize) -> usize {
         below(nth(self.draw, n), bound as u64) as usize
     }
@@ -227,7 +227,7 @@ impl Drill {
         self.world.members().into_iter().filter(|other| *other != self.machine).collect()
     }
 
-    /// Connects to the drilled member as root, with the protocol of choice number `n`.
+    /// Connects to the drilled member as root. The random choice number `n` selects the protocol.
     async fn session(&self, n: u64) -> DrillResult<Session<'_>> {
         Ok(self.clients.session(self.machine, Protocol::draw(nth(self.draw, n))).await?)
     }

@@ -32,8 +32,8 @@ impl Drill {
     }
 }
 
-/// A member without a leader fails the calls that require one, keeps deadlines and other streams, and says that it is
-/// not ready. All that ends when it has a leader again.
+/// A member without a leader fails the calls that require one and reports that it is not ready, but still enforces
+/// deadlines and keeps other streams open. It recovers when it has a leader again.
 pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
     skip_unless(voters(&drill.world).len() > 1)?;
     let (plain, mut demanding) = (drill.session(0).await?, drill.session(1).await?);
@@ -56,7 +56,7 @@ pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
 }
 
 async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) -> DrillResult {
-    // It takes up to two election timeouts to notice, and three more until the leader counts as lost.
+    // The member takes up to two election timeouts to drop its leader, and three more to end such streams.
     let (began, timeout) = (drill.world.now(), drill.true_time(drill.machine, drill.election_timeout()));
     let end = within(6 * timeout + SECOND, watch.finish()).await;
     let is_cut_off = matches!(&end, Some(Err(end)) if end.is(Status::NoLeader));

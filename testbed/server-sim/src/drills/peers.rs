@@ -24,7 +24,7 @@ impl Drill {
     }
 }
 
-/// A member turns away a dialler that belongs to another cluster, wants another member, or was removed.
+/// A member rejects the handshake of a peer that belongs to another cluster, addresses another member, or was removed.
 pub(super) async fn handshakes(drill: &Drill) -> DrillResult {
     let (view, own) = (drill.view(), drill.member_id()?);
     let (cluster, peer) = (view.cluster_id().0, view.members().map(|it| it.id).find(|id| *id != own).unwrap_or(7));
@@ -61,7 +61,7 @@ pub(super) async fn delivery(drill: &Drill) -> DrillResult {
 pub(super) async fn new_learner(drill: &Drill) -> DrillResult {
     let healthy_after = |it: MachineId| drill.true_time(it, nanos(drill.world.plan.nodes[it].healthy_after));
     let wait_ns = drill.world.members().into_iter().map(healthy_after).max().unwrap_or(0);
-    // Repeated attempts outlast a shorter time.
+    // A shorter wait is covered by the retries of the drill.
     if wait_ns > 2 * RETRY_INTERVAL {
         sleep(wait_ns).await;
     }
@@ -98,7 +98,7 @@ pub(super) async fn new_url(drill: &Drill) -> DrillResult {
     let url = format!("{}://{}:{MOVED_PEER_PORT}", world.settings.scheme(), host_name(machine));
     if peer_url(world, machine) != url {
         drill.client().await?.member_update(drill.member_id()?, [url.clone()]).await?;
-        // Behind the firewall, it could not tell a peer that lags.
+        // Wait until all members have the new URL. Behind the firewall, this one could not dial a peer that lags.
         let knows = |it| world.lock().machines[it].view.members().any(|member| member.peer_ur_ls == [&url[..]]);
         drill
             .wait(10 * SECOND, "a member does not apply the update", || world.members().into_iter().all(knows))

@@ -35,8 +35,8 @@ pub(super) fn watch_keys(drill: &Drill, watch_id: i64) -> pb::WatchRequest {
     watch_request(RequestUnion::CreateRequest(create))
 }
 
-/// Many watchers share a stream whose client reads late. Each gets all its events, unless it was canceled. A client may
-/// close its side of the stream.
+/// Many watchers share a stream whose client is slow to read. Each gets all its events unless it was canceled, even if
+/// the client half-closes the stream.
 pub(super) async fn watchers(drill: &Drill) -> DrillResult {
     let (count, writer) = (2 + drill.pick(0, 24) as i64, drill.session_anywhere(1).await?);
     let mut call = drill.session(2).await?.open(WATCH).await?;
@@ -83,7 +83,7 @@ async fn receive_all(drill: &Drill, call: &mut Call, mut expected: BTreeMap<i64,
         ensure!(!response.events.is_empty() && (id % 2 == 0 || !response.fragment), "watcher {id} gets {response:?}");
         for event @ mvccpb::Event { kv, prev_kv, .. } in &response.events {
             let (kv, previous) = (kv.clone().unwrap_or_default(), prev_kv.as_ref().map(|kv| kv.value.clone()));
-            // A compaction may have taken the previous value.
+            // The previous value may be missing because auto-compaction has removed it.
             let previous =
                 previous.or(changes.first().filter(|_| drill.world.compacts_itself()).and_then(|it| it.4.clone()));
             let change = (event.r#type(), kv.key, kv.value, kv.mod_revision, previous);
@@ -145,13 +145,13 @@ pub(super) async fn abandoned_calls(drill: &Drill) -> DrillResult {
 
 /// A backup has the history, leases, users and roles of its member.
 pub(super) async fn backup(drill: &Drill) -> DrillResult {
-    // The disaster needs backups from the time of the faults, too.
+    // Sometimes keep the earlier backup, so that disaster recovery also restores backups taken during faults.
     let (earlier, before) = (drill.clients.last_backup.take(), drill.view());
     let taken = streams::backup(&drill.clients, drill.machine, nth(drill.draw, drill.world.now())).await;
     let file = drill.clients.last_backup.borrow().clone();
     drill.clients.last_backup.replace(earlier.filter(|_| drill.flip(0)).or(file.clone()));
     let restored = restored_view(&or_retry(taken.and(file), "a backup")?).map_err(DrillError::Wrong)?;
-    // Leases expire, and auto-compaction continues.
+    // Skip the comparison if a lease expiry or an auto-compaction has changed the store meanwhile.
     skip_unless(compare_restored(&before, &drill.view()).is_ok())?;
     compare_restored(&before, &restored).map_err(DrillError::Wrong)
 }

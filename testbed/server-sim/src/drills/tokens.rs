@@ -38,7 +38,7 @@ const FORBIDDEN: [Method; 14] = [
     ("v3electionpb.Election/Observe", ""),
 ];
 
-/// Checks that the result of a call by `who` is a refusal of the caller.
+/// Checks that a call by `who` failed with an authentication or permission error.
 fn refused<T>(result: Result<T, End>, who: &str) -> DrillResult {
     let Err(end) = result else { return Err(DrillError::Wrong(format!("{who} is served"))) };
     let is_refusal =
@@ -58,12 +58,12 @@ impl Drill {
         Ok(self.prefix.clone())
     }
 
-    /// Reads the drill's keys, which the guest may.
+    /// Reads the drill's keys, which the guest user is permitted to do.
     async fn read(&self, session: &Session<'_>) -> Result<(), End> {
         session.unary::<pb::RangeResponse>(RANGE, &self.keys()).await.map(drop)
     }
 
-    /// Returns a session that presents a token, in the way of choice number `n`.
+    /// Returns a session that sends `token`. The random choice number `n` selects the header that carries it.
     fn presenting<'a>(&self, session: &Session<'a>, token: &str, n: u64) -> Session<'a> {
         session.with(match (self.pick(n, 5), session.protocol) {
             (0, _) => vec![("authorization", format!("Bearer {token}"))],
@@ -97,7 +97,7 @@ pub(super) async fn passwords(drill: &Drill) -> DrillResult {
     Ok(session.log_in(&user, "new").await.map(drop)?)
 }
 
-/// A token works at once at every member, and nothing that resembles it does. It ends when the contract says so.
+/// A token is valid on every member at once, and forgeries of it are not. It becomes invalid as the contract specifies.
 pub(super) async fn credentials(drill: &Drill) -> DrillResult {
     let (user, session) = (drill.add_user("secret").await?, drill.session(0).await?);
     let token = drill.session_anywhere(1).await?.log_in(&user, "secret").await?;
@@ -125,7 +125,7 @@ pub(super) async fn credentials(drill: &Drill) -> DrillResult {
         }
         2 => root.user_revoke_role(&user, GUEST).await.map(|_| "the revocation of its role")?,
         _ => {
-            // A simple token may last a third longer, and needs an entry to expire.
+            // A simple token may outlast its TTL by a third, and expires only when a log entry says so.
             let ttl = token_ttl_s(&drill.world) * SECOND;
             sleep(if drill.world.settings.has_jwt { ttl } else { 2 * ttl + 8 * SECOND }).await;
             "its TTL"

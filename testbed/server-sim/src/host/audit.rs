@@ -16,7 +16,7 @@ use detcd_sim::history::Nanos;
 use super::process::Process;
 use super::volume::{Volume, parent};
 
-/// Far more frames than the queues and sockets of a cluster hold.
+/// The size of one generation of remembered frames: far more than the queues and sockets of a cluster hold.
 const FRAMES_MAX: usize = 1 << 20;
 
 /// What the running node expects of its disk. The node learns of a completion late, so an expectation is dropped as
@@ -37,7 +37,7 @@ pub(crate) struct DiskAudit {
 #[derive(Default)]
 pub(crate) struct FrameAudit {
     sent: BTreeMap<(NodeId, NodeId, u128), Option<Nanos>>,
-    /// The frames before the last `FRAMES_MAX`. Still older ones are forgotten.
+    /// The previous generation of `sent`, which is replaced after every `FRAMES_MAX` frames.
     earlier: BTreeMap<(NodeId, NodeId, u128), Option<Nanos>>,
 }
 
@@ -144,7 +144,7 @@ impl DiskAudit {
 }
 
 impl Process {
-    /// Records the frames and disk actions of a step. A run with a user's program may be too long for that.
+    /// Records the frames and disk actions of a step, except in runs with a user's program, which may be too long.
     pub(super) fn audit_effects(&self, member: NodeId, effects: &[Effect]) {
         for effect in effects.iter().filter(|_| !self.world.settings.is_for_program) {
             match effect {

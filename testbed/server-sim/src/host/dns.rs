@@ -15,7 +15,8 @@ use crate::world::host_name;
 const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
 
 impl Process {
-    /// Charges the time of a lookup. Returns the draw of an active `wrong-dns` fault.
+    /// Adds the latency of a lookup to the running task's call. Returns the draw of an active `wrong-dns` fault, if
+    /// any.
     fn look_up(&self) -> Option<u64> {
         let now = self.world.now();
         self.on_machine(|machine| {

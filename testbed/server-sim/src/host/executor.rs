@@ -35,14 +35,14 @@ struct Task {
     lineage: Lineage,
 }
 
-/// What a task has to do with clients. The `leaks` checker counts those that work for one.
+/// How a task relates to client connections. The `leaks` checker counts the tasks that work for a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Lineage {
     #[default]
     Unrelated,
-    /// It has accepted a client connection.
+    /// The task has accepted a client connection.
     Acceptor,
-    /// It descends from an acceptor.
+    /// The task was spawned by an acceptor, or by one of its descendants.
     ForClient,
 }
 
@@ -125,7 +125,7 @@ impl Executor {
         self.world.scheduler.lock().lineage = task.lineage;
         let mut poll = || task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         let is_done = match &task.process {
-            // The panic hook has reported a panic.
+            // A task that panics just ends, because the panic hook has already reported the violation.
             Some(process) => process.enter(|| catch_unwind(AssertUnwindSafe(poll)).unwrap_or(true)),
             None => poll(),
         };
@@ -189,7 +189,7 @@ impl Drop for Executor {
             self.remove(id);
             self.adopt(Lineage::Unrelated);
         }
-        // Sockets keep wakers, which keep futures of the server, which keep the world.
+        // Break a reference cycle: the world's sockets hold wakers, which hold server futures, which hold the world.
         let wakers = self.world.lock().tcp.take_wakers();
         drop(wakers);
     }

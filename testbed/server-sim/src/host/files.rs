@@ -71,7 +71,7 @@ impl FileSystem for Process {
             (None, OpenMode::Read | OpenMode::Write) => return Err(ErrorKind::NotFound.into()),
             (None, _) => self.create(&name)?,
             (Some(_), OpenMode::CreateNew) => return Err(ErrorKind::AlreadyExists.into()),
-            // The disk cannot shorten a file.
+            // The simulated disk cannot truncate a file, so replace it.
             (Some(_), OpenMode::Truncate) => self.unlink(&name).and_then(|()| self.create(&name))?,
             (Some(_), _) => {}
         }

@@ -8,7 +8,7 @@ use detcd_sim::prng::{below, nth};
 use super::process::Process;
 use crate::world::World;
 
-/// One percent of the limit. No simulated store comes near it.
+/// One percent of the memory limit, in KiB. It is far more than any simulated store uses.
 const PERCENT_KIB: u64 = 1 << 20;
 pub(crate) const LIMIT_BYTES: u64 = (100 * PERCENT_KIB) << 10;
 
@@ -29,7 +29,7 @@ impl MemoryLimit {
 }
 
 impl Process {
-    /// Returns the contents of one of these files. The page cache always fills the rest of a cgroup.
+    /// Returns the contents of a file in `/proc` or `/sys`. The page cache always fills a cgroup's remaining memory.
     pub(super) fn kernel_file(&self, path: &Path) -> Option<String> {
         use MemoryLimit::{CgroupV1, CgroupV2, Physical};
         if self.world.settings.is_for_program {

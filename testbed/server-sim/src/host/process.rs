@@ -152,7 +152,7 @@ impl Environment for Process {
     fn blocked(&self) -> BoxFuture<'static, ()> {
         let (draw, process) = (self.world.draw(Stream::Blocking), self.arc());
         let call = self.on_machine(|machine| machine.volume.take_call()).unwrap_or_default();
-        // Without a system call, the thread has computed something.
+        // Blocking work that made no system call was computation, which sometimes takes a few milliseconds.
         let computing_ns = if permille(draw, 200) { below(nth(draw, 0), 5 * MS) } else { 0 };
         Box::pin(async move {
             sleep(if call.takes_ns > 0 { call.takes_ns } else { computing_ns }).await;

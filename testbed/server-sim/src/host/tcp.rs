@@ -43,7 +43,7 @@ pub(crate) struct Tcp {
     pub(super) listeners: BTreeMap<(MachineId, u16), Backlog>,
     /// The active faults that break connections, each with its machine.
     pub traps: Vec<(MachineId, Episode)>,
-    /// When each end has something to transmit or to time out.
+    /// For each connection end, the time of its next transmission or timeout.
     timers: BTreeSet<(Nanos, EndId)>,
     /// The task that handles the timers.
     pub(super) pump: Option<Waker>,
@@ -56,9 +56,9 @@ pub(crate) struct Tcp {
 #[derive(Debug, Default)]
 pub(crate) struct Interface {
     pub is_powered: bool,
-    /// How often the address has changed.
+    /// How often the machine's IP address has changed.
     pub moves: u8,
-    /// How many faults cut off the clients.
+    /// The number of active faults that cut the machine off from the clients.
     pub client_cuts: u32,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Backlog {
 pub(crate) struct Connection {
     pub ends: [End; 2],
     pub port: u16,
-    /// All packets are dropped.
+    /// Whether all packets of the connection are dropped.
     pub has_vanished: bool,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct End {
     unacknowledged_bytes: usize,
     retries: u32,
     stalled_until: Nanos,
-    /// The fault that strikes after so many more bytes have been written.
+    /// A connection fault, with the number of bytes that may still be written before it strikes.
     trap: Option<(usize, Episode)>,
 }
 
@@ -312,7 +312,7 @@ impl Tcp {
         }
     }
 
-    /// Ends all connections of the clients' host. If it `crashes`, the members are not told.
+    /// Ends all connections of the clients' host. If it `crashes`, the members receive no FIN or RST.
     pub fn close_clients(&mut self, crashes: bool, now: Nanos) {
         let own = self.connections.iter().filter(|(_, connection)| connection.ends[0].site.is_none());
         for number in own.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -387,7 +387,8 @@ impl Connection {
         }
     }
 
-    /// Delivers the segments of one side that are due. Returns when to go on, and whether the other side must reset.
+    /// Delivers the segments of one side that are due. Returns the time of its next transmission, and whether the other
+    /// side answers with a reset.
     fn transmit(
         &mut self,
         side: usize,
@@ -426,7 +427,7 @@ impl Connection {
                     return (sender.unacknowledged.front().map(|_| now + RTO), true);
                 }
                 (Payload::Fin, _) => receiver.has_eof = true,
-                // Retransmissions have delayed it beyond the end of its fault.
+                // Retransmissions have delayed the trigger until after the fault's end, so it has no effect.
                 (Payload::Trap(fault), _) if fault.end < now => {}
                 (Payload::Trap(fault), _) => match fault.kind {
                     FaultKind::ConnectionStall => sender.stalled_until = fault.end,

@@ -95,7 +95,7 @@ impl Volume {
         self.complete(call.fsync);
     }
 
-    /// Closes all files, and with a draw, simulates a power loss.
+    /// Closes all files. If `power_loss` has a random number, also simulates a power loss with it.
     pub fn release(&mut self, power_loss: Option<u64>) {
         self.return_from_call();
         (self.handles, self.interrupt) = (BTreeMap::new(), None);
@@ -152,7 +152,7 @@ impl Volume {
         if exists(name) { Some(FileKind::File) } else { is_dir().then_some(FileKind::Dir) }
     }
 
-    /// Each directory in the root is a file system of its own.
+    /// Returns the metadata of a file. Each top-level directory counts as a file system of its own.
     pub(super) fn metadata(&self, name: &str) -> io::Result<Metadata> {
         let number = |text: &str| Digest::of(text.as_bytes()).0 as u64;
         Ok(Metadata {

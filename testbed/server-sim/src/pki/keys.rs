@@ -37,7 +37,7 @@ pub(crate) struct Key {
     pub der: PrivateKeyDer<'static>,
 }
 
-/// ring would draw real entropy for ECDSA signatures.
+/// Signs with ring, or with a deterministic ECDSA implementation, because ring's ECDSA draws real entropy.
 enum Signer {
     Ring(Box<KeyPair>),
     P256(p256::ecdsa::SigningKey),

@@ -26,7 +26,7 @@ use crate::world::{EPOCH, SECOND, World};
 
 /// The address of the clients' host.
 pub(crate) const CLIENT_HOST: &str = "10.1.0.1";
-/// The end of a certificate that outlasts every run.
+/// An expiry time that is after the end of every run.
 const FOREVER: Nanos = 365 * 86_400 * SECOND;
 /// The serial number that the CRL lists.
 const REVOKED: u8 = 200;
@@ -71,7 +71,7 @@ pub(crate) enum Defect {
     /// It is only for servers. Its holder could still accept peer connections.
     ServerOnly,
     UnknownCriticalExtension,
-    /// It also has a name that the intermediate CA excludes.
+    /// It also has a name that the name constraints of the intermediate CA exclude.
     ExcludedName,
     /// It also has a name outside the zone of the intermediate CA.
     ForeignName,
@@ -233,7 +233,7 @@ impl Authority {
         roots.add(self.root.der().clone()).expect("a CA certificate");
         #[expect(deprecated, reason = "the server uses the same provider")]
         let mut provider = rustls::crypto::ring::default_provider();
-        // The other groups would take most of the CPU time of a run.
+        // Offer only X25519, because the other key exchange groups would take most of the CPU time of a run.
         provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
         let keys = provider.key_provider;
         let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock(Arc::clone(world))));

@@ -152,9 +152,9 @@ struct WatchStream {
 
 #[derive(Default)]
 struct Watchers {
-    /// Each of these gets one `created` response, in order.
+    /// The watchers whose `created` responses are outstanding. Those arrive in the order of the requests.
     requested: VecDeque<WatcherId>,
-    /// By their ID within the stream.
+    /// The created watchers, by their watch ID within the stream.
     created: BTreeMap<i64, WatcherId>,
 }
 

@@ -40,7 +40,7 @@ impl Interrupt {
 
 pub(super) fn start(command: &[OsString], variables: &[(&str, String)]) -> Result<Child, UsageError> {
     let mut process = Command::new(&command[0]);
-    // In a group of its own, its children can be stopped with it. But then it could not read from the terminal.
+    // In its own process group, the command can be stopped with its children. But it could not read a terminal.
     if !std::io::stdin().is_terminal() {
         process.process_group(0);
     }

@@ -33,7 +33,7 @@ use crate::run::{Simulation, paused_runtime};
 use crate::settings::Settings;
 use crate::world::{MS, sleep};
 
-/// A report has the last so many events of a run.
+/// The maximum number of events in a report. Earlier ones are dropped.
 const EVENTS_MAX: usize = 300_000;
 
 /// Runs the subcommand on the process's command line.

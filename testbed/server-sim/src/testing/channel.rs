@@ -30,7 +30,8 @@ pub(super) struct Dialler {
 struct Balancer {
     dialler: Dialler,
     changes: Receiver<Change<Uri, Endpoint>>,
-    /// Each endpoint's channel, and a token that its connector and each dial in progress hold.
+    /// Each endpoint's channel, and a reference count that shows whether a dial is in progress: the connector holds one
+    /// reference, and each dial another.
     channels: BTreeMap<String, (transport::Channel, Weak<()>)>,
 }
 

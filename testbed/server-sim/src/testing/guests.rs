@@ -41,7 +41,7 @@ pub(super) struct Guests {
 
 pub(super) struct Guest {
     pub name: String,
-    /// A new one for each start.
+    /// The guest's client ID, which changes with each start.
     pub client: Cell<ClientId>,
     pub finished: CancellationToken,
     pub paused_until: Cell<Nanos>,
@@ -54,7 +54,7 @@ pub(super) struct Guest {
 struct Instance {
     tasks: LocalSet,
     runtime: Runtime,
-    /// The time up to which its clock has advanced.
+    /// The virtual time up to which the guest's paused clock has been advanced.
     clock: Nanos,
 }
 

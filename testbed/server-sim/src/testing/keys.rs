@@ -53,12 +53,12 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
-    /// Passes those of all `revisions` that are new to the checkers.
+    /// Calls the checkers for each of `revisions` that they have not seen yet.
     pub fn check(&self, revisions: &[Arc<[Event]>]) {
         let keys = &mut *self.keys.borrow_mut();
         for events in &revisions[keys.revisions..] {
             keys.apply(events);
-            // The panic hook reports a panic.
+            // The panic hook has already reported a checker's panic as a violation.
             let _ = catch_unwind(AssertUnwindSafe(|| self.checkers.borrow_mut().iter_mut().for_each(|it| it(keys))));
         }
     }

@@ -40,9 +40,9 @@ fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() 
         format!("{{ kind = '{}', at_ms = [{}]{duration}{strength} }}", kind.name(), n * 100)
     };
     let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", "), 1_000), 2);
-    // Three members in a ring all reach each other, and a bridge may cut nothing.
+    // Two kinds may have no effect: three members in a ring all reach each other, and a bridge may cut nothing.
     assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
-    // A few of the 27 depend on the settings that the seed draws.
+    // A few of the 27 drills are skipped unless the seed draws the settings that they need.
     assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 23, "{:?}", report.marks);
 }
 

@@ -10,14 +10,14 @@ use crate::differential::prng::Prng;
 use crate::differential::step::Step;
 use crate::differential::world::World;
 
-/// etcd's `--max-request-bytes` unless it is told otherwise (contract, section 4).
+/// The default of etcd's `--max-request-bytes` (contract, section 4).
 const REQUEST_BYTES_MAX: usize = 1_572_864;
 
 const ORDERS: [SortOrder; 3] = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
 const TARGETS: [SortTarget; 5] =
     [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value];
 
-/// A range request; each option is on in a part of them, so that they meet each other.
+/// Draws a range request. Its options are independent, so that they occur in combination.
 pub(super) fn range(prng: &mut Prng, world: &World) -> pb::RangeRequest {
     let (key, range_end) = key_range(prng);
     let mut request = pb::RangeRequest { key, range_end, ..Default::default() };
@@ -42,7 +42,7 @@ pub(super) fn range(prng: &mut Prng, world: &World) -> pb::RangeRequest {
     request.keys_only = prng.chance(15);
     request.count_only = prng.chance(10);
     if request.keys_only && request.sort_target == SortTarget::Value as i32 {
-        // What is sorted by values that are not told is compared where ties have an order: among few keys.
+        // Without the values, ties in a sort by value cannot be recognized. So use few keys, which etcd sorts stably.
         (request.key, request.range_end) = few_keys();
     }
     if prng.chance(20) {
@@ -64,12 +64,12 @@ pub(super) fn range(prng: &mut Prng, world: &World) -> pb::RangeRequest {
     request
 }
 
-/// A range that is told in chunks. Of what is not told so, the orders and filters, only a part is left.
+/// Draws a `RangeStream` request. Sort orders and revision filters are rare, because that RPC rejects them.
 pub(super) fn chunks(prng: &mut Prng, world: &World) -> pb::RangeRequest {
     let mut request = range(prng, world);
-    // A negative one is none, but makes etcd tell everything in one chunk.
+    // A negative limit means no limit, but makes etcd send everything in one chunk.
     request.limit = request.limit.max(0);
-    // Sorted by something else, etcd loses keys between two chunks.
+    // With a sort target other than the key, etcd loses keys between chunks.
     if request.sort_order == SortOrder::None as i32 || prng.chance(80) {
         (request.sort_order, request.sort_target) = (SortOrder::None as i32, SortTarget::Key as i32);
     }
@@ -83,7 +83,7 @@ pub(super) fn chunks(prng: &mut Prng, world: &World) -> pb::RangeRequest {
     request
 }
 
-/// A revision of any standing: now, past, compacted, the compacted one itself, future, none at all.
+/// Draws a revision of any kind: current, past, compacted, the compaction revision itself, future, or unset.
 pub(super) fn revision(prng: &mut Prng, world: &World) -> i64 {
     let first = world.compacted.max(1);
     match prng.below(20) {
@@ -97,7 +97,6 @@ pub(super) fn revision(prng: &mut Prng, world: &World) -> i64 {
     }
 }
 
-/// A put.
 pub(super) fn put(prng: &mut Prng, world: &World) -> pb::PutRequest {
     let mut request = pb::PutRequest { key: key(prng), value: value(prng), ..Default::default() };
     if prng.chance(1) {
@@ -122,7 +121,7 @@ pub(super) fn put(prng: &mut Prng, world: &World) -> pb::PutRequest {
     request
 }
 
-/// A deletion. Those of everything are rare, since most requests want to find something.
+/// Draws a deletion. Few of them delete all keys, so that most other requests find some.
 pub(super) fn delete_range(prng: &mut Prng) -> pb::DeleteRangeRequest {
     let (mut key, mut range_end) = key_range(prng);
     if !range_end.is_empty() && prng.chance(60) {
@@ -147,7 +146,8 @@ pub(super) fn compaction(prng: &mut Prng, world: &World) -> pb::CompactionReques
     pb::CompactionRequest { revision, physical: prng.chance(40) }
 }
 
-/// Puts that are just not too long for a proposal, too long for it, and too long for a message (contract, section 1).
+/// Returns three puts: one just within the limit of a proposal, one above it, and one above the limit of a gRPC message
+/// (contract, section 1).
 pub(super) fn oversize() -> Vec<Step> {
     let key = Bytes::from_static(b"a/long");
     let put = |value_bytes| {

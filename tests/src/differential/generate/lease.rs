@@ -9,16 +9,16 @@ use crate::differential::prng::Prng;
 use crate::differential::step::Step;
 use crate::differential::world::World;
 
-/// No lease ends by itself within a run, but for those of [`expiry`].
+/// Long enough that no lease expires during a run, except those of [`expiry`].
 const TTL_MIN_S: i64 = 20_000;
 
 /// The greatest TTL (contract, section 1.3).
 const TTL_MAX_S: i64 = 9_000_000_000;
 
-/// More leases than this are not kept.
+/// The maximum number of leases that exist at once.
 const LEASES_MAX: usize = 12;
 
-/// One or two steps with leases.
+/// Draws one or two lease requests.
 pub(super) fn lease(prng: &mut Prng, world: &World) -> Vec<Step> {
     let id = lease_of(prng, world);
     let full = world.leases.len() >= LEASES_MAX;
@@ -33,7 +33,7 @@ pub(super) fn lease(prng: &mut Prng, world: &World) -> Vec<Step> {
     vec![Step::Call(request)]
 }
 
-/// A grant: with an id of any size, with one that is taken, without one, or for longer than is allowed.
+/// Draws a grant. Its ID may be extreme, in use or unset, and its TTL may exceed the maximum.
 fn grant(prng: &mut Prng, world: &World) -> Vec<Step> {
     let any = prng.between(1_000, 2_000);
     let id = prng.pick(&[1, -1, i64::MAX, i64::MIN, 0x7fff_ffff, 42, any]);
@@ -47,8 +47,8 @@ fn grant(prng: &mut Prng, world: &World) -> Vec<Step> {
     }
 }
 
-/// A lease that is granted with keys and then ends by itself. Its TTL is shorter than a lease may have, so that both
-/// servers raise it (contract, section 1.3).
+/// Plans a lease that gets keys and then expires. Its TTL is below the minimum, so both servers raise it (contract,
+/// section 1.3).
 pub(super) fn expiry(prng: &mut Prng, world: &World) -> Vec<Step> {
     let id = world.head + 1_000_000;
     let ttl = prng.pick(&[1, 0, -5]);

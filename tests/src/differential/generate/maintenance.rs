@@ -8,25 +8,25 @@ use super::kv;
 use crate::differential::prng::Prng;
 use crate::differential::world::World;
 
-/// Whose alarms are put on and off. No member has such an id, but nobody asks whose it is.
+/// The member IDs for which alarms are raised. No member has them, but the servers do not check that.
 const MEMBER_IDS: [u64; 4] = [1, 42, 1 << 63, u64::MAX];
 
 /// A kind of alarm that does not exist.
 const UNKNOWN_KIND: i32 = 9;
 
-/// How many steps are taken between two alarms that go off.
+/// The number of steps between the deactivations of two alarms.
 const STEPS_BETWEEN: u64 = 3;
 
-/// Alarms that are on for a while: who has which.
+/// The active alarms, by type and member ID.
 #[derive(Debug)]
 pub(super) struct Alarms {
     on: Vec<(pb::AlarmType, u64)>,
-    /// How many steps are still taken while they are on.
+    /// The number of steps until the next alarm is deactivated.
     pub steps_left: u64,
 }
 
 impl Alarms {
-    /// Alarms of the kind that refuses what needs space, of one or two members; sometimes with one of the other kind.
+    /// Draws NOSPACE alarms for one or two members, and sometimes a CORRUPT alarm with them.
     pub fn of_space(prng: &mut Prng) -> Alarms {
         let first = prng.pick(&MEMBER_IDS);
         let second = prng.pick(&MEMBER_IDS);
@@ -40,12 +40,12 @@ impl Alarms {
         Alarms { on, steps_left: 4 + prng.below(12) }
     }
 
-    /// An alarm of the kind that refuses nearly everything.
+    /// Draws a CORRUPT alarm, with which nearly all requests are rejected.
     pub fn of_corruption(prng: &mut Prng) -> Alarms {
         Alarms { on: vec![(pb::AlarmType::Corrupt, prng.pick(&MEMBER_IDS))], steps_left: 2 + prng.below(5) }
     }
 
-    /// Puts them on, and lists them.
+    /// Returns the requests that activate the alarms and list them.
     pub fn activate(&self) -> Vec<Request> {
         let on = |(kind, member_id): &(pb::AlarmType, u64)| alarm(AlarmAction::Activate, *kind as i32, *member_id);
         let mut requests: Vec<Request> = self.on.iter().map(on).collect();
@@ -54,7 +54,7 @@ impl Alarms {
         requests
     }
 
-    /// Puts the last one off, and once more, though it is off already, and lists what is left.
+    /// Returns the requests that deactivate the last alarm, deactivate it again, and list the remaining ones.
     pub fn deactivate_one(&mut self) -> Vec<Request> {
         let (kind, member_id) = self.on.pop().expect("one is on");
         self.steps_left = STEPS_BETWEEN;
@@ -62,7 +62,7 @@ impl Alarms {
         vec![off.clone(), off, get(pb::AlarmType::None as i32, 0)]
     }
 
-    /// Whether any of them is still on.
+    /// Returns whether any of the alarms is still active.
     pub fn are_on(&self) -> bool {
         !self.on.is_empty()
     }
@@ -76,21 +76,21 @@ fn get(kind: i32, member_id: u64) -> Request {
     alarm(AlarmAction::Get, kind, member_id)
 }
 
-/// A list of alarms, of one kind or of all, with or without a member, who does not matter (contract, section 1.5); or
-/// what changes nothing: an alarm of no kind that goes on, and one that is off and goes off.
+/// Draws an alarm request that changes nothing: it activates an alarm of type NONE, deactivates an inactive one, or
+/// lists alarms. A list ignores the member ID (contract, section 1.5).
 pub(super) fn harmless_alarm(prng: &mut Prng) -> Request {
     let member_id = if prng.chance(50) { 0 } else { prng.pick(&MEMBER_IDS) };
     let none = pb::AlarmType::None as i32;
     match prng.below(10) {
         0 => alarm(AlarmAction::Activate, none, member_id),
-        // No member of these ids ever has an alarm.
+        // Member 7 never has an alarm.
         1 => alarm(AlarmAction::Deactivate, prng.pick(&[none, 1, 2, UNKNOWN_KIND]), 7),
         2..=5 => get(none, member_id),
         _ => get(prng.pick(&[1, 1, 2, UNKNOWN_KIND]), member_id),
     }
 }
 
-/// A hash of the history up to a revision of any standing; 0 is now.
+/// Draws a `HashKV` request for any kind of revision. 0 means the current one.
 pub(super) fn hash_kv(prng: &mut Prng, world: &World) -> Request {
     let compactions = &world.compactions;
     let revision = match prng.below(4) {
@@ -101,7 +101,7 @@ pub(super) fn hash_kv(prng: &mut Prng, world: &World) -> Request {
     Request::HashKv(pb::HashKvRequest { revision })
 }
 
-/// All that may be asked about downgrades but for one that is begun: etcd would do it.
+/// Returns all kinds of downgrade requests except a valid `Enable`, which etcd would carry out.
 pub(super) fn downgrades() -> Vec<Request> {
     use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
     let asked =

@@ -22,11 +22,11 @@ use super::world::World;
 pub(super) struct Generator {
     seed: u64,
     position: u64,
-    /// Steps that belong to one that was drawn before.
+    /// The follow-up steps of one that was drawn earlier.
     planned: VecDeque<Step>,
-    /// Alarms that are on.
+    /// The active alarms.
     alarms: Option<Alarms>,
-    /// What is still to come at a certain position.
+    /// The entries of [`DUE`] that are still to come.
     due: VecDeque<(u64, Kind)>,
 }
 
@@ -71,7 +71,7 @@ const KINDS: [(u64, Kind); 16] = [
     (2, Kind::Defragment),
 ];
 
-/// What is asked while alarms are on: mostly writes, of all kinds.
+/// The weights of the kinds of steps while an alarm is active: mostly writes.
 const ALARMED_KINDS: [(u64, Kind); 8] = [
     (15, Kind::Range),
     (20, Kind::Put),
@@ -83,7 +83,7 @@ const ALARMED_KINDS: [(u64, Kind); 8] = [
     (6, Kind::Alarm),
 ];
 
-/// What a run does not leave to chance, and from which position on it does it.
+/// The rare kinds of steps that every run includes, each with its earliest position.
 const DUE: [(u64, Kind); 7] = [
     (500, Kind::Expiry),
     (700, Kind::Fragments),
@@ -95,13 +95,13 @@ const DUE: [(u64, Kind); 7] = [
 ];
 
 impl Generator {
-    /// The steps of the run of `seed`.
+    /// Creates the generator for the run with this seed.
     pub fn new(seed: u64) -> Generator {
         let (planned, due) = (VecDeque::new(), VecDeque::from(DUE));
         Generator { seed, position: 0, planned, alarms: None, due }
     }
 
-    /// The next step.
+    /// Draws the next step.
     pub fn next(&mut self, world: &World) -> Step {
         self.position += 1;
         if let Some(step) = self.planned.pop_front() {
@@ -124,7 +124,7 @@ impl Generator {
         self.draw(kind, prng, world)
     }
 
-    /// What is due by now.
+    /// Removes and returns the next entry of [`DUE`], if its position has been reached.
     fn due(&mut self) -> Option<Kind> {
         let (_, kind) = self.due.pop_front_if(|(from, _)| *from <= self.position)?;
         Some(kind)
@@ -152,7 +152,7 @@ impl Generator {
         }
     }
 
-    /// Alarms go on, and off again a few steps later.
+    /// Activates `alarms`. They are deactivated a few steps later.
     fn alarm(&mut self, alarms: Alarms) -> Step {
         let first = self.plan_calls(alarms.activate());
         self.alarms = Some(alarms);
@@ -163,14 +163,14 @@ impl Generator {
         self.plan(requests.into_iter().map(Step::Call).collect())
     }
 
-    /// The first of several steps; the others follow it.
+    /// Queues `steps`, and returns the first of them.
     fn plan(&mut self, steps: Vec<Step>) -> Step {
         self.planned.extend(steps);
         self.planned.pop_front().expect("a plan has a step")
     }
 }
 
-/// A key: few enough that most requests meet one that exists, with the smallest and the greatest among them.
+/// Draws a key from a set so small that most requests find an existing one. The set includes extreme keys.
 fn key(prng: &mut Prng) -> Bytes {
     const ODD: [&[u8]; 6] = [b"\0", b"a", b"b/\0", b"z\xff", b"\xff", b"\xff\xff"];
     if prng.chance(15) {
@@ -180,12 +180,12 @@ fn key(prng: &mut Prng) -> Bytes {
     Bytes::from(vec![folder, b'/', b'0' + u8::try_from(prng.below(7)).expect("a digit")])
 }
 
-/// A range of so few keys that etcd, too, leaves ties in their order.
+/// Returns a range with so few keys that etcd sorts them stably.
 fn few_keys() -> (Bytes, Bytes) {
     (Bytes::from_static(b"a/0"), Bytes::from_static(b"a/9"))
 }
 
-/// A key and the end of a range of one of all forms that the contract knows (section 1.1).
+/// Draws a `key` and `range_end` in any of the forms of the contract (section 1.1).
 fn key_range(prng: &mut Prng) -> (Bytes, Bytes) {
     let start = key(prng);
     let open = Bytes::from_static(b"\0");
@@ -201,7 +201,7 @@ fn key_range(prng: &mut Prng) -> (Bytes, Bytes) {
         }
         7 => (start, open),
         8 => (open.clone(), open),
-        // Empty, more often than not.
+        // This range is usually empty.
         _ => (start, key(prng)),
     }
 }
@@ -226,7 +226,7 @@ fn value(prng: &mut Prng) -> Bytes {
     }
 }
 
-/// A lease that exists, usually; 0 stands for none.
+/// Draws a lease ID, usually of a lease that exists.
 fn lease_of(prng: &mut Prng, world: &World) -> i64 {
     let ids: Vec<i64> = world.leases.keys().copied().collect();
     if ids.is_empty() || prng.chance(5) { prng.pick(&[7_777, -7_777]) } else { prng.pick(&ids) }

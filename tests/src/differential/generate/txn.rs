@@ -13,7 +13,7 @@ use crate::differential::world::World;
 /// How deep transactions are nested.
 const DEPTH_MAX: u64 = 3;
 
-/// etcd's `--max-txn-ops` unless it is told otherwise (contract, section 4).
+/// The default of etcd's `--max-txn-ops` (contract, section 4).
 const OPS_MAX: usize = 128;
 
 const RESULTS: [CompareResult; 4] =
@@ -21,7 +21,6 @@ const RESULTS: [CompareResult; 4] =
 const TARGETS: [CompareTarget; 5] =
     [CompareTarget::Version, CompareTarget::Create, CompareTarget::Mod, CompareTarget::Value, CompareTarget::Lease];
 
-/// A transaction.
 pub(super) fn txn(prng: &mut Prng, world: &World) -> pb::TxnRequest {
     let shape = prng.below(100);
     let mut request = if shape < 20 { reads(prng, world) } else { body(prng, world, DEPTH_MAX) };
@@ -35,7 +34,7 @@ pub(super) fn txn(prng: &mut Prng, world: &World) -> pb::TxnRequest {
     request
 }
 
-/// A transaction that only reads; a third of them only what is serializable.
+/// Draws a read-only transaction. A third of them have only serializable reads.
 fn reads(prng: &mut Prng, world: &World) -> pb::TxnRequest {
     let serializable = prng.chance(33);
     let branch = |prng: &mut Prng| {
@@ -74,8 +73,8 @@ fn operation(prng: &mut Prng, world: &World, depth: u64) -> Op {
     }
 }
 
-/// Puts so many operations into the transaction, at its top or one level down, that they are just as many as are
-/// allowed, or one more.
+/// Fills a branch of the transaction, at the top level or nested, with exactly the maximum number of operations, or
+/// with one more.
 fn crowd(prng: &mut Prng, world: &World, request: &mut pb::TxnRequest) {
     let extra = usize::from(prng.chance(70));
     let range = |_| pb::RequestOp {
@@ -84,7 +83,7 @@ fn crowd(prng: &mut Prng, world: &World, request: &mut pb::TxnRequest) {
     if prng.chance(50) {
         request.failure = (0..OPS_MAX + extra).map(range).collect();
     } else {
-        // The level above has taken one operation already.
+        // The nested transaction itself counts as one operation.
         let success = (0..OPS_MAX - 1 + extra).map(range).collect();
         let nested = pb::TxnRequest { success, ..Default::default() };
         let success = vec![pb::RequestOp { request: Some(Op::RequestTxn(nested)) }];
@@ -97,7 +96,7 @@ fn compares(prng: &mut Prng, world: &World) -> Vec<pb::Compare> {
     (0..compares).map(|_| compare(prng, world)).collect()
 }
 
-/// A compare; in most cases its operand is near what is there.
+/// Draws a comparison. Its operand is usually close to the key's actual state.
 fn compare(prng: &mut Prng, world: &World) -> pb::Compare {
     let keys: Vec<&Bytes> = world.live.keys().collect();
     let (mut key, mut range_end) = (key(prng), Bytes::new());
@@ -114,7 +113,7 @@ fn compare(prng: &mut Prng, world: &World) -> pb::Compare {
     let target_union = Some(operand(prng, world, target, world.live.get(&key)));
     let (mut target, mut result) = (target as i32, prng.pick(&RESULTS) as i32);
     if prng.chance(3) {
-        // What does not exist is taken, too, and so is an operand of another kind than the target.
+        // etcd accepts an unknown target or result, and an operand that does not match the target.
         (target, result) = prng.pick(&[(9, result), (target, 9), ((target + 1) % 5, result)]);
     }
     pb::Compare { result, target, key, target_union, range_end }

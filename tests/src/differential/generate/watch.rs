@@ -11,17 +11,17 @@ use crate::differential::prng::Prng;
 use crate::differential::step::Step;
 use crate::differential::world::{STREAMS, World};
 
-/// A stream with so many watchers gets no more.
+/// The maximum number of watchers on one stream.
 const WATCHERS_MAX: usize = 6;
 
-/// How long each of the values is that are too long to be sent together: three and a half of them are more than a
-/// message may carry before it is cut (contract, section 1.2).
+/// The size of the values that force a response to be fragmented: three and a half of them exceed the limit of one
+/// message (contract, section 1.2).
 const LONG_VALUE_BYTES: usize = 600 << 10;
 
 /// The stream that such values are watched on.
 const FRAGMENTS_STREAM: usize = 0;
 
-/// The id that their watcher asks for; nobody else does.
+/// The watch ID of their watcher, which no other watcher requests.
 const FRAGMENTS_ID: i64 = 7_000_000;
 
 /// A request on one of the streams.
@@ -51,7 +51,7 @@ fn create(prng: &mut Prng, world: &World, taken: &[i64]) -> pb::WatchCreateReque
         0 => vec![FilterType::Noput as i32],
         1 => vec![FilterType::Nodelete as i32],
         2 => vec![FilterType::Nodelete as i32, FilterType::Noput as i32],
-        // What does not exist filters nothing.
+        // An unknown filter excludes nothing.
         3 => vec![9],
         _ => Vec::new(),
     };
@@ -72,7 +72,7 @@ fn create(prng: &mut Prng, world: &World, taken: &[i64]) -> pb::WatchCreateReque
     }
 }
 
-/// Where a watcher begins: now, in the future, in the past that can be read, at its edge, or before it.
+/// Draws a start revision: now, in the future, or after, at or before the compaction revision.
 fn start_revision(prng: &mut Prng, world: &World) -> i64 {
     let first = world.compacted.max(1);
     match prng.below(20) {
@@ -86,7 +86,7 @@ fn start_revision(prng: &mut Prng, world: &World) -> i64 {
     }
 }
 
-/// A watcher that takes fragments, and a deletion of values that are too long together for one message.
+/// Plans a watcher that accepts fragments, and a deletion whose previous values do not fit into one message.
 pub(super) fn fragments() -> Vec<Step> {
     let key = Bytes::from_static(b"long/");
     let range_end = end_of_prefix(&key);

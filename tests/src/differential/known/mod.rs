@@ -18,17 +18,17 @@ use super::step::{Answer, Refusal};
 
 macro_rules! known {
     ($($(#[$doc:meta])* $name:ident => $entry:literal;)*) => {
-        /// A difference that has its reason, which an entry of `docs/reference/differences.md` gives.
+        /// An intended difference from etcd. Each has an entry in `docs/reference/differences.md`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Known {
             $($(#[$doc])* $name,)*
         }
 
         impl Known {
-            /// All of them.
+            /// All known differences.
             pub const ALL: &'static [Known] = &[$(Known::$name,)*];
 
-            /// The name of its entry.
+            /// Returns the title of its entry in `docs/reference/differences.md`.
             pub fn entry(self) -> &'static str {
                 match self {
                     $(Known::$name => $entry,)*
@@ -39,40 +39,39 @@ macro_rules! known {
 }
 
 known! {
-    /// Only among more than twelve elements: Go sorts fewer stably.
+    /// Only with more than twelve keys, because Go sorts up to twelve stably.
     OrderOfTies => "Ties in a sort";
-    /// Only with several members: one that does not lead knows no lease's end. A leader lists them by it, and so does
-    /// the only member.
+    /// Only with several members: a leader lists leases by expiry time, which a follower does not know.
     OrderOfLeases => "Order of leases, of their keys, and of alarms";
-    /// Of the keys of one lease.
+    /// The order of the keys that are attached to a lease.
     OrderOfLeaseKeys => "Order of leases, of their keys, and of alarms";
-    /// Of all alarms that are on.
+    /// The order in which the active alarms are listed.
     OrderOfAlarms => "Order of leases, of their keys, and of alarms";
-    /// Only with several members, and after an election that one of the servers had.
+    /// Only with several members, and after an election in either cluster.
     LeaseOfFormerLeader => "Lease TTL after a leader change";
-    /// One second more or less.
+    /// The remaining TTLs may differ by one second.
     SecondBoundary => "Remaining lease TTL";
-    /// The id alone.
+    /// Only the ID that the server chooses may differ.
     DrawnLease => "IDs of new leases";
-    /// Such a transaction is asked of us, and etcd is shown it where it is not executed.
+    /// detcd must reject the transaction. etcd gets it wrapped in a branch that is not executed.
     Overlap => "Duplicate keys in a transaction";
-    /// The code and the two numbers are the same.
+    /// Only the text may differ. The code and the two sizes in it must be equal.
     WordsOfGrpc => "gRPC error wording";
-    /// Of events that were history when their watcher was created, or happened while it caught up. The headers of
-    /// synced watchers are equal.
+    /// Only for events from before the watcher was created or while it caught up. The headers of synced watchers are
+    /// equal.
     HeaderOfHistory => "Header revision during catch-up";
-    /// Only with several members: the header names the last revision that is told together.
+    /// Only with several members: the header has the last revision of the batch that is sent together.
     HeaderOfBatch => "Event batching";
-    /// The hash alone, and only after a compaction.
+    /// Only the hash may differ, and only after a compaction.
     HashOfEmpty => "Hash of an empty history";
-    /// Which of two reasons is given.
+    /// Which of the two applicable errors is returned.
     AlarmBeforeTtl => "Invalid TTL during an alarm";
 }
 
 /// How often each known difference was met.
 pub type Counts = BTreeMap<Known, u64>;
 
-/// Whether no key lives at a revision, by all events up to it. See [`Known::HashOfEmpty`].
+/// Returns whether no key exists at `revision`, according to `history`. See [`Known::HashOfEmpty`].
 pub(super) fn nothing_lives(history: &[Event], revision: i64) -> bool {
     let mut alive = BTreeSet::new();
     for event in history {
@@ -85,26 +84,26 @@ pub(super) fn nothing_lives(history: &[Event], revision: i64) -> bool {
     alive.is_empty()
 }
 
-/// For a transaction that we may have to refuse although etcd takes it, one that etcd takes for the same reason, but
-/// that writes nothing; see [`Known::Overlap`].
+/// If detcd rejects this transaction for a duplicate key and etcd accepts it, returns a variant that etcd validates in
+/// the same way but that writes nothing. See [`Known::Overlap`].
 pub(super) fn taken_by_etcd(request: &Request) -> Option<Request> {
     let Request::Txn(txn) = request else { return None };
     overlaps::only_we_refuse(txn).then(|| Request::Txn(overlaps::unexecuted(txn)))
 }
 
-/// Whether an answer of ours refuses a transaction for writing a key twice.
+/// Returns whether the response rejects a transaction for writing a key twice.
 pub(super) fn is_overlap(answer: &Answer) -> bool {
     let text = "etcdserver: duplicate key given in txn request";
     answer.as_ref().is_err_and(|refusal| refusal.code == tonic::Code::InvalidArgument && refusal.text == text)
 }
 
-/// Whether etcd refuses for another reason a transaction that was put around another one: since it is too long by now,
-/// or for an alarm.
+/// Returns whether etcd rejects a wrapped transaction for an unrelated reason: the wrapper has taken it over the limit
+/// on operations, or an alarm is active.
 pub(super) fn has_another_reason(refusal: &Refusal) -> bool {
     refusal.text == "etcdserver: too many operations in txn request" || refuses_for_an_alarm(refusal)
 }
 
-/// Takes out of both answers what may differ in them.
+/// Removes the known differences from both responses, and counts them.
 pub(super) fn reconcile(request: &Request, etcd: &mut Answer, detcd: &mut Answer) -> Counts {
     let mut counts = Counts::new();
     reconcile_refusals(request, etcd, detcd, &mut counts);
@@ -127,7 +126,7 @@ pub(super) fn reconcile(request: &Request, etcd: &mut Answer, detcd: &mut Answer
             etcd.keys.sort();
             detcd.keys.sort();
             count(&mut counts, Known::OrderOfLeaseKeys, mixed);
-            // An unknown lease has −1 left, which is no second away from anything.
+            // An unknown lease has a TTL of −1, which must match exactly.
             let apart = etcd.ttl >= 0 && detcd.ttl >= 0 && (etcd.ttl - detcd.ttl).abs() == 1;
             if apart {
                 detcd.ttl = etcd.ttl;
@@ -146,7 +145,7 @@ pub(super) fn reconcile(request: &Request, etcd: &mut Answer, detcd: &mut Answer
     counts
 }
 
-/// Takes out of both answers what may differ in them if there are several members, who need not be led by the same.
+/// Removes the differences that arise with several members, where the serving member may lead in only one cluster.
 pub(super) fn reconcile_members(etcd: &mut Answer, detcd: &mut Answer) -> Counts {
     let mut counts = Counts::new();
     if let (Ok(Response::LeaseLeases(etcd)), Ok(Response::LeaseLeases(detcd))) = (etcd, detcd) {
@@ -158,7 +157,7 @@ pub(super) fn reconcile_members(etcd: &mut Answer, detcd: &mut Answer) -> Counts
     counts
 }
 
-/// Takes out what an election changes: a lease has its full time again, or what was written down of it.
+/// Removes the differences that an election causes: it resets a lease to its full or its checkpointed TTL.
 pub(super) fn reconcile_elected(etcd: &Answer, detcd: &mut Answer) -> Counts {
     let mut counts = Counts::new();
     if let (Ok(Response::LeaseTimeToLive(etcd)), Ok(Response::LeaseTimeToLive(detcd))) = (etcd, detcd) {
@@ -172,7 +171,7 @@ pub(super) fn reconcile_elected(etcd: &Answer, detcd: &mut Answer) -> Counts {
     counts
 }
 
-/// Where etcd refuses: for another reason than we, in other words, or what we do not.
+/// Removes the known differences between etcd's error and detcd's response.
 fn reconcile_refusals(request: &Request, etcd: &mut Answer, detcd: &Answer, counts: &mut Counts) {
     if let (Request::LeaseGrant(_), Err(one), Err(other)) = (request, &*etcd, detcd)
         && refuses_for_an_alarm(one)
@@ -249,11 +248,11 @@ fn reconcile_ranges(
     }
 }
 
-/// Go sorts as many elements as this stably.
+/// Go's sort is stable for up to this many elements.
 const STABLE_MAX: usize = 12;
 
-/// Whether so many pairs were sorted by something that they may share that Go's sort is not stable. By values that are
-/// not told nobody can see who shares them.
+/// Returns whether etcd's order of ties is unspecified: the sort target allows ties, and there are too many keys for a
+/// stable sort. A sort by value with `keys_only` is excluded, because its ties cannot be recognized.
 fn has_long_ties(request: &pb::RangeRequest, etcd: &pb::RangeResponse) -> bool {
     let is_long = usize::try_from(etcd.count).is_ok_and(|count| count > STABLE_MAX);
     match request.sort_target() {
@@ -263,8 +262,8 @@ fn has_long_ties(request: &pb::RangeRequest, etcd: &pb::RangeResponse) -> bool {
     }
 }
 
-/// Puts the members of each tie in the order of their keys; whether the answers are equal then. Which members of the
-/// last tie come below the limit is open too: these are left out of both, if they tie.
+/// Orders the ties in both responses by key, and returns whether the responses are then equal. If the limit cuts
+/// through a tie, either server may return any of its keys, so that tie is removed from both.
 fn settle_ties(request: &pb::RangeRequest, etcd: &mut pb::RangeResponse, detcd: &mut pb::RangeResponse) -> bool {
     let target = request.sort_target();
     let rank = |pair: &KeyValue| match target {

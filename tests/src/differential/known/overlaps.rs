@@ -5,13 +5,13 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
-/// What is held against a transaction.
+/// The rules by which duplicate writes in a transaction are detected.
 #[derive(Clone, Copy, PartialEq)]
 enum Rules {
-    /// Every key that may be written twice (contract, section 1.1).
+    /// Rejects every key that may be written twice (contract, section 1.1).
     Contract,
-    /// As etcd, which takes the end `\0` for a key, and looks for deletions only in the operations around a nested
-    /// transaction and in the nested ones before it.
+    /// etcd's incomplete check. It treats the range end `\0` as an ordinary key, and compares a nested transaction only
+    /// with the deletions of the enclosing branch and of earlier nested transactions.
     Etcd,
 }
 
@@ -21,9 +21,9 @@ pub(super) fn only_we_refuse(txn: &pb::TxnRequest) -> bool {
     refused(Rules::Contract) && !refused(Rules::Etcd)
 }
 
-/// A transaction with this one in a branch that is not taken: it is checked like this one, and writes nothing.
+/// Wraps `txn` in a branch that is never taken, so that it is validated but writes nothing.
 pub(super) fn unexecuted(txn: &pb::TxnRequest) -> pb::TxnRequest {
-    // The key that nobody writes has no version.
+    // This key is never written, so its version is 0 and the comparison fails.
     let compare = pb::Compare {
         result: CompareResult::Greater as i32,
         target: CompareTarget::Version as i32,
@@ -40,7 +40,7 @@ struct Writes<'a> {
     deletes: Vec<(&'a Bytes, &'a Bytes)>,
 }
 
-/// What a branch may write, or nothing if it may write a key twice.
+/// Returns what a branch may write, or `None` if it may write a key twice.
 fn writes(operations: &[pb::RequestOp], rules: Rules) -> Option<Writes<'_>> {
     let operations = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut all = Writes::default();
@@ -123,7 +123,7 @@ mod tests {
         assert!(!is_known(vec![put("a"), nested(vec![delete("a", "")])]));
         assert!(!is_known(vec![nested(vec![delete("a", "")]), nested(vec![put("a")])]));
         assert!(!is_known(vec![delete("a", "\0"), put("z"), put("z")]));
-        // Taken by both.
+        // Accepted by both.
         assert!(!is_known(vec![delete("b", "\0"), put("a"), delete("b", "b"), put("aa")]));
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// The differences on the page that no run here meets, and why.
+/// The entries of `docs/reference/differences.md` that this test cannot encounter, each with the reason.
 const UNMET: &[(&str, &str)] = &[
     ("Transaction nesting depth", "drawn ones have three levels; tests/it/server/hostile sends more"),
     ("Reads during an election", "nobody is elected while both are asked; core's tests of members have elections"),
@@ -106,7 +106,7 @@ fn refused(code: tonic::Code, text: &str) -> Answer {
     Err(Refusal { code, text: text.to_owned() })
 }
 
-/// Whether the answers are equal once what is known is taken out, and what that was.
+/// Returns whether the responses are equal without their known differences, and which those were.
 fn settled(request: &Request, mut etcd: Answer, mut detcd: Answer) -> (bool, Vec<Known>) {
     let counts = reconcile(request, &mut etcd, &mut detcd);
     (etcd == detcd, counts.into_keys().collect())
@@ -126,7 +126,7 @@ fn ties_come_in_any_order_and_nothing_else_does() {
     assert_eq!(settled(&by_version, one.clone(), unsorted), (false, vec![]));
     let changed = found(vec![pair("a", 2, 0), pair("c", 1, 9), pair("b", 1, 0)], false);
     assert!(!settled(&by_version, one, changed).0);
-    // At the limit another member of the last tie may have been left out.
+    // If the limit cuts through a tie, the servers may return different keys of it.
     let one = found(vec![pair("a", 2, 0), pair("b", 1, 0)], true);
     let other = found(vec![pair("a", 2, 0), pair("c", 1, 0)], true);
     assert_eq!(settled(&by_version, one.clone(), other), (true, vec![Known::OrderOfTies]));

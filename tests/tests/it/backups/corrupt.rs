@@ -9,10 +9,10 @@ use etcd_client::{AlarmAction, AlarmType, Client};
 
 use super::{restore, sole};
 
-/// How long it may take to find out.
+/// How long the cluster may take to detect the corruption.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A backup of a cluster in which `key` has this value, and nothing else ever was.
+/// Returns a backup of a cluster whose only write was a put of `value` to `key`.
 fn backup(folder: &Path, value: &str) -> PathBuf {
     let cluster = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
     let bytes = block_on(async {
@@ -30,7 +30,7 @@ fn backup(folder: &Path, value: &str) -> PathBuf {
     file
 }
 
-/// The members whose alarm CORRUPT is on.
+/// Returns the IDs of the members that have a CORRUPT alarm.
 fn corrupt(cluster: &Cluster) -> Vec<u64> {
     block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");

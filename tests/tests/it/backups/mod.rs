@@ -27,8 +27,7 @@ fn sole(program: &Path) -> ClusterOptions {
     ClusterOptions { program: program.to_owned(), members: 1, flags: Vec::new() }
 }
 
-/// Everything that an etcd keeps of keys: short and long values, deletions, several writes of one revision, leases, a
-/// compaction.
+/// Fills a cluster with short and long values, deletions, a revision with several writes, leases and a compaction.
 async fn fill(client: &mut Client) {
     client.lease_grant(9_000, Some(etcd_client::LeaseGrantOptions::new().with_id(LEASE))).await.expect("a lease");
     for number in 0..400 {
@@ -44,7 +43,7 @@ async fn fill(client: &mut Client) {
     assert!(client.txn(txn).await.expect("it writes").succeeded());
 }
 
-/// What a client finds: all keys now and at an older revision, leases, and the hash of all versions of all keys.
+/// Reads what a backup must preserve: all keys now and at an older revision, the leases, and the `HashKV` hash.
 async fn told(client: &mut Client) -> (Vec<String>, Vec<i64>, u32) {
     let mut keys = Vec::new();
     let compacted = client.hash_kv(0).await.expect("it answers").compact_version();
@@ -55,12 +54,12 @@ async fn told(client: &mut Client) -> (Vec<String>, Vec<i64>, u32) {
     }
     let mut leases: Vec<i64> =
         client.leases().await.expect("it answers").leases().iter().map(|lease| lease.id()).collect();
-    // They come in the order in which they end, by each leader's own clock.
+    // Leases are listed by expiry time, which depends on each leader's clock.
     leases.sort_unstable();
     (keys, leases, client.hash_kv(0).await.expect("it answers").hash())
 }
 
-/// What a tool of etcd's says.
+/// Runs one of etcd's tools, which must succeed, and returns its output.
 fn run(program: &Path, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).envs(etcd::ETCDCTL_ENV).output().expect("it starts");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -91,7 +90,7 @@ fn backup_of(state: &StateMachine) -> Vec<u8> {
     std::iter::from_fn(|| writer.next_piece(1 << 20)).collect::<Vec<_>>().concat()
 }
 
-/// The flags that say where the member's data is, and who founds its cluster.
+/// Returns the member's flags for its data directory and its initial cluster.
 pub fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
     let arguments = cluster.members()[place].arguments();
     let flag = |name: &str| {
@@ -103,7 +102,7 @@ pub fn founding(cluster: &Cluster, place: usize) -> Vec<String> {
     flags.into_iter().flat_map(flag).collect()
 }
 
-/// What `detcd restore` says, and whether it did it.
+/// Runs `detcd restore`, and returns whether it succeeded and its output.
 fn restore(cluster: &Cluster, place: usize, file: &Path, more: &[&str]) -> (bool, String) {
     restore_from(cluster, place, &[file.to_str().expect("a name")], more)
 }
@@ -117,7 +116,7 @@ fn restore_from(cluster: &Cluster, place: usize, sources: &[&str], more: &[&str]
     (output.status.success(), String::from_utf8(said).expect("text"))
 }
 
-/// What is told of a cluster by each of its members.
+/// Returns the [`contents`] of each member.
 fn told_by_all(cluster: &Cluster) -> Vec<(Vec<String>, Vec<i64>, u32)> {
     let ask = |url: String| async move { told(&mut Client::connect([url], None).await.expect("it serves")).await };
     cluster.endpoints().into_iter().map(|url| block_on(ask(url))).collect()

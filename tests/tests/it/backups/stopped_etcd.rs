@@ -18,7 +18,7 @@ const WRITERS: usize = 8;
 /// How many writes are acknowledged before the kill. etcd takes a snapshot among them.
 const WRITES_MIN: u32 = 500;
 
-/// What one client was told before the member died: keys, and the revisions at which they were written.
+/// Writes until the member dies, and returns the acknowledged keys with their revisions.
 async fn write_until_it_dies(url: String, writer: usize, acknowledged: Arc<Semaphore>) -> Vec<(String, i64)> {
     let mut client = Client::connect([url], None).await.expect("it serves");
     let mut written = Vec::new();
@@ -34,7 +34,7 @@ async fn write_until_it_dies(url: String, writer: usize, acknowledged: Arc<Semap
         written.push((key, revision.expect("each answer has one")));
         acknowledged.add_permits(1);
         if writer == 0 && number % 40 == 39 {
-            // It may die here as well.
+            // These calls fail if the member has been killed meanwhile.
             let _ = client.compact(written[number - 20].1, None).await;
             let _ = client.lease_grant(9_000, None).await;
         }
@@ -54,7 +54,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Members of etcd that were killed under writes, copies of what they left, and what their clients were told.
+/// Kills an etcd cluster during writes. Returns it, copies of its data directories, and the acknowledged writes.
 fn killed(server: &Path, members: usize) -> (Cluster, Vec<PathBuf>, Vec<(String, i64)>) {
     let flags = ["--snapshot-count", "300"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::start(&ClusterOptions { flags, members, ..sole(server) }).expect("it comes up");
@@ -110,7 +110,7 @@ fn what_an_etcd_had_acknowledged_when_it_was_killed_is_in_detcd_at_its_revision(
     expect_written(&restored, &written);
 }
 
-/// Every write that was acknowledged is there, at its revision.
+/// Checks that every acknowledged write is present, at its revision.
 fn expect_written(cluster: &Cluster, written: &[(String, i64)]) {
     block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");

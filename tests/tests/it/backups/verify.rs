@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{fill, restore, sole, told};
 
-/// What it says, with its exit status. The directory stays as it is.
+/// Runs `detcd verify`, checks that the directory is unchanged, and returns the exit status and the output.
 fn verify(dir: &Path, more: &[&str]) -> (i32, String) {
     let before = image(dir).expect("it can be read");
     let output = Command::new(launch::detcd()).arg("verify").arg(dir).args(more).output().expect("it starts");
@@ -25,7 +25,7 @@ fn json(dir: &Path, more: &[&str]) -> (i32, Value) {
     (status, serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}")))
 }
 
-/// A member that wrote and was stopped, its flags, and what it had told.
+/// Starts a member with `flags`, fills it and stops it. Returns the cluster and the [`contents`] that it served.
 fn stopped(flags: &[&str]) -> (Cluster, (Vec<String>, Vec<i64>, u32)) {
     let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     let mut cluster = Cluster::start(&ClusterOptions { flags, ..sole(&launch::detcd()) }).expect("it comes up");
@@ -38,7 +38,7 @@ fn stopped(flags: &[&str]) -> (Cluster, (Vec<String>, Vec<i64>, u32)) {
     (cluster, before)
 }
 
-/// The newest file of the member with this ending, and how much of it is used.
+/// Returns the member's newest file with this extension, and the length of its used part.
 fn newest(dir: &Path, ending: &str) -> (PathBuf, usize) {
     let files = image(&dir.join("member")).expect("it can be read");
     let has_it = |(path, _): &(PathBuf, Vec<u8>)| path.extension().is_some_and(|end| end == ending);

@@ -56,7 +56,7 @@ fn copy_live(cluster: &Cluster, sort: impl Fn(&mut [PathBuf])) -> PathBuf {
     files.retain(|file| !has_extension(file, "tmp"));
     sort(&mut files);
     for file in files {
-        // Of two watermarks, the second is begun after the put.
+        // The first new watermark may have been started before the put, but the second covers it.
         for _ in 0..2 {
             let marks = fs::read(dir.join(MARKS_FILE)).expect("it exists");
             put(cluster, "during");

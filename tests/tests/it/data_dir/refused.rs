@@ -15,8 +15,7 @@ use etcd_client::Client;
 /// How many keys the data directory holds.
 const KEYS: usize = 50;
 
-/// How long each value is: together they make a log of three megabytes, several times the distance between the marks
-/// that say how far it is durable.
+/// The size of each value. Together they make a WAL of 3 MB, several times the interval between durability watermarks.
 const VALUE_BYTES: usize = 64 << 10;
 
 /// A single member that has written some keys and was stopped, cleanly or with `kill -9`.

@@ -8,14 +8,14 @@ use etcd_client::{Client, GetOptions};
 
 use crate::security::encryption::{contains, set_keys, wait_for_key};
 
-/// Whatever its ports are now, these make a member the one that wrote the data.
+/// The flags that give a member the IDs in the released data, whatever ports it listens on.
 const ITS_FLAGS: [&str; 3] = [
     "--initial-advertise-peer-urls=http://127.0.0.1:23800",
     "--initial-cluster=m1=http://127.0.0.1:23800",
     "--initial-cluster-token=released",
 ];
 
-/// A lease of some years, with the key `leased`.
+/// The ID of a lease with a TTL of years, to which the key `leased` is attached.
 const LEASE: i64 = 5_574_950_724_218_109_166;
 
 async fn value(client: &mut Client, key: &str, options: GetOptions) -> Option<String> {

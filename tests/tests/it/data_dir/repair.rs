@@ -9,10 +9,10 @@ use detcd_tests::cluster::{Cluster, ClusterError, ClusterOptions};
 use detcd_tests::{block_on, launch};
 use etcd_client::{Client, GetOptions};
 
-/// How often a mark may come in between before that is no accident any more.
+/// The number of attempts. One is inconclusive if a watermark covers the write before the member is killed.
 const ATTEMPTS: usize = 5;
 
-/// How long a member may take to have what the others have.
+/// How long a member may take to catch up.
 const WITHIN: Duration = Duration::from_secs(20);
 
 /// Whether `client`'s member has the key in its own store.
@@ -42,10 +42,10 @@ fn rot_the_end(data_dir: &Path) {
     file.write_all(&[content[last] ^ 0x40]).expect("the byte can be written");
 }
 
-/// Lets the end of a follower's log rot right after it was acknowledged. Gives the member's log if it comes up again;
-/// nothing if a mark was faster, so that the member knows for sure what it lost and refuses.
+/// Corrupts the end of a follower's WAL right after a write was acknowledged, and restarts it. Returns its log output
+/// once it is repaired, or `None` if a watermark already covered the write and the member refuses to start.
 async fn repaired() -> Option<String> {
-    // Marks come with the ticks; slow ones leave time to be faster.
+    // Watermarks are written on ticks, so slow ticks leave time to kill the member before the next one.
     let flags = ["--heartbeat-interval=500", "--election-timeout=2500"].map(String::from).to_vec();
     let mut cluster = Cluster::start(&ClusterOptions { flags, ..ClusterOptions::three(launch::detcd()) }).expect("up");
     let url = |cluster: &Cluster, place: usize| cluster.members()[place].client_url();
@@ -65,7 +65,7 @@ async fn repaired() -> Option<String> {
     }
     let mut member = Client::connect([url(&cluster, 2)], None).await.expect("it serves");
     wait_for(&mut member, "acknowledged").await;
-    // With its vote back it is one of the two that are left.
+    // The repaired member votes again: it must form a quorum with the only other one that is left.
     cluster.kill(1);
     let start = Instant::now();
     while others.put("later", "again", None).await.is_err() {

@@ -59,7 +59,7 @@ fn a_value_goes_back_and_no_change_is_lost() {
     assert!(stage.run("config rollback shop/rate 2 --seen 4").0);
     listener.hear("shop/rate = 7\n");
 
-    // Whoever has not seen that is refused, and of several who have seen the same, one succeeds.
+    // A change that is based on an outdated revision is rejected. Of several based on the same one, only one succeeds.
     let (is_done, said) = stage.run("config rollback shop/rate 3 --seen 4");
     assert!(!is_done && said.ends_with("Error: shop/rate has changed: revision 5 is 7\n"), "{said}");
     let changes = ["set shop/rate 10", "set shop/rate 11", "rollback shop/rate 3", "rollback shop/rate 4"];
@@ -77,7 +77,7 @@ fn a_listener_that_missed_what_was_compacted_reads_anew() {
     let mut listener = stage.start("config listen shop/");
     listener.hear("shop/rate = 7\n");
     listener.signal(Signal::STOP);
-    // Its connection goes, and then the history that it would need.
+    // Break the listener's connection, and then compact the history that it would need to resume.
     (0..3).for_each(|place| stage.cluster.kill(place));
     stage.cluster.start_all().expect("they come back");
     block_on(async {
@@ -113,7 +113,7 @@ fn a_holder_that_slept_longer_than_its_lease_writes_no_more() {
     };
     let (by_ann, by_bob) = (numbers(&ann), numbers(&bob));
     assert_eq!(by_ann, (1..=by_ann.len() as i64).collect::<Vec<_>>());
-    // Her last write may have been done without her learning of it.
+    // Ann's last write may have been applied without her getting the response.
     assert!((1..=2).contains(&(by_bob[0] - by_ann[by_ann.len() - 1])), "{by_ann:?}, {by_bob:?}");
     assert_eq!(by_bob, (by_bob[0]..by_bob[0] + 8).collect::<Vec<_>>());
     let (_, history) = stage.run("config history counter");

@@ -11,10 +11,10 @@ use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long anything may take that does happen, on a machine that does much else.
+/// The timeout for anything that is expected to happen. It allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Three members, and a folder for what the examples say.
+/// A cluster of three members, and a directory for the output of the examples.
 pub struct Stage {
     pub cluster: Cluster,
     started: Cell<usize>,
@@ -26,7 +26,7 @@ impl Stage {
         Stage { cluster, started: Cell::new(0) }
     }
 
-    /// Kills a member and starts it anew.
+    /// Kills a member and restarts it.
     pub fn restart_a_member(&mut self) {
         self.cluster.kill(0);
         self.cluster.restart(0).expect("it comes back");
@@ -46,7 +46,7 @@ impl Stage {
         Program { line: line.to_owned(), child, output, heard: 0 }
     }
 
-    /// Runs an example to its end: whether it succeeded, and what it said.
+    /// Runs an example until it exits. Returns whether it succeeded, and its output.
     pub fn run(&self, line: &str) -> (bool, String) {
         let mut program = self.start(line);
         let status = program.end();
@@ -54,22 +54,22 @@ impl Stage {
     }
 }
 
-/// An example that runs.
+/// A running example program.
 pub struct Program {
     line: String,
     child: Child,
     output: PathBuf,
-    /// How much of its output was waited for already.
+    /// The length of the output that [`Program::hear`] has already consumed.
     heard: usize,
 }
 
 impl Program {
-    /// All that it said until now.
+    /// Returns the program's output so far.
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.output).expect("lines of text")
     }
 
-    /// Waits until it says `words` once more, and gives what it said before that.
+    /// Waits for the next occurrence of `words` in the output, and returns the output before it.
     pub fn hear(&mut self, words: &str) -> String {
         let mut before = String::new();
         self.wait(words, |program| {
@@ -106,7 +106,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // It may have ended.
+        // The program may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

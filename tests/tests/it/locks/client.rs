@@ -15,9 +15,9 @@ use detcd_tests::rpc::lock_client::LockClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long anything may take that does happen.
+/// The timeout for anything that is expected to happen.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long is waited for what must not happen.
+/// How long a test waits to see that something does not happen.
 pub const QUIET: Duration = Duration::from_millis(300);
 
 /// Three fresh members, and a connection to each.
@@ -34,8 +34,9 @@ pub async fn three_members() -> (Cluster, Vec<Client>) {
 #[derive(Clone)]
 pub struct Client(pub Channel);
 
-/// Asks until the cluster is able to answer: on a busy machine a leader may lose its office at any time. What these
-/// services pass on of that has no code. No function of a closure, so that what it asks may be asked on any thread.
+/// Retries a call until the cluster can serve it, because a busy machine may cause an election at any time. The Lock
+/// and Election services report that with the code `Unknown`. It is a macro because the future of an async closure
+/// could not be required to be `Send`.
 macro_rules! insist {
     ($what:literal, $ask:expr) => {{
         let begin = Instant::now();
@@ -67,7 +68,7 @@ impl Client {
         LeaseClient::new(self.0.clone())
     }
 
-    /// A lease that nobody keeps alive.
+    /// Grants a lease that is never renewed.
     pub async fn grant(&self, ttl: i64) -> i64 {
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         insist!("a lease", self.leases().lease_grant(grant)).into_inner().id
@@ -78,7 +79,7 @@ impl Client {
         insist!("a revocation", self.leases().lease_revoke(revoke));
     }
 
-    /// Everything below a prefix, in the order of creation.
+    /// Returns all keys under `prefix`, in the order of their creation.
     pub async fn below(&self, prefix: &str) -> Vec<KeyValue> {
         let (key, mut end) = (Bytes::from(prefix.to_owned()), prefix.as_bytes().to_vec());
         *end.last_mut().expect("a prefix") += 1;
@@ -89,7 +90,7 @@ impl Client {
         kvs
     }
 
-    /// Waits until so many keys are below a prefix.
+    /// Waits until there are `count` keys under `prefix`.
     pub async fn wait_for(&self, count: usize, prefix: &str) -> Vec<KeyValue> {
         let begin = Instant::now();
         loop {
@@ -107,7 +108,7 @@ impl Client {
         self.locks().lock(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Begins to wait for a lock, and says so once its key is there: the `count`th of those who want it.
+    /// Starts a `Lock` call, and returns once its key exists, which makes it contender number `count`.
     pub async fn waits(&self, name: &str, lease: i64, count: usize) -> Waiting<lock::LockResponse> {
         let (client, name) = (self.clone(), name.to_owned());
         let prefix = format!("{name}/");
@@ -127,7 +128,7 @@ impl Client {
         self.elections().campaign(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Begins to run for an election, and says so once its key is there: the `count`th candidate.
+    /// Starts a `Campaign` call, and returns once its key exists, which makes it candidate number `count`.
     pub async fn runs(&self, name: &str, lease: i64, value: &str, count: usize) -> Waiting<election::CampaignResponse> {
         let (client, name, value) = (self.clone(), name.to_owned(), value.to_owned());
         let prefix = format!("{name}/");
@@ -141,12 +142,12 @@ impl Client {
 pub struct Waiting<T>(tokio::task::JoinHandle<Result<T, Status>>);
 
 impl<T> Waiting<T> {
-    /// Its end, which comes in time.
+    /// Waits for the call's result, for at most [`TIMEOUT`].
     pub async fn end(self) -> Result<T, Status> {
         tokio::time::timeout(TIMEOUT, self.0).await.expect("it ends in time").expect("no panic")
     }
 
-    /// It does not end.
+    /// Asserts that the call does not return within [`QUIET`].
     pub async fn waits_on(&mut self) {
         assert!(tokio::time::timeout(QUIET, &mut self.0).await.is_err(), "it ended");
     }
@@ -156,7 +157,7 @@ impl<T> Waiting<T> {
         self.0.is_finished()
     }
 
-    /// Its caller goes away.
+    /// Cancels the call, as a client that disconnects does.
     pub fn leave(self) {
         self.0.abort();
     }

@@ -6,7 +6,7 @@ use tonic::{Code, Streaming};
 
 use super::client::{QUIET, TIMEOUT, three_members};
 
-/// Key and value of the next leader that an observer is told of.
+/// Returns the key and value of the next leader that an observer receives.
 async fn next(observer: &mut Streaming<pb::LeaderResponse>) -> (Bytes, Bytes) {
     let told = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
     let told = told.expect("no error").expect("no end");
@@ -24,7 +24,7 @@ async fn candidates_on_different_members_lead_one_after_the_other_and_observers_
     let (_cluster, clients) = three_members().await;
     let leases = [clients[0].grant(60).await, clients[1].grant(60).await];
     let keys = leases.map(|lease| Bytes::from(format!("e/{lease:x}")));
-    // It waits for the first leader. A server may begin its response with that one.
+    // In its own task, because a server may withhold the response headers until there is a leader.
     let client = clients[2].clone();
     let early = tokio::spawn(async move { client.elections().observe(named("e")).await });
     tokio::time::sleep(QUIET).await;
@@ -53,7 +53,7 @@ async fn candidates_on_different_members_lead_one_after_the_other_and_observers_
     for observer in [&mut early, &mut late] {
         assert_eq!(next(observer).await, (keys[1].clone(), "two".into()));
     }
-    // A leader's lease takes the office along.
+    // Revoking the leader's lease ends its leadership.
     clients[0].revoke(leases[1]).await;
     let error = clients[0].elections().leader(named("e")).await.expect_err("nobody leads");
     assert_eq!((error.code(), error.message()), (Code::Unknown, "election: no leader"));
@@ -62,7 +62,7 @@ async fn candidates_on_different_members_lead_one_after_the_other_and_observers_
     assert_eq!(next(&mut late).await, (keys[0].clone(), "three".into()));
 }
 
-/// Far more than a stream's credit, while nobody reads; an observer that is slow holds up nobody, and misses nothing.
+/// The values far exceed the stream's flow control window. A slow observer must block no writer and miss no value.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_observer_that_reads_late_is_told_everything_in_order() {
     const VALUES: usize = 60;

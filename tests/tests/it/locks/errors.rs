@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use super::client::{Client, three_members};
 
-/// Etcd's own client library makes these services, and its errors have no code for gRPC.
+/// Expects the code `Unknown`: etcd implements these services with its client library, whose errors have no gRPC code.
 fn expect(what: &str, error: Status, text: &str) {
     assert_eq!((error.code(), error.message()), (Code::Unknown, text), "{what}");
 }
@@ -51,7 +51,7 @@ async fn refusals_have_etcds_words_and_no_code() {
     let long = election::CampaignRequest { name: "e".into(), lease, value: vec![0; 1_700_000].into() };
     let error = client.elections().campaign(long).await.expect_err("refused");
     expect("campaign", error, "etcdserver: request is too large");
-    // What no member reads at all is gRPC's matter.
+    // A message above the transport's limit is rejected by gRPC, and so does have a code.
     let long = election::CampaignRequest { name: "e".into(), lease, value: vec![0; 3_000_000].into() };
     let error = client.elections().campaign(long).await.expect_err("refused");
     assert_eq!(error.code(), Code::ResourceExhausted, "{error:?}");

@@ -7,7 +7,7 @@ use detcd_core::proto::{v3electionpb as election, v3lockpb as lock};
 
 use super::client::{Client, three_members};
 
-/// Leases that say in their keys which they are; one is negative.
+/// Lease IDs that are easy to recognize in lock keys. One is negative.
 const LEASES: [i64; 3] = [0x2a, -0x2a, i64::MAX];
 
 async fn with_leases() -> (detcd_tests::cluster::Cluster, Client) {
@@ -54,7 +54,7 @@ async fn locks_are_answered_with_the_revision_at_which_they_were_owned() {
     assert_eq!(locked(&first), ("n/2a".into(), 2));
     let second = client.waits("n", LEASES[1], 2).await;
     let third = client.waits("n", LEASES[2], 3).await;
-    // The owner asks again: nothing is written, and the header is that of now.
+    // If the owner locks again, nothing is written, and the header has the current revision.
     assert_eq!(locked(&client.lock("n", LEASES[0]).await.expect("locked")), ("n/2a".into(), 4));
     assert_eq!(revision(client.unlock(&first.key).await.header), 5);
     assert_eq!(locked(&second.end().await.expect("its turn")), ("n/-2a".into(), 5));
@@ -73,7 +73,7 @@ async fn elections_are_answered_with_the_revision_of_what_was_asked_for() {
     let first = client.campaign("e", LEASES[0], "one").await.expect("elected");
     assert_eq!(elected(&first), ("e".into(), "e/2a".into(), 2, LEASES[0], 2));
     let second = client.runs("e", LEASES[1], "two", 2).await;
-    // A leader that runs again: with the same value nothing is written, with another one it proclaims that.
+    // If the leader campaigns again with the same value, nothing is written. Another value is proclaimed.
     let again = client.campaign("e", LEASES[0], "one").await.expect("elected");
     assert_eq!(elected(&again), ("e".into(), "e/2a".into(), 2, LEASES[0], 3));
     let again = client.campaign("e", LEASES[0], "uno").await.expect("elected");

@@ -13,13 +13,13 @@ use tonic::{Response, Status};
 
 use super::client::Client;
 
-/// Leases that nobody granted; the last is the one that etcd's own client calls with for those who need none.
+/// IDs of leases that were never granted. Inside etcd's client library, -1 stands for no lease.
 const UNKNOWN: [i64; 4] = [12_345, i64::MAX, i64::MIN, -1];
 
-/// What a server says, a line each.
+/// The outcomes of a server's calls: a label and a one-line description for each.
 type Told = Vec<(&'static str, String)>;
 
-/// What both say.
+/// The outcomes that are expected from both servers.
 const ANSWERS: &[(&str, &str)] = &[
     ("lock without a lease", "at 2"),
     ("its key", "lease 60 s, drawn true, holds it true; named true, b\"\", created 2, version 1"),
@@ -90,7 +90,7 @@ fn failure<T>(result: Result<T, Status>) -> String {
     }
 }
 
-/// The one key below a prefix, with what a lease of its own is granted and keeps, but not which one that is.
+/// Returns the lease of the only key under `prefix`, and a description of both that omits the server-chosen lease ID.
 async fn key_of_a_drawn_lease(client: &Client, prefix: &str) -> (i64, String) {
     let kvs = client.below(prefix).await;
     let [kv] = &kvs[..] else { panic!("one key below {prefix}, not {kvs:?}") };
@@ -104,7 +104,7 @@ async fn key_of_a_drawn_lease(client: &Client, prefix: &str) -> (i64, String) {
     (kv.lease, format!("{told}, {value:?}, created {created}, version {version}"))
 }
 
-/// Whether what remains of a lease of a minute passes, although its lock or its office is held.
+/// Describes whether the lease's TTL counts down, that is, whether the server does not renew it for the lock's holder.
 async fn passes(client: &Client, lease: i64) -> String {
     let remaining = async || {
         let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
@@ -121,7 +121,7 @@ async fn locks(client: &Client, told: &mut Told) {
     let (lease, key) = key_of_a_drawn_lease(client, "n/").await;
     told.push(("its key", key));
     told.push(("its lease", passes(client, lease).await));
-    // Whoever knows the lease is the owner.
+    // Any caller that passes the owner's lease counts as the owner.
     let again = client.lock("n", lease).await.expect("it has the lock");
     told.push(("lock again", format!("at {}, same key {}", revision(again.header), again.key == first.key)));
     let second = client.waits("n", 0, 2).await;

@@ -38,7 +38,7 @@ async fn a_limit_that_passes_ends_the_wait_and_leaves_no_key() {
     request.metadata_mut().insert("grpc-timeout", "700m".parse().expect("ASCII"));
     let begin = Instant::now();
     let error = clients[1].locks().lock(request).await.expect_err("somebody is before it");
-    // The client's own library keeps the limit, too, and says so in its own words if it is the first.
+    // The client library enforces the deadline, too, and reports `Cancelled` if it notices first.
     assert!(matches!(error.code(), Code::DeadlineExceeded | Code::Cancelled), "{error:?}");
     assert!(begin.elapsed() >= Duration::from_millis(700));
     let left = clients[1].wait_for(1, "n/").await;
@@ -51,7 +51,7 @@ async fn a_lease_that_ends_while_it_waits_ends_the_wait() {
     let owner = clients[0].grant(60).await;
     clients[0].lock("n", owner).await.expect("nobody is before it");
     clients[0].campaign("e", owner, "one").await.expect("nobody is before it");
-    // Revoked, or ended by itself.
+    // The long lease is revoked, and the short one expires.
     for ttl in [60, 2] {
         let lease = clients[1].grant(ttl).await;
         let waiting = clients[1].waits("n", lease, 2).await;
@@ -99,7 +99,7 @@ async fn a_member_that_stops_says_so_to_all_who_wait_there_and_others_wait_on() 
     assert_eq!((error.code(), error.message()), stopped);
     let error = observer.message().await.expect_err("the member has stopped");
     assert_eq!((error.code(), error.message()), stopped);
-    // Whether the member could still take its clients' keys back depends on how fast it was.
+    // The stopping member may not have had time to delete its waiters' keys, so revoke their lease.
     clients[0].revoke(leases[1]).await;
     clients[0].unlock(&first.key).await;
     third.end().await.expect("its turn");
@@ -128,7 +128,7 @@ async fn hundreds_may_wait_without_a_thread_each_and_go_away_all_at_once() {
     let (cluster, clients) = three_members().await;
     let lease = clients[0].grant(60).await;
     clients[0].lock("n", lease).await.expect("nobody is before it");
-    // Looking around, each reads a range once; those threads stay for a while, and they are few.
+    // Each waiter reads one range, and a few reader threads may linger after that.
     const THREADS_MORE_MAX: usize = WAITING / 10;
     let before = threads(&cluster, 1);
     let client = clients[1].clone();

@@ -45,7 +45,7 @@ async fn a_lock_without_a_lease_gets_one_of_a_minute() {
     assert_eq!((told.granted_ttl, told.keys), (60, vec![done.key]));
 }
 
-/// Each owner reads a number, thinks, and writes the next one: only if owners exclude each other is it right at last.
+/// Each owner reads a counter, pauses, and increments it. The total is right only if the lock is exclusive.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_owners_do_is_never_mixed() {
     const WORKERS: usize = 6;

@@ -93,7 +93,7 @@ fn serve_moved(session: &mut Session) -> Result<(), String> {
     Ok(())
 }
 
-/// Whoever has pinned the certificate finds the same one after a power loss.
+/// A client that has pinned the generated certificate must see the same one after a power loss.
 pub const AUTO_TLS: Activity = Activity {
     name: "auto-TLS",
     members: 1,

@@ -48,12 +48,12 @@ pub const NEEDED: &[(&str, &str)] = &[
 
 /// The fsyncs that a power loss alone does not need, by a part of their names.
 pub const NOT_NEEDED: &[&str] = &[
-    // The watermark tells corruption from a torn write.
+    // The watermark only distinguishes corruption from a torn write.
     "durable.marks after a write",
     // The reserve is for a full disk. Another file may be created before its directory is synced.
     "reserve.tmp",
     "snap after creating",
-    // A file that comes back is removed again.
+    // A file whose removal is undone is removed again.
     "snap after removing",
     "wal after removing",
     // The same directory is synced again before anything depends on the name.

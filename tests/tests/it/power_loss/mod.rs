@@ -127,7 +127,7 @@ fn check(activity: &Activity) {
     let histories = record(&mut session, activity, if count.is_some() { usize::MAX } else { 0 });
     let possible = states(&histories, None);
     let mut tried = sample(&possible, count.unwrap_or(1));
-    // The state that has lost the most of what was acknowledged last.
+    // Also try the state with the fewest files among those that follow the last acknowledgement.
     let last = possible.iter().filter(|state| state.0 == tried[0].0);
     tried.extend(last.min_by_key(|(_, tree)| tree.0.len()));
     println!("{}: {} of {} states, {} kills", activity.name, tried.len(), possible.len(), histories.len() - 1);

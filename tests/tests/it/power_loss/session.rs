@@ -1,4 +1,4 @@
-//! A cluster of real members whose system calls can be recorded, together with what its client was told.
+//! A cluster of real members whose system calls can be recorded, together with the acknowledgements to its client.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -117,7 +117,7 @@ impl Session {
 
     pub fn start(&mut self) -> Result<(), String> {
         let started = self.members.iter().try_for_each(|index| self.cluster.launch(*index));
-        // The last first: a member that exits keeps the others from becoming ready.
+        // Wait for the last member first, because one that exits keeps the others from becoming ready.
         let ready = started.and_then(|()| self.members.iter().rev().try_for_each(|at| self.cluster.wait_ready(*at)));
         ready.map_err(|error| error.to_string())
     }

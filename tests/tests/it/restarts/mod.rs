@@ -12,7 +12,7 @@ mod wiped_data_dir;
 use detcd_tests::block_on;
 use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 
-/// How often each sequence is tried.
+/// Returns how often each sequence is repeated.
 fn tries(usual: usize) -> usize {
     std::env::var("DETCD_RESTARTS").map_or(usual, |tries| tries.parse().expect("DETCD_RESTARTS is a number"))
 }

@@ -9,11 +9,11 @@ use etcd_client::Client;
 
 use crate::restarts::{block_on, own_value, put, tries, wait_for};
 
-/// Whoever knows for so long that something is committed knows it in its next life, too.
+/// The time after which a member has durably recorded a commit index, and so still knows it after a restart.
 const KNOWN_WITHIN: Duration = Duration::from_millis(500);
 
-/// Three members that have all written `older`, the first of which leads, and an old copy of the second one's data,
-/// which has nothing later. Gives their places, and where clients reach them.
+/// Starts three members, writes `older`, and copies a follower's data directory. Returns the indexes and client URLs of
+/// the leader, that follower and the other one.
 fn with_a_copy() -> (Cluster, [usize; 3], [String; 3]) {
     let mut cluster = Cluster::start(&ClusterOptions::three(launch::detcd())).expect("three members come up");
     wait_for("the directories to be known", || cluster.has_met());
@@ -37,7 +37,7 @@ async fn is_leader(url: &str) -> bool {
     status.header().is_some_and(|header| header.member_id() == status.leader())
 }
 
-/// The member begins with the copy the next time.
+/// Kills the member, and replaces its data directory with the old copy.
 fn bring_back(cluster: &mut Cluster, at: usize) {
     cluster.kill(at);
     let dir = cluster.members()[at].data_dir();
@@ -53,7 +53,7 @@ fn a_member_with_an_old_disk_halts_or_gets_everything_back() {
         wait_for("the write", || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("newer")));
         bring_back(&mut cluster, old);
         cluster.launch(old).expect("it starts");
-        // One who has led since does not know how far it was, and sends it everything.
+        // A leader that was elected since does not know what the member had acknowledged, and just sends it everything.
         wait_for("the member to halt, or to have everything back", || {
             cluster.members()[old].log().contains("this member lost data that it had acknowledged")
                 || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("newer"))

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::restarts::tries;
 
-/// What the client reports of a cluster to which `trouble` comes.
+/// Runs `trouble` on the cluster while etcd's Go client writes and watches. Returns that client's report.
 pub fn under_load(cluster: &mut Cluster, untested: &str, trouble: impl FnOnce(&mut Cluster)) -> Option<Value> {
     let program = etcd::steady(untested)?;
     let mut command = launch::dying_with_us(&program).expect("the launcher is built");
@@ -58,6 +58,6 @@ fn kills_end_no_watch() {
     });
     let Some(report) = report else { return };
     assert!(report["ends"].is_null(), "{report}");
-    // A write that was under way may have been done, or not.
+    // A write that was in flight during a kill may have been applied without an acknowledgement.
     assert!(count(&report, "events") >= count(&report, "writes"), "{report}");
 }

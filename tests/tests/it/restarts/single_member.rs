@@ -18,7 +18,7 @@ fn the_first_read_after_a_kill_sees_the_last_acknowledged_write() {
         block_on(put(&url, &value)).expect("it writes");
         cluster.kill(0);
         cluster.launch(0).expect("it starts");
-        // The first answer of all, as soon as its port is open.
+        // Take the very first response, as soon as the port is open.
         let seen = loop {
             if let Ok(seen) = block_on(own_value(&url)) {
                 break seen;

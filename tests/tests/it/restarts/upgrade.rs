@@ -17,12 +17,12 @@ use crate::security::encryption::{assert_refused, contains, set_flags, set_keys,
 /// The first cluster version whose release reads encrypted files (docs/server/security.md, "Encryption at rest").
 const ENCRYPTION_SINCE: u64 = 5;
 
-/// The hash of everything on each member, while nobody writes.
+/// Returns the `HashKV` hash of each member. No writes may be in flight.
 async fn hashes(urls: &[String]) -> Vec<u32> {
     let mut hashes = Vec::new();
     for url in urls {
         let mut client = Client::connect([url], None).await.expect("it serves");
-        // A read through a quorum: the member has everything then.
+        // A linearizable read makes the member apply all acknowledged writes.
         client.get("k", None).await.expect("it reads");
         hashes.push(client.hash_kv(0).await.expect("it answers").hash());
     }
@@ -71,8 +71,8 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
         return;
     }
 
-    // An earlier program takes no part any more, and leaves the data whole (docs/server/operating.md). The first one
-    // cannot read it; later ones are not listened to.
+    // The earlier release can no longer take part, and must leave the data intact (docs/server/operating.md). With
+    // cluster version 1, it cannot read the data. Later releases are rejected by their peers.
     cluster.set_program(released);
     cluster.terminate(0).expect("it stops");
     cluster.launch(0).expect("it starts");

@@ -8,7 +8,7 @@ use detcd_tests::launch;
 
 use crate::restarts::{WITHIN, block_on, own_value, put, tries, wait_for};
 
-/// Three members that know each other's directories.
+/// Starts three members, and waits until they know each other's directory IDs.
 fn founded() -> (Cluster, [String; 3]) {
     let cluster = Cluster::start(&ClusterOptions::three(launch::detcd())).expect("three members come up");
     let urls = [0, 1, 2].map(|at: usize| cluster.members()[at].client_url());

@@ -6,7 +6,7 @@ use tonic::transport::{self, Certificate, ClientTlsConfig};
 
 use super::*;
 
-/// To the first member.
+/// Returns a TLS channel to the first member.
 fn secured(cluster: &Cluster, trusted: &Authority, Identity { certificate, key }: Identity) -> Channel {
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(trusted.pem()));
     let tls = tls.identity(transport::Identity::from_pem(certificate, key));
@@ -42,7 +42,7 @@ fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_ge
     cluster.set_arguments(2, [cluster.members()[2].arguments(), &give(&wrong[0].0)].concat());
     (0..3).for_each(|place| cluster.launch(place).expect("it starts"));
     cluster.wait_ready(0).expect("two are a quorum");
-    // More than a socket takes at once.
+    // The value is larger than a socket buffer.
     let large = pb::PutRequest { key: "large".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
     block_on(async {
         for _ in 0..12 {
@@ -95,7 +95,7 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
     }
 }
 
-/// Without further words, `openssl` makes authorities, and up to 3.1 certificates of version 1.
+/// By default, `openssl` creates CA certificates and, up to its version 3.1, X.509 version 1 certificates.
 #[test]
 fn the_plainest_certificates_of_openssl_count_as_with_etcd() {
     let Some(ctl) = etcd::etcdctl("certificates of openssl") else { return };
@@ -171,7 +171,8 @@ fn a_member_may_dial_with_another_certificate_whose_names_are_checked_as_flags_s
     }
 }
 
-/// What `openssl` hears with this certificate and these options: nothing if it is not let in.
+/// Sends `request` through `openssl` with this certificate and these options. Returns the response, which is empty if
+/// the handshake is rejected.
 fn dial(cluster: &Cluster, shown: &Identity, options: &str, request: &str) -> String {
     let [identity, asked] = ["identity", "asked"].map(|name| cluster.folder().join(name));
     std::fs::write(&identity, format!("{}{}", shown.certificate, shown.key)).expect("written");
@@ -237,7 +238,7 @@ fn handshakes_that_never_end_keep_out_neither_clients_nor_members() {
     let mut cluster = prepare(2, &ours.flags(folder.path(), &["", "peer-"], &shown));
     cluster.launch(0).expect("it starts");
     let mut begun = Vec::new();
-    // More than the port for members has places.
+    // More connections than the peer port admits at once.
     for (url, count) in [(cluster.members()[0].peer_url(), 300), (cluster.members()[0].client_url(), 100)] {
         let connect = || std::net::TcpStream::connect(&url["https://".len()..]);
         wait_for("the port", || connect().is_ok());

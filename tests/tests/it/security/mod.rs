@@ -44,7 +44,7 @@ fn channel(cluster: &Cluster, place: usize) -> Channel {
     Channel::from_shared(cluster.endpoints().remove(place)).expect("a URL").connect_lazy()
 }
 
-/// Runs `openssl` in a folder; whether there is one.
+/// Runs `openssl` in `folder`. Returns false if it is not installed.
 fn openssl(folder: &Path, words: &str) -> bool {
     let Ok(output) = Command::new("openssl").args(words.split(' ')).current_dir(folder).output() else {
         etcd::skipped("keys and certificates as openssl makes them: there is none");
@@ -54,7 +54,7 @@ fn openssl(folder: &Path, words: &str) -> bool {
     true
 }
 
-/// Switches users on: root, and app, who has the keys under `app/`.
+/// Enables authentication with two users: root, and app, who may access the keys under `app/`.
 async fn set_up(channel: &Channel) {
     let mut auth = AuthClient::new(channel.clone());
     for name in ["root", "app"] {

@@ -10,7 +10,7 @@ use crate::tidy::source::{Source, tree};
 
 const PAGE: &str = "docs/reference/contract.md";
 
-/// A citation ends this many words behind the word "contract" at most.
+/// A citation ends at most this many words after the word "contract".
 const WORDS_MAX: usize = 10;
 
 fn page(tree: &[Source]) -> &Source {
@@ -64,7 +64,7 @@ fn lost_citations(tree: &[Source]) -> Vec<String> {
     offences
 }
 
-/// Errors whose text does not stand in the row of their code.
+/// Returns the errors whose text is missing from the table row of their code.
 fn unnamed_errors(page: &Source, errors: &[(Code, &str)]) -> Vec<String> {
     let row = |code: &Code| page.text.lines().find(|line| line.starts_with(&format!("| {code:?} |")));
     let is_named = |(code, text): &&(Code, &str)| {

@@ -29,11 +29,11 @@ const CRATES_MAY_USE: [(&str, &[&str]); 15] = [
 const TESTS_MAY_USE: [(&str, &str); 4] =
     [("core", "detcd-core"), ("examples", "detcd-server-sim"), ("shim", "detcd"), ("shim", "detcd-harness")];
 
-/// Libraries that reach for the world; the crates that are pure do not even name them.
+/// Libraries for I/O, time or entropy, on which the pure crates must not depend.
 const WORLDLY: [&str; 10] =
     ["tokio", "tonic", "hyper", "axum", "rustix", "libc", "rand", "getrandom", "tracing", "tempfile"];
 
-/// The modules of core, floor by floor: each uses only what is below it, and nothing on its own floor.
+/// The layers of core's modules, from the bottom up. A module may use only those of lower layers.
 const FLOORS: [&[&str]; 10] = [
     &["digest", "encryption", "fields", "proto", "seed", "time", "types"],
     &["config", "in_order", "key_range", "log", "mark", "node_status"],
@@ -51,7 +51,7 @@ const FLOORS: [&[&str]; 10] = [
 const IN_ONE_DIRECTION: [&str; 7] =
     ["replay", "scenarios", "shim/recording", "shim/wire", "sim", "sim/history", "testbed/real"];
 
-/// What a module must not know although it is below, and why.
+/// The modules that a module must not use although they are in a lower layer, with the reason.
 const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
     (
         "state_machine",
@@ -66,10 +66,10 @@ const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
     ),
 ];
 
-/// The one file of the store that turns log entries into commands, and so says what entries are made of.
+/// The file of the state machine that is exempt from [`STORE_MUST_NOT_SAY`], because it turns entries into commands.
 const READS_ENTRIES: &str = "core/src/state_machine/command.rs";
 
-/// Words that the replicated store must not say. It knows the index that it has applied, so `LogIndex` is none of them.
+/// Types that the state machine must not name. `LogIndex` is allowed, because it tracks its applied index.
 const STORE_MUST_NOT_SAY: [&str; 2] = ["Term", "Instant"];
 
 /// Libraries that only one module of core may name.
@@ -167,14 +167,14 @@ fn heads(rest: &str) -> Vec<[&str; 2]> {
     heads
 }
 
-/// Every name at the root of its crate that `code`, the code of `source`, reaches for, with its place.
+/// Returns each path from the crate root that `code`, the code of `source`, uses, with its offset.
 fn roots_used(source: &Source, code: &str) -> Vec<(usize, [String; 2])> {
     let mut used = Vec::new();
     let mut add = |at, rest| used.extend(heads(rest).into_iter().map(|path| (at, path.map(str::to_owned))));
     for (at, _) in code.match_indices("crate::") {
         add(at, &code[at + 7..]);
     }
-    // How many modules deep the file is: `super` that many times is the root.
+    // Repeating `super` once for each level of the file's module reaches the crate root.
     let inside = source.path.split_once("/src/").map_or("", |(_, inside)| inside).trim_end_matches("/mod.rs");
     let climb = "super::".repeat(inside.split('/').count());
     for (at, _) in code.match_indices(&climb) {
@@ -186,7 +186,7 @@ fn roots_used(source: &Source, code: &str) -> Vec<(usize, [String; 2])> {
     used
 }
 
-/// The modules of a crate behind the names that its root passes on: `Node` is `node`'s.
+/// Maps the names that a crate's root re-exports to their modules, such as `Node` to `node`.
 fn passed_on(folder: &str, tree: &[Source]) -> BTreeMap<String, String> {
     let mut names = BTreeMap::new();
     let root = format!("{folder}/src/lib.rs");
@@ -203,7 +203,7 @@ fn passed_on(folder: &str, tree: &[Source]) -> BTreeMap<String, String> {
     names
 }
 
-/// The floor that a module of core stands on. What the root has besides modules, macros, is on none.
+/// Returns the layer of a module of core, or `None` for another name at its root, such as a macro.
 fn floor_of(module: &str) -> Option<usize> {
     FLOORS.iter().position(|floor| floor.contains(&module))
 }
@@ -221,7 +221,7 @@ fn objection(module: &str, used: &str) -> Option<&'static str> {
 fn modules_of_others(tree: &[Source]) -> Vec<String> {
     let passed_on = passed_on("core", tree);
     let mut offences = BTreeSet::new();
-    // Tests may look at a module through whatever is above it.
+    // Tests may use modules of higher layers.
     let is_test = |source: &Source| source.path.contains("tests");
     for source in tree.iter().filter(|source| source.is_rust() && !is_test(source)) {
         let Some(module) = module_of(&source.path) else { continue };
@@ -242,7 +242,7 @@ fn modules_of_others(tree: &[Source]) -> Vec<String> {
     offences.into_iter().collect()
 }
 
-/// The uses that tie modules of a crate into circles; uses in tests do not count.
+/// Returns the imports that form cycles among a crate's modules. Imports in tests do not count.
 fn circles(folder: &str, tree: &[Source]) -> Vec<String> {
     let passed_on = passed_on(folder, tree);
     let modules: BTreeSet<&str> = tree.iter().filter_map(|source| module_in(folder, &source.path)).collect();
@@ -256,7 +256,7 @@ fn circles(folder: &str, tree: &[Source]) -> Vec<String> {
             }
         }
     }
-    // Who uses nobody that is left, or is used by nobody that is left, is in no circle.
+    // Repeatedly remove the modules that have no remaining import or no remaining importer. Only cycles are left.
     loop {
         let users: BTreeSet<String> = uses.keys().map(|(user, _)| (*user).to_owned()).collect();
         let used: BTreeSet<String> = uses.keys().map(|(_, used)| used.clone()).collect();
@@ -268,7 +268,7 @@ fn circles(folder: &str, tree: &[Source]) -> Vec<String> {
     }
 }
 
-/// Where `name` stands in `code` as a word of its own.
+/// Returns the offsets at which `name` occurs in `code` as a whole word.
 fn places_of_word<'a>(code: &'a str, name: &'a str) -> impl Iterator<Item = usize> + 'a {
     let bytes = code.as_bytes();
     let part_of_word = |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
@@ -339,7 +339,7 @@ fn a_circle_is_found_with_the_uses_that_close_it() {
     assert_eq!(circles("sim", &tree), expected);
 }
 
-/// What reaches for the world in wire outside the one module that may.
+/// Returns the uses of I/O, time or entropy in the wire crate outside its module `serving`.
 fn worldly_protocol(tree: &[Source]) -> Vec<String> {
     let mut offences = Vec::new();
     let is_pure = |source: &&Source| source.path.starts_with("shim/wire/src/") && !source.path.contains("/serving/");

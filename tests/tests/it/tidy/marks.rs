@@ -3,7 +3,7 @@
 use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};
 
-/// The marks of the crate in `folder`, by their names in the code, that none of its code but tests makes.
+/// Returns those of `marks` that no product code of the crate in `folder` records.
 fn never_made<'a>(folder: &str, marks: impl IntoIterator<Item = &'a str>, tree: &[Source]) -> Vec<String> {
     let is_of_it = |source: &&Source| source.is_rust() && source.path.starts_with(&format!("{folder}/src/"));
     let code: String = tree.iter().filter(is_of_it).map(Source::code_without_tests).collect();

@@ -7,7 +7,7 @@ const LINE_COLUMNS_MAX: usize = 120;
 const FUNCTION_LINES_MAX: usize = 70;
 const FILE_LINES_MAX: usize = 900;
 
-/// Endings of the names of files that people write by the line. Prose wraps itself in a reader.
+/// The suffixes of the files whose line length is limited. Prose is exempt, because readers wrap it.
 const WRITTEN_BY_LINE: [&str; 5] = [".rs", ".toml", ".sh", ".ci/run", ".cargo/protoc"];
 
 fn long_lines(tree: &[Source]) -> Vec<String> {
@@ -52,7 +52,7 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// Where the body ends of the function whose `fn` is at `start`; `None` if it has no body.
+/// Returns the offset at which the body of the function at `start` ends, or `None` if it has no body.
 fn function_end(code: &str, start: usize) -> Option<usize> {
     let mut depth = 0usize;
     let mut braces = 0usize;

@@ -27,12 +27,12 @@ pub const CRATES: [&str; 15] = [
 pub struct Source {
     /// Its path from the root, with `/` between folders.
     pub path: String,
-    /// What it says.
+    /// The file's contents.
     pub text: String,
 }
 
 impl Source {
-    /// A made-up file.
+    /// Creates a synthetic file, for testing a rule.
     pub fn new(path: &str, text: &str) -> Source {
         Source { path: path.to_owned(), text: text.to_owned() }
     }
@@ -68,13 +68,13 @@ pub fn root() -> PathBuf {
     Path::new(&own).parent().expect("this crate lies in the workspace").to_owned()
 }
 
-/// All files that people wrote, in the order of their paths: those that git knows, so that what somebody leaves lying
-/// in a checkout is no offence; in a tree without git, all.
+/// Returns all source files, sorted by path. In a git checkout these are only the tracked ones, so that stray files do
+/// not fail the rules.
 pub fn tree() -> Vec<Source> {
     let root = root();
     let mut found = Vec::new();
     for path in known_to_git(&root).unwrap_or_else(|| everything(&root)) {
-        // A file that was deleted just now is known to git, and what is no text was not written by people.
+        // Skip generated and binary files, and those that git still lists although they were deleted.
         if path.ends_with("Cargo.lock") {
             continue;
         }
@@ -129,7 +129,7 @@ fn blank_out(text: &str) -> String {
     String::from_utf8(out).expect("blanks take the place of whole characters only")
 }
 
-/// How long the comment or literal is that begins at the start of `rest`; 0 if none does.
+/// Returns the length of the comment or literal at the start of `rest`, or 0 if there is none.
 fn opaque_length(rest: &[u8], before: Option<u8>) -> usize {
     let in_word = before.is_some_and(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     match rest {

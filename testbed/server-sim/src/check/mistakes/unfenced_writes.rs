@@ -22,7 +22,7 @@ use crate::program::operations::{operations, written_revision};
 struct Lock {
     key: Bytes,
     lease: i64,
-    /// The revision that deleted the key of a holder who had not released it.
+    /// The revision that deleted the key, if its holder lost the lock without releasing it.
     lost_at: Option<Revision>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct UnfencedWrites {
     /// All lock keys that were ever created.
     known: BTreeSet<Bytes>,
     renewed: BTreeSet<i64>,
-    /// Each lease with each client that has used it.
+    /// The pairs of a lease and a client that has used it.
     users: BTreeSet<(i64, ClientId)>,
 }
 
@@ -64,7 +64,7 @@ impl UnfencedWrites {
                 self.renewed.insert(renewal.id);
             }
             Request::LeaseRevoke(revoke) => self.locks.retain(|lock| lock.lease != revoke.id),
-            // The client starts over, so it knows of its loss.
+            // A client that asks for a new lease knows that it has lost its locks.
             Request::LeaseGrant(_) => {
                 self.locks.retain(|lock| lock.lost_at.is_none() || !self.users.contains(&(lock.lease, *client)));
             }
@@ -95,7 +95,7 @@ impl UnfencedWrites {
             let is_deleted = |lock: &Lock| kv.version == 0 && lock.key == kv.key && lock.lost_at.is_none();
             let Some(index) = self.locks.iter().position(is_deleted) else { continue };
             let is_ahead = |other: &Lock| other.lost_at.is_none() && other.name() == self.locks[index].name();
-            // A key that neither queues nor is renewed is a marker that was meant to expire.
+            // A key without a lease suffix, whose lease was never renewed, is meant to expire and is not a lock.
             let is_marker = self.locks[index].name() == kv.key && !self.renewed.contains(&self.locks[index].lease);
             match is_marker || self.locks[..index].iter().any(is_ahead) {
                 true => drop(self.locks.remove(index)),

@@ -19,9 +19,9 @@ const READ_WITHIN: Nanos = SECOND;
 struct Watcher {
     id: WatcherId,
     keys: KeyRange,
-    /// The types of events that it does not want. Filters have the numbers of those types.
+    /// The watcher's filters. Each has the same number as the event type that it excludes.
     filters: Vec<i32>,
-    /// The first revision that it has not received.
+    /// The first revision that the watcher has not received.
     next: Revision,
     is_created: bool,
 }
@@ -84,8 +84,9 @@ impl WatchGaps {
     }
 }
 
-/// Takes the predecessor of `new` from `broken`, and describes the gap between the two if there is one. A member cannot
-/// tell watchers of the same keys apart, so this takes the one that is furthest behind and leaves no gap.
+/// Removes the watcher that `new` resumes from `broken`, and describes the events missed between the two, if any. A
+/// member cannot know which of several watchers of the same keys is resumed. So this prefers one that leaves no gap,
+/// and among those the one that is furthest behind.
 fn resume(broken: &mut Vec<Watcher>, new: &Watcher, revisions: &Revisions) -> Option<String> {
     let first_missed = |old: &Watcher| {
         let events = revisions.range(old.next..new.next.max(old.next)).flat_map(|(_, events)| events.iter());

@@ -17,7 +17,7 @@ pub const PASSWORD: &str = "secret";
 /// Its bcrypt hash at the lowest cost, in base64.
 const PASSWORD_HASH: &str = "JDJhJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXUycjlPZkpuZkNzZG5lQVhBR0huUzRVcEZGUDhXSXJX";
 
-/// The numbers of leaves in the bucket of keys, by seed. A branch page has room for 123 children.
+/// The numbers of leaves in the bucket of keys, by seed. A branch page holds at most 123 children.
 const LEAVES: [usize; 12] = [124, 0, 1, 247, 2, 123, 3, 125, 5, 122, 9, 124];
 const LEASE_IDS: [i64; 10] = [5, -5, 1, -1, i64::MAX, i64::MIN, i64::MIN + 1, 1 << 32, -(1 << 32), 0x5f << 56];
 /// Around the sizes at which three, two, one and no names fit into a branch page, and bbolt's maximum.
