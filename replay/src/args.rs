@@ -56,14 +56,14 @@ pub struct RunSelector {
     #[arg(value_name = "FILE")]
     pub what: PathBuf,
     /// Virtual time, in milliseconds, at which --reseed takes effect; the run is unchanged before it
-    #[arg(long, value_name = "MS", value_parser = parse_ms, requires = "weather", allow_hyphen_values = true)]
+    #[arg(long, value_name = "MS", value_parser = parse_ms, requires = "reseed", allow_hyphen_values = true)]
     #[arg(visible_alias = "reseed-at")]
     pub from: Option<u64>,
     /// Seed for network, disk and crash randomness after --from. `run` also accepts a range A..B, runs each seed in it,
     /// and counts how many fail
     #[arg(long = "reseed", visible_alias = "weather", value_name = "N", value_parser = parse_reseed)]
     #[arg(requires = "from", allow_hyphen_values = true)]
-    pub weather: Option<SeedRange>,
+    pub reseed: Option<SeedRange>,
     /// PEM file with the X25519 private key that decrypts an encrypted recording
     #[arg(long, value_name = "FILE")]
     pub private_key: Option<PathBuf>,

@@ -85,14 +85,14 @@ impl Simulated {
     /// # Errors
     /// Fails if the file, scenario or seed is invalid, if `--from` is after the end of the run, or if a private key is
     /// given.
-    pub fn of(RunSelector { what, from, weather, private_key }: &RunSelector) -> Result<Simulated, UsageError> {
+    pub fn of(RunSelector { what, from, reseed, private_key }: &RunSelector) -> Result<Simulated, UsageError> {
         if private_key.is_some() {
             return Err(UsageError(format!(
                 "--private-key applies only to recordings, and {} is not a directory",
                 what.display()
             )));
         }
-        let turn = from.zip(*weather).map(|(ms, all)| Turn { at: ms.saturating_mul(MS), weather: all.start });
+        let turn = from.zip(*reseed).map(|(ms, all)| Turn { at: ms.saturating_mul(MS), weather: all.start });
         let mut run = match what.to_str().filter(|_| !what.exists()).and_then(|it| it.rsplit_once(':')) {
             Some((scenario, seed)) => {
                 let seed = parse_seed(seed).map_err(|why| UsageError(format!("'{}': {why}", what.display())))?;
@@ -129,7 +129,7 @@ impl Origin {
     /// # Errors
     /// Fails if the run cannot be loaded, or if `--reseed` names more than one seed.
     pub fn of(selector: &RunSelector) -> Result<Origin, UsageError> {
-        match selector.weather {
+        match selector.reseed {
             _ if selector.what.is_dir() => Flight::of(selector).map(Origin::Flight),
             _ if history::is_history(&selector.what) => Observed::of(selector).map(|run| Origin::Observed(run.into())),
             Some(all) if all.end - all.start > 1 => {

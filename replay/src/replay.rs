@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_build_may_say_the_same_in_other_words() {
+    fn only_another_build_may_word_the_violation_differently() {
         let (mut recorded, _) = recorded(some_ending());
         let mut again = trial::play(&recorded.source, 7, &recorded.options());
         again.verdict = broken("nothing at m2");
@@ -194,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn another_verdict_on_the_same_digests_is_told() {
+    fn a_different_verdict_with_the_same_digests_is_reported() {
         let (recorded, report) = recorded(some_ending());
         assert_eq!(trial::ending_of(&report), None);
         assert!(parted(&recorded).contains("all invariants held"));
     }
 
     #[test]
-    fn another_seed_parts_and_the_event_is_named() {
+    fn another_seed_diverges_and_the_event_is_named() {
         let (mut recorded, _) = recorded(some_ending());
         recorded.failure.seed = 8;
         let line = parted(&recorded);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_goes_on_longer_than_recorded_is_told() {
+    fn a_replay_that_is_longer_than_the_recorded_run_is_reported() {
         let (mut recorded, _) = recorded(some_ending());
         recorded.failure.trail.points.truncate(10);
         recorded.failure.events = 10 * recorded.failure.trail.stride;

@@ -26,17 +26,17 @@ const POLL: Duration = Duration::from_millis(50);
 pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     let run = Simulated::of(selector)?;
     warn(run.warning.clone());
-    let Some(((from_ms, seeds), turn)) = selector.from.zip(selector.weather).zip(run.options.turn) else {
+    let Some(((from_ms, seeds), turn)) = selector.from.zip(selector.reseed).zip(run.options.turn) else {
         let ending = run.ending(&run.options);
         print(&ending.as_ref().map_or("all invariants held".into(), trial::said));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
     let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false).expect("there is no time limit");
     print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
-    let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(weather, it)| (&it.checker, (weather, it))).collect();
-    firsts.values().for_each(|(weather, ending)| print(&format!("  --reseed {weather}: {}", trial::said(ending))));
-    if let Some(weather) = (seeds.start..seeds.end).find(|weather| !failed.contains_key(weather)) {
-        print(&format!("  --reseed {weather}: all invariants held"));
+    let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(seed, it)| (&it.checker, (seed, it))).collect();
+    firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", trial::said(ending))));
+    if let Some(seed) = (seeds.start..seeds.end).find(|seed| !failed.contains_key(seed)) {
+        print(&format!("  --reseed {seed}: all invariants held"));
     }
     Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
 }
@@ -53,7 +53,8 @@ pub(crate) fn failures(
     let (sender, endings) = mpsc::channel();
     for job in (0..jobs).take_while(|_| !is_over()) {
         let (run, sender, mut seeds) = (run.clone(), sender.clone(), seeds.clone().skip(job).step_by(jobs));
-        let ending = move |weather| run.ending(&RunOptions { turn: Some(Turn { at, weather }), ..run.options.clone() });
+        let ending =
+            move |seed| run.ending(&RunOptions { turn: Some(Turn { at, weather: seed }), ..run.options.clone() });
         std::thread::spawn(move || seeds.try_for_each(|seed| sender.send((seed, ending(seed))).ok()));
     }
     drop(sender);

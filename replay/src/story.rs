@@ -168,8 +168,8 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
         found.extend(related.of(event, &flow, is_accused));
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
         // Always show the step that violated the invariant. A violation found by the final checks has no such step.
-        let is_told = found.iter().any(|(part, _)| *part == Part::Main);
-        if event + 1 == timeline.lines.len() && line.at == ending.at_ns && !is_told && is_accused {
+        let is_shown = found.iter().any(|(part, _)| *part == Part::Main);
+        if event + 1 == timeline.lines.len() && line.at == ending.at_ns && !is_shown && is_accused {
             found = Vec::from_iter(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
         }
         let Some(part) = found.iter().map(|(part, _)| *part).min() else { continue };

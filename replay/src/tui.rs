@@ -329,12 +329,12 @@ impl Screen {
         let rule =
             format!("── {name}; event {}; timeline from {} to {} ms ", line.event, from / MS, (from + span) / MS);
         rows.push(style(format!("{rule:─<width$}")).dim().to_string());
-        let room = end.saturating_sub(rows.len()).max(1);
+        let free_rows = end.saturating_sub(rows.len()).max(1);
         rows.extend(match VIEWS[self.view] {
-            "events" => self.list(room, width),
-            "operations" => self.operations(room, width),
-            "keys" => self.paged(self.keys(width), room),
-            _ => self.paged(self.story(width), room),
+            "events" => self.list(free_rows, width),
+            "operations" => self.operations(free_rows, width),
+            "keys" => self.paged(self.keys(width), free_rows),
+            _ => self.paged(self.story(width), free_rows),
         });
         rows.resize(end, String::new());
         rows.iter().chain(&footer).take(height).map(|row| truncate_str(row, width, "").into_owned()).collect()

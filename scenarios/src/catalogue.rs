@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scenario_may_stand_in_a_file() {
+    fn a_scenario_can_be_loaded_from_a_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("mine.toml");
         fs::write(&path, "name = \"mine\"\nwhy = \"To see.\"\nnodes = 3\n").expect("written");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_is_told_what_there_is() {
+    fn the_error_for_an_unknown_name_lists_the_scenarios() {
         let error = one("clam").expect_err("there is no such scenario");
         assert!(
             error.0.starts_with(

@@ -34,7 +34,7 @@ mod tests {
     use crate::doc_tables;
 
     #[test]
-    fn a_misspelt_mark_is_told_the_nearest() {
+    fn the_error_for_a_misspelt_mark_suggests_the_nearest() {
         assert_eq!(check("snapshot: installed"), Ok(()));
         let nearest = |name: &str| check(name).expect_err("there is none").split('\'').nth(3).map(str::to_string);
         assert_eq!(nearest("wal: a torn tial was cut").as_deref(), Some("wal: a torn tail was cut"));

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fast_clock_shows_more_and_rings_earlier() {
+    fn a_fast_clock_reads_more_and_reaches_a_deadline_earlier() {
         let clock = Clock::new(1_000, 500, 1_100_000);
         assert_eq!(clock.local(11_000).as_nanos(), 500 + 11_000);
         assert_eq!(clock.when(Instant::from_nanos(500 + 11_000)), 11_000);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_never_goes_back_and_always_has_reached_what_it_rang_for() {
+    fn a_clock_is_monotonic_and_never_wakes_before_its_deadline() {
         let mut clock = Clock::new(0, 7, 900_001);
         let mut before = clock.local(0);
         for step in 1..2_000u64 {

@@ -72,9 +72,9 @@ fn txn(request: &TxnRequest) -> String {
         other => terse(other),
     };
     let parts = [
-        ("if", some(&request.compare, compare)),
-        ("then", some(&request.success, op)),
-        ("else", some(&request.failure, op)),
+        ("if", first_few(&request.compare, compare)),
+        ("then", first_few(&request.success, op)),
+        ("else", first_few(&request.failure, op)),
     ];
     let parts = parts.iter().filter(|(_, part)| !part.is_empty()).map(|(word, part)| format!("{word} {part}"));
     format!("Txn {{{}}}", parts.collect::<Vec<_>>().join(" "))
@@ -181,12 +181,12 @@ fn message(frame: &[u8]) -> String {
     match Frame::decode(frame).ok().and_then(|frame| frame.body) {
         Some(Body::Raft(bytes)) if protobuf::Message::merge_from_bytes(&mut message, &bytes).is_ok() => {
             let (kind, entries) = (message.msg_type(), std::mem::take(&mut message.entries));
-            let entries = some(&entries, |one| format!("entry {}/{} {}", one.index, one.term, entry_of_raft(one)));
+            let entries = first_few(&entries, |one| format!("entry {}/{} {}", one.index, one.term, entry_of_raft(one)));
             let rest = eraftpb::Message { msg_type: 0, from: 0, to: 0, context: Vec::new(), ..message };
             format!("{kind:?} {} {entries}", terse(&rest)).trim_end().to_string()
         }
         Some(Body::Forward(ref asked)) if let Some(What::Propose(batch)) = &asked.what => {
-            format!("proposals in term {}: {}", asked.term, some(&batch.proposals, |one| entry(&one.data)))
+            format!("proposals in term {}: {}", asked.term, first_few(&batch.proposals, |one| entry(&one.data)))
         }
         other => terse(&other),
     }
@@ -203,15 +203,15 @@ pub(crate) fn entry(data: &[u8]) -> String {
 }
 
 /// Describes the first few items of `all`, and says how many more there are.
-fn some<T>(all: &[T], tell: impl Fn(&T) -> String) -> String {
-    const TOLD_MAX: usize = 8;
-    let more = (all.len() > TOLD_MAX).then(|| format!("and {} more", all.len() - TOLD_MAX));
-    all.iter().take(TOLD_MAX).map(tell).chain(more).collect::<Vec<_>>().join(", ")
+fn first_few<T>(all: &[T], describe: impl Fn(&T) -> String) -> String {
+    const SHOWN_MAX: usize = 8;
+    let more = (all.len() > SHOWN_MAX).then(|| format!("and {} more", all.len() - SHOWN_MAX));
+    all.iter().take(SHOWN_MAX).map(describe).chain(more).collect::<Vec<_>>().join(", ")
 }
 
 /// Describes the first few of a list of put and delete events.
 pub fn events(events: &[Event]) -> String {
-    some(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
+    first_few(events, |event| match (event.r#type(), event.kv.clone().unwrap_or_default()) {
         (EventType::Delete, kv) => format!("delete {}", key(&kv.key)),
         (EventType::Put, kv) => format!("put {}={}", key(&kv.key), terse(&kv.value)),
     })

@@ -8,7 +8,7 @@ use crate::machine::MachineId;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
 
 /// A duplicate arrives after the original by at most this multiple of the original's latency.
-const ECHO_FACTOR: u64 = 100;
+const DUPLICATE_DELAY_FACTOR: u64 = 100;
 /// A message is dropped if its link would need longer than this to transmit it and those before it.
 const QUEUE_NS_MAX: u64 = 10_000_000_000;
 /// A link that loses this many more messages than the rest of the network is as bad as a `loss` fault.
@@ -46,7 +46,7 @@ impl LinkOdds {
     /// latency.
     pub fn message_life_ns(&self, extra_ns: u64) -> u64 {
         let first_ns = self.delay_min_ns + self.delay_spread_ns + self.tail_ns + extra_ns;
-        if self.duplicate_permille == 0 { first_ns } else { first_ns * (1 + ECHO_FACTOR) }
+        if self.duplicate_permille == 0 { first_ns } else { first_ns * (1 + DUPLICATE_DELAY_FACTOR) }
     }
 }
 
@@ -165,7 +165,7 @@ impl Network {
     /// latency.
     pub fn echo_delay_ns(&self, from: MachineId, to: MachineId, now: u64, fate: MessageFate) -> u64 {
         let words = [from.word(), to.word(), now, fate.delay_ns];
-        below(self.weather.draw(Domain::Message, &words), fate.delay_ns * ECHO_FACTOR)
+        below(self.weather.draw(Domain::Message, &words), fate.delay_ns * DUPLICATE_DELAY_FACTOR)
     }
 
     /// Returns whether the link from `from` to `to` is currently cut.

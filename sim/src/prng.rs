@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_start_anew_in_every_millisecond() {
+    fn positions_restart_in_every_millisecond() {
         let mut position = Position::default();
         assert_eq!([position.next(5), position.next(5), position.next(6), position.next(6)], [0, 1, 0, 1]);
     }

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_order_of_time_and_then_of_planning() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut queue = Queue::default();
         for (at, index) in [(5, 0), (3, 1), (5, 2), (3, 3), (4, 4)] {
             queue.push(at, index);

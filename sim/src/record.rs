@@ -45,9 +45,9 @@ pub struct Record<'a> {
     sink: Option<Sink<'a>>,
     buffer: Vec<u8>,
     machine: Option<MachineId>,
-    /// The window of virtual time in which events get a trace text. `has_words` says whether the current one does.
+    /// The window of virtual time in which events get a trace text. `has_text` says whether the current one does.
     worded: Range<u64>,
-    has_words: bool,
+    has_text: bool,
     text: String,
     facts: Facts,
     /// The calls whose proposals were pending after the last step of each member, in a traced run.
@@ -70,7 +70,7 @@ impl<'a> Record<'a> {
             now: 0,
             expected: options.expected.clone(),
             worded: if sink.is_some() { options.worded.clone().unwrap_or(0..u64::MAX) } else { 0..0 },
-            has_words: false,
+            has_text: false,
             sink,
             buffer: Vec::new(),
             machine: None,
@@ -147,7 +147,7 @@ impl<'a> Record<'a> {
         head[24] = tag;
         head[25..].copy_from_slice(&machine.map_or(u64::MAX, |machine| machine.word()).to_le_bytes());
         self.buffer.put_slice(&head);
-        (self.now, self.machine, self.has_words) = (now, machine, self.worded.contains(&now));
+        (self.now, self.machine, self.has_text) = (now, machine, self.worded.contains(&now));
         let kind = kind_of(tag);
         self.fact(|facts| facts.kind = kind);
     }
@@ -182,8 +182,8 @@ impl<'a> Record<'a> {
 
     /// Appends to the trace text of the current event, if it gets one. It does not affect the digest.
     pub fn say(&mut self, text: impl FnOnce() -> String) {
-        if self.has_words {
-            self.put_down(text);
+        if self.has_text {
+            self.append_text(text);
         }
     }
 
@@ -191,7 +191,7 @@ impl<'a> Record<'a> {
     /// cache.
     #[cold]
     #[inline(never)]
-    fn put_down(&mut self, text: impl FnOnce() -> String) {
+    fn append_text(&mut self, text: impl FnOnce() -> String) {
         if !self.text.is_empty() {
             self.text.push_str("; ");
         }
@@ -212,11 +212,11 @@ impl<'a> Record<'a> {
     /// Ends the current event, if there is one: updates the digest and emits the trace line.
     pub fn end(&mut self, now: u64) {
         if !self.buffer.is_empty() {
-            self.roll_in(now);
+            self.commit_event(now);
         }
     }
 
-    fn roll_in(&mut self, now: u64) {
+    fn commit_event(&mut self, now: u64) {
         self.digest = Digest::of(&self.buffer);
         self.buffer.clear();
         self.events += 1;
@@ -273,10 +273,10 @@ impl<'a> Record<'a> {
     /// Adds an effect of a node to the digest and the trace of the current event.
     pub fn effect(&mut self, effect: &Effect, members: &Members) {
         self.fact(|facts| facts.effect(effect, members));
-        if self.has_words
+        if self.has_text
             && let Some(text) = crate::describe::effect(effect, members)
         {
-            self.put_down(|| text);
+            self.append_text(|| text);
         }
         match effect {
             Effect::Send { to, frame, .. } => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// type.
 const DEFAULTS: [&str; 9] = ["0", "Key", "MsgHup", "false", "None", "\"\"", "[]", "{}", ""];
 /// Fields that are equal in all responses of a run, or irrelevant to clients.
-const DULL: [&str; 2] = ["cluster_id", "raft_term"];
+const OMITTED_FIELDS: [&str; 2] = ["cluster_id", "raft_term"];
 /// Fields whose names are omitted, because their values identify them.
 const UNLABELLED: [&str; 5] = ["request", "response", "request_union", "target_union", "what"];
 const STRING_MAX: usize = 24;
@@ -51,10 +51,10 @@ fn value(rest: &mut &str, most: usize) -> String {
             }
         }
         Some(_) => match value(rest, if NAMES.contains(&word) { TEXT_MAX } else { STRING_MAX }) {
-            told if DEFAULTS.contains(&told.as_str()) || DULL.contains(&word) => String::new(),
-            told if UNLABELLED.contains(&word) => told,
-            told if word == "header" => told.trim_matches(['{', '}']).to_string(),
-            told => format!("{}={told}", word.replace("ur_ls", "urls")),
+            text if DEFAULTS.contains(&text.as_str()) || OMITTED_FIELDS.contains(&word) => String::new(),
+            text if UNLABELLED.contains(&word) => text,
+            text if word == "header" => text.trim_matches(['{', '}']).to_string(),
+            text => format!("{}={text}", word.replace("ur_ls", "urls")),
         },
     }
 }
@@ -63,7 +63,7 @@ fn value(rest: &mut &str, most: usize) -> String {
 fn list(rest: &mut &str, most: usize) -> String {
     let mut values = Vec::new();
     loop {
-        values.extend(Some(value(rest, most)).filter(|told| !told.is_empty()));
+        values.extend(Some(value(rest, most)).filter(|text| !text.is_empty()));
         let mut chars = rest.trim_start().chars();
         let next = chars.next();
         *rest = chars.as_str();

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trail_tells_another_run_from_its_own() {
+    fn a_trail_distinguishes_another_run_from_its_own() {
         let mut trail = DigestTrail::default();
         (1..=10_000).for_each(|event| trail.push(event, digest_of(event)));
         let event = trail.stride * 7;

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn other_luck_leaves_operations_and_faults_as_they_are() {
+    fn another_seed_keeps_the_operations_and_faults() {
         let case = Case::drawn(&catalogue::one("swarm").expect("there is one").scenario, 3, &RunOptions::default());
         let (one, other) = (case.plan(), case.with(|case| case.seed = 4).plan());
         assert!(one.ops == other.ops && one.faults == other.faults);

@@ -68,7 +68,7 @@ fn a_file_of_an_earlier_build_is_run_again() {
 }
 
 #[test]
-fn a_run_that_parts_from_its_file_is_told_where() {
+fn a_replay_that_diverges_from_its_file_reports_where() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = failure_in(folder.path());
     let mut failure = Failure::read(&file).expect("it is whole");

@@ -136,7 +136,7 @@ fn a_full_recording_loses_its_beginning_and_goes_on_from_a_checkpoint() {
 }
 
 #[test]
-fn a_step_that_comes_to_something_else_is_named_with_and_without_consensus() {
+fn a_step_that_diverges_is_named_with_and_without_consensus() {
     let meddle = |out: &mut Outputs| {
         for note in &mut out.notes {
             if let detcd_core::Note::Applying(entry) = note
@@ -195,7 +195,7 @@ fn a_member_that_goes_back_to_older_data_has_only_the_keys_of_that() {
 }
 
 #[test]
-fn a_gap_is_told_and_the_keys_behind_it_are_the_stores() {
+fn a_gap_is_reported_and_the_keys_after_it_match_the_store() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path();
     let (first, second) = ([put("old", 1), put("gone", 1)], [delete("gone", ""), put("new", 1)]);
@@ -241,7 +241,7 @@ fn large_steps_of_a_small_store_do_not_end_a_recording() {
 }
 
 #[test]
-fn a_panic_is_told_also_if_its_step_has_no_room() {
+fn a_panic_is_reported_even_if_its_step_exceeds_the_size_limit() {
     let folder = tempfile::tempdir().expect("a folder");
     record(folder.path(), 1 << 20, [inputs(1), vec![call(0, put("large", 600_000))]].concat(), |out| {
         let is_large =
@@ -270,16 +270,16 @@ fn fragments_have_the_same_events_with_and_without_consensus() {
         inputs(0).into_iter().chain(puts).chain([watch, call(5, delete("f", "g"))]).collect(),
         |_| (),
     );
-    let told = || {
+    let observed = || {
         let trace = expect(folder.path(), "trace .", 0, "fragment=true} revisions [7, 7, 7, 7]");
         trace
             .split([';', '\n'])
             .filter_map(|part| Some(part.split_once(" revisions ")?.1.to_string()))
             .collect::<Vec<_>>()
     };
-    let whole = told();
+    let whole = observed();
     fs::remove_file(&segments(folder.path()).expect("it is there")[0].1).expect("it is there");
-    assert_eq!((told(), whole.len()), (whole, 2));
+    assert_eq!((observed(), whole.len()), (whole, 2));
 }
 
 #[test]
@@ -294,8 +294,8 @@ fn a_watcher_gets_previous_values_without_consensus_too() {
         let trace = expect(folder.path(), &format!("trace {name} --key k2 --json"), 0, "prev_kv");
         let line = trace.lines().rfind(|line| line.contains("prev_kv")).expect("it has one");
         let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
-        let told = line["history"].as_array().expect("a list").iter().map(|event| event["response"].to_string());
-        told.filter(|response| response.contains("prev_kv")).collect::<Vec<_>>()
+        let responses = line["history"].as_array().expect("a list").iter().map(|event| event["response"].to_string());
+        responses.filter(|response| response.contains("prev_kv")).collect::<Vec<_>>()
     };
     let whole = last_event("whole", u64::MAX);
     assert_eq!((whole.len(), &last_event("full", 160_000)), (1, &whole));

@@ -116,7 +116,7 @@ fn a_short_name_selects_what_its_long_id_does() {
 }
 
 #[test]
-fn reseed_and_reseed_at_are_the_same_flags_as_weather_and_from() {
+fn the_released_flags_are_aliases_of_reseed_and_reseed_at() {
     let trace = |[at, seed]: [&str; 2]| events(&["--to-ms", "1700", at, "1500", seed, "7"]);
     let reseeded = trace(["--from", "--weather"]);
     assert!(reseeded == trace(["--from", "--reseed"]) && reseeded == trace(["--reseed-at", "--reseed"]));

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_does_not_depend_on_how_many_run_at_once() {
+    fn the_results_do_not_depend_on_the_number_of_jobs() {
         let alone = reported(1, Shard::WHOLE);
         assert_eq!(alone.len(), 51);
         assert_eq!(alone[..4], [(0, 3), (1, 3), (2, 3), (0, 4)]);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_sitting_goes_on_where_the_last_one_ended() {
+    fn a_later_session_resumes_where_the_last_one_ended() {
         let seeds = Seeds::Range(SeedRange { start: 3, end: 20 });
         let plan = Plan { scenarios: 3, seeds, shard: Shard::WHOLE, for_time: None, jobs: 3, begin: 40 };
         let mut rest = Vec::new();

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn words_verdict_and_checker_are() {
+    fn words_verdict_and_checker_are_part_of_a_signature() {
         assert!(!same("revision 7 is gone", "revision 7 came twice"));
         assert!(!same("applied to v2 and v3", "applied to v2 and v4"), "a name is not a number");
         assert_ne!(signature(Verdict::Safety, "x", "7"), signature(Verdict::Crash, "x", "7"));

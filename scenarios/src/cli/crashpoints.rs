@@ -46,11 +46,11 @@ impl Sweep {
         let places = (max / each.max(1)).max(1);
         let step = moments.len().div_ceil(places).max(1);
         for moment in moments.iter().step_by(step) {
-            let room = max.saturating_sub(sweep.points.len()).min(each);
-            if room == 0 {
+            let budget = max.saturating_sub(sweep.points.len()).min(each);
+            if budget == 0 {
                 break;
             }
-            let (images, total) = images(&moment.unsynced, room, seed ^ moment.number);
+            let (images, total) = images(&moment.unsynced, budget, seed ^ moment.number);
             sweep.points.extend(images.into_iter().map(|image| (moment.clone(), image)));
             sweep.moments_tried += 1;
             sweep.outcomes = sweep.outcomes.saturating_add(total);

@@ -93,7 +93,7 @@ mod tests {
     use crate::zoo::tree::Tree;
 
     /// The checkers that are built into the event loop, and so are not in `check::all`.
-    const OF_THE_WORLD: [&str; 7] = ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work"];
+    const BUILT_IN: [&str; 7] = ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work"];
 
     fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let directory = tempfile::tempdir().expect("a folder");
@@ -166,7 +166,7 @@ mod tests {
         let mut config = detcd_sim::check::CheckConfig::new(3);
         config.token_ttl = Some(1);
         let mut known: Vec<&str> = detcd_sim::check::all(&config).iter().map(|checker| checker.name()).collect();
-        known.extend(OF_THE_WORLD);
+        known.extend(BUILT_IN);
         for plant in PlantedBug::all(&directory, &[]).expect("they are fine") {
             let unknown = plant.expect.iter().find(|expected| !known.contains(&expected.as_str()));
             assert_eq!(unknown, None, "{}: there are {}", plant.slug, known.join(", "));

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_goes_on_behind_the_last_whole_row() {
+    fn a_resumed_run_continues_after_the_last_complete_row() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("zoo").join("done.jsonl");
         let mut done = ResumeState::begin(&file, true).expect("nothing is done yet");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_named_by_all_that_decides_it() {
+    fn the_key_of_a_row_covers_all_its_inputs() {
         let tree = Digest::of(b"tree");
         let name = key("slug", tree, "patch", "swarm", 60);
         assert_eq!(name, key("slug", tree, "patch", "swarm", 60));

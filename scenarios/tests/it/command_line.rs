@@ -81,7 +81,7 @@ fn unknown_flags_and_words_are_refused() {
 }
 
 #[test]
-fn an_unknown_scenario_is_told_what_there_is() {
+fn the_error_for_an_unknown_scenario_lists_the_known_ones() {
     let folder = tempfile::tempdir().expect("a folder");
     let line = refused(folder.path(), &["run", "clam"]);
     assert!(line.contains("'clam'") && line.contains("swarm"), "{line}");
@@ -339,7 +339,7 @@ fn a_campaign_does_not_go_on_with_a_scenario_that_was_changed() {
 }
 
 #[test]
-fn each_sitting_of_a_campaign_has_the_time_that_it_is_given() {
+fn each_session_of_a_campaign_has_its_own_time_limit() {
     let (folder, _) = folder_with("brief.toml", BRIEF);
     let args = ["run", "brief.toml", "--campaign", "c", "--jobs", "1", "--for"];
     assert_eq!(status(&detcd_sim(folder.path(), &[&args[..], &["400ms"]].concat())), 0);

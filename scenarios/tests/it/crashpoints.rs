@@ -50,7 +50,7 @@ fn a_small_cluster_survives_a_crash_at_any_moment_of_any_member() {
 }
 
 #[test]
-fn a_member_that_is_alone_survives_every_outcome_of_a_crash_at_any_moment_of_a_while() {
+fn a_sole_member_survives_every_disk_state_at_every_crash_point_in_a_window() {
     let alone = SMALL.replace("nodes = 3", "nodes = 1");
     let swept = swept(&alone, &["--from-ms", "2350", "--to-ms", "2390", "--max", "2000"]);
     assert_eq!(swept["moments"]["tried"], swept["moments"]["all"], "{swept}");
@@ -59,7 +59,7 @@ fn a_member_that_is_alone_survives_every_outcome_of_a_crash_at_any_moment_of_a_w
 }
 
 #[test]
-fn a_crash_that_breaks_a_promise_is_told_and_reproduced_from_its_file() {
+fn a_failing_crash_point_is_reported_and_reproduced_from_its_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let args = ["--from-ms", "1990", "--to-ms", "2000", "--max", "9", "--out", "failed"];
     let output = crashpoints(folder.path(), IMPATIENT, &args);

@@ -64,7 +64,7 @@ fn watcher(events: &[Value]) -> Vec<Value> {
 }
 
 #[test]
-fn values_alone_are_judged_and_nothing_is_not() {
+fn values_alone_are_checked_and_too_little_information_is_inconclusive() {
     let written = || [put(1, "a", json!({})), put(2, "b", json!({}))].concat();
     expect(&[written(), get(3, "b")], 0, "checked key by key, because line 3 has no header");
     expect(&[written(), get(3, "a")], 1, "line 7: linearizability violated");
@@ -84,16 +84,16 @@ fn values_alone_are_judged_and_nothing_is_not() {
 #[test]
 fn a_watcher_is_judged_with_a_late_witness_and_with_none() {
     let (written, [a, b]) = ([put(1, "a", at(2)), put(2, "b", at(3))].concat(), [event(2, "a"), event(3, "b")]);
-    for told in [[witness(a.clone()), witness(b.clone())].concat(), Vec::new()] {
-        expect(&[written.clone(), watcher(&[a.clone(), b.clone()]), told.clone()], 0, "not checked");
+    for revisions in [[witness(a.clone()), witness(b.clone())].concat(), Vec::new()] {
+        expect(&[written.clone(), watcher(&[a.clone(), b.clone()]), revisions.clone()], 0, "not checked");
         for wrong in [vec![b.clone()], vec![a.clone(), a.clone()], vec![a.clone(), event(3, "a")]] {
-            expect(&[written.clone(), watcher(&wrong), told.clone()], 1, "watches violated");
+            expect(&[written.clone(), watcher(&wrong), revisions.clone()], 1, "watches violated");
         }
     }
 }
 
 #[test]
-fn keys_that_go_before_their_lease_is_over_need_somebody_who_asked_for_that() {
+fn keys_deleted_before_their_lease_expires_need_a_request_that_explains_it() {
     let leased = |ttl: i64| {
         let grant =
             call(1, "lease_grant", json!({"TTL": ttl}), json!({"header": {"revision": 1}, "ID": 7, "TTL": ttl}));
@@ -101,12 +101,13 @@ fn keys_that_go_before_their_lease_is_over_need_somebody_who_asked_for_that() {
     };
     let mut attached = event(2, "a");
     attached["kv"]["lease"] = 7.into();
-    let told = [witness(attached), witness(json!({"type": "DELETE", "kv": {"key": "k", "mod_revision": 3}}))].concat();
+    let revisions =
+        [witness(attached), witness(json!({"type": "DELETE", "kv": {"key": "k", "mod_revision": 3}}))].concat();
     let revoke = |answer| call(3, "lease_revoke", json!({"ID": 7}), answer);
     let delete = |key: &str| call(3, "delete_range", json!({"key": key}), Value::Null);
-    expect(&[leased(10), told.clone()], 1, "lease 7 ended 4990 ms too early");
-    expect(&[leased(10), delete("k"), told.clone()], 0, "not checked: ends of leases");
-    for gone in [told, get(4, "")] {
+    expect(&[leased(10), revisions.clone()], 1, "lease 7 ended 4990 ms too early");
+    expect(&[leased(10), delete("k"), revisions.clone()], 0, "not checked: ends of leases");
+    for gone in [revisions, get(4, "")] {
         expect(&[leased(5), gone.clone()], 0, "ok");
         for (other, status) in [(revoke(Value::Null), 0), (revoke("no route".into()), 1), (delete("j"), 1)] {
             expect(&[leased(10), other, gone.clone()], status, "");
@@ -147,10 +148,10 @@ fn a_lost_write_is_found_in_a_report_of_etcds_robustness_tests() {
     let put = json!({"Type": "put-operation", "Put": {"Key": "k", "Value": {"Hash": 7}}});
     let put = json!({"Type": "txn", "Txn": {"OperationsOnSuccess": [put]}});
     let get = json!({"Type": "range", "Range": {"Start": "k"}});
-    for (told, call, status) in
+    for (output, call, status) in
         [(json!({"Revision": 2}), 3, 1), (json!({"Revision": 2}), 2, 0), (json!({"Error": "late"}), 3, 0)]
     {
-        let put = json!({"Input": put, "Call": 1, "Return": 2, "Output": told});
+        let put = json!({"Input": put, "Call": 1, "Return": 2, "Output": output});
         let text = format!("{put:#}{}", json!({"Input": get, "Call": call, "Return": 4, "Output": {"Revision": 1}}));
         assert_eq!(check_from(Origin::EtcdRobustness, text.as_bytes(), None).map(|it| it.exit_status()), Ok(status));
     }

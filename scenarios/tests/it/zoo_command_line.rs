@@ -55,7 +55,7 @@ fn hunt(scenario: &str, until_first: bool, seconds: u64) -> (tempfile::TempDir, 
 }
 
 #[test]
-fn a_hunt_ends_with_the_first_run_that_ends_badly_and_tells_of_it() {
+fn a_hunt_stops_at_the_first_failed_run_and_reports_it() {
     let (_folder, catch) = hunt(HOPELESS, true, 60);
     let caught = catch.caught.expect("nobody ever leads");
     assert_eq!((caught.seed, caught.checker.as_deref()), (7, Some("convergence")));

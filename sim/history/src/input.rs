@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_gives_the_same_text_and_none_that_is_cut_gives_any() {
+    fn each_encoding_gives_the_same_text_and_fails_if_truncated() {
         let marked = "\u{feff}größer\n";
         let wide = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<u8>>();
         let (little, mut gzip) = (wide(u16::to_le_bytes), Vec::new());

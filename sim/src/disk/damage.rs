@@ -198,10 +198,10 @@ impl Disk {
         if bytes.iter().all(|byte| *byte == 0) || (&source.file, from) == (&target.file, to) {
             return None;
         }
-        let room = bounded(target.until - to);
+        let fitting_bytes = bounded(target.until - to);
         let what = format!("{}: what belongs at offset {from} stands at {to} of {}", source.file, target.file);
         self.overwrite(&source.file, from, BytesMut::zeroed(bytes.len()).freeze());
-        self.overwrite(&target.file, to, bytes.slice(..bytes.len().min(room)));
+        self.overwrite(&target.file, to, bytes.slice(..bytes.len().min(fitting_bytes)));
         Some(Damaged { files: vec![source.file, target.file], what })
     }
 

@@ -55,7 +55,7 @@ fn changes(disk: &Disk) -> Vec<usize> {
 }
 
 #[test]
-fn a_disk_without_marks_has_promised_nothing() {
+fn a_disk_without_watermarks_is_not_corrupted() {
     let mut disk = Disk::default();
     write(&mut disk, SEGMENT, 4_096, 0, &record(100, 1));
     for damage in [Damage::LogEnd, Damage::Older, Damage::Misdirected] {
@@ -64,7 +64,7 @@ fn a_disk_without_marks_has_promised_nothing() {
 }
 
 #[test]
-fn at_the_end_a_bit_flips_in_one_of_the_last_records_or_sectors_go_that_a_mark_covers() {
+fn damage_at_the_log_end_flips_a_bit_or_loses_sectors_below_the_watermark() {
     let (mut flips, mut losses) = (0, 0);
     for draw in 0..300 {
         let mut disk = prepared();
@@ -98,7 +98,7 @@ fn a_flip_that_would_pass_for_a_torn_write_does_not_happen() {
 }
 
 #[test]
-fn older_damage_is_in_what_has_checksums_and_a_proof() {
+fn older_damage_hits_only_data_whose_corruption_is_detectable() {
     let mut files = std::collections::BTreeSet::new();
     for draw in 0..200 {
         let mut disk = prepared();
@@ -113,7 +113,7 @@ fn older_damage_is_in_what_has_checksums_and_a_proof() {
 }
 
 #[test]
-fn a_misdirected_write_leaves_zeros_where_it_belongs_and_stands_elsewhere() {
+fn a_misdirected_write_zeroes_its_own_location_and_overwrites_another() {
     let mut moved = 0;
     for draw in 0..100 {
         let mut disk = prepared();

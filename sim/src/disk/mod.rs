@@ -199,7 +199,7 @@ impl Disk {
                 })
             }
             DiskAction::SyncDir { dir } => {
-                durable = Some(Durable::Dir { dir: tidy(&dir), issue: self.issued });
+                durable = Some(Durable::Dir { dir: normalized(&dir), issue: self.issued });
                 Ok(DiskReply::Done)
             }
         };
@@ -426,8 +426,8 @@ fn pieces(offset: u64, bytes: &Bytes, grain_bytes: u64) -> impl Iterator<Item = 
     let mut from = 0;
     std::iter::from_fn(move || {
         let at = offset + from as u64;
-        let room = grain_bytes - at % grain_bytes;
-        let to = bytes.len().min(from + usize::try_from(room).expect("a piece is small"));
+        let block_rest = grain_bytes - at % grain_bytes;
+        let to = bytes.len().min(from + usize::try_from(block_rest).expect("a piece is small"));
         let piece = (from < bytes.len()).then(|| (at, bytes.slice(from..to)));
         from = to;
         piece
@@ -440,7 +440,7 @@ fn parent(file: &FileName) -> FileName {
 }
 
 /// Normalizes a directory name to the form that [`parent`] returns.
-fn tidy(dir: &FileName) -> FileName {
+fn normalized(dir: &FileName) -> FileName {
     match dir.trim_end_matches('/') {
         "." | "" => Arc::from(""),
         name => Arc::from(name),

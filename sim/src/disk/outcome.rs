@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_tells_what_is_left_piece_by_piece() {
+    fn an_image_selects_the_surviving_blocks() {
         assert_eq!(disk().unsynced(512), [1, 2, 1], "a name, a write of two sectors, a size");
         assert_eq!(disk().unsynced(4_096), [1, 1, 1]);
         let old = ("d/old".to_string(), 1_024);

@@ -191,7 +191,7 @@ fn failed_sync(reverts: bool) -> Disk {
 }
 
 #[test]
-fn what_a_failed_sync_was_to_make_durable_never_is_even_if_the_next_one_succeeds() {
+fn writes_before_a_failed_sync_stay_lost_even_if_the_next_sync_succeeds() {
     for (reverts, reads) in [(true, b"old"), (false, b"new")] {
         let mut disk = failed_sync(reverts);
         let bytes = content(&mut disk, "wal/a");
@@ -215,7 +215,7 @@ fn only_one_operation_fails_and_one_of_its_kind() {
 }
 
 #[test]
-fn no_room_means_that_nothing_happened() {
+fn an_action_that_fails_for_lack_of_space_has_no_effect() {
     let mut disk = prepared();
     let refused = disk.issue(DiskAction::Allocate { file: "wal/b".into(), size_bytes: 9 }, false);
     assert_eq!(refused.reply, Err(DiskError::NoSpace));

@@ -101,10 +101,10 @@ impl Topology {
 
     /// Returns the longest time that a message can be in flight if faults add up to `extra_ns` of latency.
     pub(crate) fn message_life_ns(&self, extra_ns: u64) -> u64 {
-        let life_ns =
+        let in_flight_ns =
             |odds: &LinkOdds| odds.message_life_ns(extra_ns) + odds.bandwidth_kbit.map_or(0, |_| QUEUE_NS_MAX);
         let of_clients = self.clients.iter().flatten().flatten().map(|odds| odds.message_life_ns(0));
-        self.between.iter().flatten().map(life_ns).chain(of_clients).max().unwrap_or(0)
+        self.between.iter().flatten().map(in_flight_ns).chain(of_clients).max().unwrap_or(0)
     }
 }
 

@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn who_created_its_key_first_owns_the_lock_and_others_wait() {
+    fn the_oldest_key_owns_the_lock_and_the_others_wait() {
         assert_eq!(Mutex::acquired(&txn(true, None, Some(9))), Tried::Owns(9));
         assert_eq!(Mutex::acquired(&txn(true, None, Some(5))), Tried::Waits(9));
         assert_eq!(Mutex::acquired(&txn(false, Some(5), Some(5))), Tried::Owns(5), "it had the lock already");

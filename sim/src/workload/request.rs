@@ -40,10 +40,10 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
             let (key, range_end) = span(nth(op.draw, 0), load);
             Request::DeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: permille(nth(op.draw, 2), 300) })
         }
-        OpKind::CompareAndSwap => Request::Txn(compare_and_swap(op, load, seen.in_order())),
-        OpKind::MultiTxn => Request::Txn(multi_txn(op, load, seen.in_order(), 0)),
-        OpKind::ReadTxn => Request::Txn(read_txn(op.draw, load, seen.in_order())),
-        OpKind::NestedTxn => Request::Txn(nested_txn(op, load, seen.in_order())),
+        OpKind::CompareAndSwap => Request::Txn(compare_and_swap(op, load, seen.merged())),
+        OpKind::MultiTxn => Request::Txn(multi_txn(op, load, seen.merged(), 0)),
+        OpKind::ReadTxn => Request::Txn(read_txn(op.draw, load, seen.merged())),
+        OpKind::NestedTxn => Request::Txn(nested_txn(op, load, seen.merged())),
         OpKind::Compact => Request::Compact(compact(op.draw, seen)),
         OpKind::LeaseGrant { lease, ttl_s } | OpKind::LeaseReuse { lease, ttl_s } => {
             Request::LeaseGrant(pb::LeaseGrantRequest { ttl: ttl_s, id: lease })
@@ -399,7 +399,7 @@ fn compare_and_swap(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequ
 }
 
 /// Draws a transaction that writes several hot keys once each, with reads in between and up to two comparisons.
-/// Occasionally it includes an [`odd_op`].
+/// Occasionally it includes an [`failing_op`].
 fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::TxnRequest {
     let draw = nth(op.draw, 40 + place);
     let mut success = Vec::new();
@@ -407,7 +407,7 @@ fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::Tx
     let writes = load.txn_writes.map_or(load.keys.min(2 + below(nth(draw, 1), 2)), |span| span.pick(nth(draw, 1)));
     for n in 0..writes {
         let key = Bytes::from(format!("k{}", (first + n) % load.keys.max(writes)));
-        // Each value needs a unique number, and `8 * place + 7` is reserved for the `odd_op` below.
+        // Each value needs a unique number, and `8 * place + 7` is reserved for the `failing_op` below.
         let number = if n < 7 { 8 * place + n } else { 100 + n };
         success.push(op_of(match below(nth(draw, 10 + n), 4) {
             0 => Op::RequestDeleteRange(delete(key, nth(draw, 20 + n))),
@@ -419,9 +419,9 @@ fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::Tx
     }
     if permille(nth(draw, 5), 120) {
         let at = usize::try_from(below(nth(draw, 6), success.len() as u64 + 1)).expect("a small bound");
-        let odd_value = value(op.id, 8 * place + 7, load);
-        let odd = odd_op(Bytes::from(format!("k{first}")), odd_value, nth(draw, 7), load, seen);
-        success.insert(at, op_of(odd));
+        let failing_value = value(op.id, 8 * place + 7, load);
+        let failing = failing_op(Bytes::from(format!("k{first}")), failing_value, nth(draw, 7), load, seen);
+        success.insert(at, op_of(failing));
     }
     let conditions = below(nth(draw, 2), 4).saturating_sub(1);
     let compare = (0..conditions).map(|n| compare(nth(draw, 60 + n), load, seen)).collect();
@@ -431,7 +431,7 @@ fn multi_txn(op: &PlannedOp, load: &Workload, seen: &Seen, place: u64) -> pb::Tx
 
 /// Draws an operation that may make its whole transaction fail: either because of the store's state, such as a missing
 /// lease, or because it writes the key `written` a second time.
-fn odd_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &Seen) -> Op {
+fn failing_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &Seen) -> Op {
     let any = key(nth(draw, 1), load);
     let put = |key: Bytes| pb::PutRequest { key, value: value.clone(), ..Default::default() };
     match below(nth(draw, 0), 6) {

@@ -10,17 +10,17 @@ use super::below_i64;
 use crate::index_key::IndexKey;
 
 /// The maximum number of buffered updates.
-const NEWS_MAX: usize = 256;
+const UPDATES_MAX: usize = 256;
 
 /// The revisions that one client has seen in responses.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// The newest store revision that the client has seen.
     pub revision: Revision,
-    /// The last mod revision seen for each key, without the updates that are still in `news`.
+    /// The last mod revision seen for each key, without the updates that are still in `updates`.
     modified: BTreeMap<IndexKey, Revision>,
     /// Buffered updates to `modified`, oldest first. They are merged lazily, because few requests need them.
-    news: Vec<(IndexKey, Option<Revision>)>,
+    updates: Vec<(IndexKey, Option<Revision>)>,
 }
 
 impl Seen {
@@ -36,9 +36,9 @@ impl Seen {
 
     /// Records the mod revision of a key, or `None` if the key was deleted.
     fn key(&mut self, key: &[u8], modified: Option<Revision>) {
-        self.news.push((IndexKey::from(key), modified));
-        if self.news.len() >= NEWS_MAX {
-            self.in_order();
+        self.updates.push((IndexKey::from(key), modified));
+        if self.updates.len() >= UPDATES_MAX {
+            self.merged();
         }
     }
 
@@ -92,8 +92,8 @@ impl Seen {
     }
 
     /// Merges the buffered updates into the index. It must be called before `modified`.
-    pub(super) fn in_order(&mut self) -> &Seen {
-        for (key, modified) in self.news.drain(..) {
+    pub(super) fn merged(&mut self) -> &Seen {
+        for (key, modified) in self.updates.drain(..) {
             match modified {
                 Some(revision) => drop(self.modified.insert(key, revision)),
                 None => drop(self.modified.remove(&key)),
@@ -104,7 +104,7 @@ impl Seen {
 
     /// Returns the last mod revision that was seen for `key`, or 0 if there is none.
     pub(super) fn modified(&self, key: &[u8]) -> Revision {
-        assert!(self.news.is_empty(), "who asks for keys puts the news in order before");
+        assert!(self.updates.is_empty(), "the buffered updates were merged first");
         self.modified.get(&IndexKey::from(key)).copied().unwrap_or(0)
     }
 
@@ -119,14 +119,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_learnt_last_counts() {
+    fn the_latest_update_of_a_key_wins() {
         let mut seen = Seen::default();
         for n in 1..=1_000 {
             seen.key(format!("k{}", n % 7).as_bytes(), (n % 5 > 0).then_some(n));
         }
         let newest = |key: i64| (994..=1_000).find(|n| n % 7 == key).filter(|n| n % 5 > 0).unwrap_or(0);
         for key in 0..7 {
-            assert_eq!(seen.in_order().modified(format!("k{key}").as_bytes()), newest(key));
+            assert_eq!(seen.merged().modified(format!("k{key}").as_bytes()), newest(key));
         }
         assert_eq!(seen.modified(b"k7"), 0);
     }

@@ -45,7 +45,7 @@ fn every_operation_has_its_own_number_client_and_time() {
 }
 
 #[test]
-fn every_kind_of_the_mix_occurs_and_hardly_a_request_is_one_that_etcd_refuses_at_sight() {
+fn every_kind_of_the_mix_occurs_and_few_requests_are_invalid() {
     let limits = Limits::of(&NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0));
     let mut seen = Seen::of_revision(100);
     let mut kinds: BTreeMap<String, u64> = BTreeMap::new();

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_process_is_seen_to_use_its_processor() {
+    fn a_busy_process_uses_cpu_time() {
         let meter = CpuMeter::new(vec![std::process::id()]);
         let before = meter.read().expect("Linux tells");
         let used = || meter.read().expect("Linux tells") - before;

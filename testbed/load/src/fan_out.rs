@@ -137,7 +137,7 @@ mod tests {
     use super::Deliveries;
 
     #[test]
-    fn a_revision_is_complete_when_each_watcher_was_told() {
+    fn a_revision_is_complete_when_each_watcher_has_received_it() {
         let mut deliveries = Deliveries::to(2);
         let complete: Vec<Option<i64>> = [5, 6, 5, 7, 6].map(|revision| deliveries.add(revision)).to_vec();
         assert_eq!(complete, [None, None, Some(5), None, Some(6)]);

@@ -39,7 +39,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process_has_some_and_never_had_less_than_now() {
+    fn this_process_has_resident_memory_of_at_most_its_peak() {
         let memory = Memory::of(std::process::id()).expect("Linux tells");
         assert!(memory.resident_bytes > 100_000, "{memory:?}");
         assert!(memory.peak_bytes >= memory.resident_bytes, "{memory:?}");

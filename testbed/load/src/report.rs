@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_beside_operations_if_there_are_watchers() {
+    fn events_are_reported_beside_operations_if_there_are_watchers() {
         let report = report(Operation::Watch, Some(50), Some(5_000));
         assert_eq!(report.json()["server_cpu_us_per_op"], 100.0);
         assert_eq!(report.json()["server_cpu_us_per_event"], 2.0);
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn without_watchers_there_is_no_word_of_events() {
+    fn without_watchers_no_events_are_reported() {
         let report = report(Operation::Put, None, None);
         assert!(report.json()["server_cpu_us_per_event"].is_null());
         assert!(!report.to_string().contains("event"));
     }
 
     #[test]
-    fn a_preload_is_told_by_key() {
+    fn a_preload_is_reported_per_key() {
         let preloaded =
             Preloaded { keys: 1_000, elapsed: Duration::from_secs(2), server_cpu: Some(Duration::from_millis(5)) };
         let expected = json!({"keys": 1_000, "seconds": 2.0, "keys_per_second": 500.0, "server_cpu_us_per_key": 5.0});

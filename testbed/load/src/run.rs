@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_value_is_told_in_one_line_with_what_would_be_right() {
+    fn a_bad_value_gets_a_one_line_error_with_the_valid_ones() {
         for (words, expected) in [
             ("--limit 0", "error: invalid value '0' for '--limit <LIMIT>': 0 is not in 1..=1000000"),
             ("--preload many", "error: invalid value 'many' for '--preload <PRELOAD>': invalid digit found in string"),

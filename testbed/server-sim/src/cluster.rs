@@ -153,7 +153,7 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
     world.lock().machines[machine].signals = Some(signals);
     world.lock().machines[machine].signalled_at = None;
     let own = Arc::clone(&process);
-    let life = async move {
+    let task = async move {
         let next_signal = async || {
             received.recv().await;
             Signal::Terminate
@@ -164,7 +164,7 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
             drop(exited.send(exit));
         }
     };
-    spawn_in(process, Box::pin(life));
+    spawn_in(process, Box::pin(task));
     let limit = SHUTDOWN_TIME_MAX + 2 * nanos(world.plan.nodes[machine].election_timeout);
     loop {
         if let Some(exit) = within(SECOND, &mut exit).await {
@@ -187,8 +187,8 @@ pub(crate) async fn run_beside(
 ) -> Option<Result<String, String>> {
     let process = world.lock().machines[machine].environment.upgrade()?;
     let (exited, exit) = oneshot::channel();
-    let life = async move { drop(exited.send(main(arguments, std::future::pending).await)) };
-    spawn_in(Some(process).filter(|process| process.is_alive())?, Box::pin(life));
+    let task = async move { drop(exited.send(main(arguments, std::future::pending).await)) };
+    spawn_in(Some(process).filter(|process| process.is_alive())?, Box::pin(task));
     Some(exit.await.ok()?.map(|(_, output)| output))
 }
 

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_option_without_success_is_told() {
+    fn an_option_without_success_is_reported() {
         let mut counters = Counters::new(["limit".to_owned(), "sort".to_owned()]);
         counters.count("limit", true);
         counters.count("sort", false);

@@ -57,7 +57,7 @@ pub(super) struct Run {
     history: Vec<Event>,
     /// The first Raft terms that etcd and detcd reported. `had_election` says whether either has changed since.
     terms: [u64; 2],
-    is_led_anew: bool,
+    had_election: bool,
     generator: Generator,
     world: World,
     /// The steps since the watchers' events were last compared.
@@ -92,7 +92,7 @@ impl Run {
             observer,
             history: Vec::new(),
             terms: [0; 2],
-            is_led_anew: false,
+            had_election: false,
             generator: Generator::new(seed),
             world: World::new(),
             uncompared: Vec::new(),
@@ -211,7 +211,7 @@ impl Run {
         let counts = stream.catch_up().await.map_err(Found::Divergence)?;
         add(&mut self.known, counts);
         let has_fragments = stream.has_fragments();
-        for watcher in stream.watchers.values_mut().filter(|watcher| watcher.has_told()) {
+        for watcher in stream.watchers.values_mut().filter(|watcher| watcher.has_received()) {
             watcher.take_options(has_fragments).into_iter().for_each(|option| self.counters.succeeded(option));
         }
         Ok(())
@@ -271,7 +271,7 @@ impl Run {
         for (known, answer) in self.terms.iter_mut().zip(answers) {
             let header = answer.as_ref().ok().and_then(Response::header);
             let term = header.map_or(0, |header| header.raft_term);
-            self.is_led_anew |= *known != 0 && term > *known;
+            self.had_election |= *known != 0 && term > *known;
             *known = (*known).max(term);
         }
     }
@@ -279,11 +279,11 @@ impl Run {
     fn compare(&mut self, request: &Request, etcd: Answer, detcd: Answer) -> Result<(), Found> {
         self.learn_terms([&etcd, &detcd]);
         let (mut etcd, mut detcd) = (stripped(etcd), stripped(detcd));
-        let told = etcd.clone();
+        let original = etcd.clone();
         add(&mut self.known, known::reconcile(request, &mut etcd, &mut detcd));
         if self.members > 1 {
             add(&mut self.known, known::reconcile_members(&mut etcd, &mut detcd));
-            if self.is_led_anew {
+            if self.had_election {
                 add(&mut self.known, known::reconcile_elected(&etcd, &mut detcd));
             }
         }
@@ -293,8 +293,8 @@ impl Run {
         if let Some(text) = difference(&etcd, &detcd) {
             return Err(Found::Difference(text));
         }
-        options::count(&mut self.counters, request, &told, self.world.head, self.world.compacted);
-        self.world.learn(request, &told);
+        options::count(&mut self.counters, request, &original, self.world.head, self.world.compacted);
+        self.world.learn(request, &original);
         Ok(())
     }
 
@@ -303,7 +303,7 @@ impl Run {
         if etcd.hash == detcd.hash || self.world.compacted <= 0 {
             return;
         }
-        if known::nothing_lives(&self.history, detcd.hash_revision) {
+        if known::is_empty_at(&self.history, detcd.hash_revision) {
             etcd.hash = detcd.hash;
             add(&mut self.known, Counts::from([(Known::HashOfEmpty, 1)]));
         }

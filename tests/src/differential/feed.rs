@@ -11,7 +11,7 @@ use super::step::Reply;
 
 /// An event as one watcher received it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Told {
+pub struct Received {
     /// The put or deletion.
     pub event: Event,
     /// The revision in the header of the response.
@@ -22,12 +22,12 @@ pub struct Told {
 #[derive(Debug)]
 pub(super) struct Feed {
     requests: mpsc::Sender<pb::WatchRequest>,
-    told: mpsc::UnboundedReceiver<Reply>,
+    received: mpsc::UnboundedReceiver<Reply>,
     reader: JoinHandle<()>,
     /// Replies without events, in order.
     pub replies: VecDeque<Reply>,
     /// The events that have not been compared yet, by watch ID.
-    pub events: BTreeMap<i64, VecDeque<Told>>,
+    pub events: BTreeMap<i64, VecDeque<Received>>,
     /// The number of responses that were fragments.
     pub fragments: u64,
 }
@@ -36,11 +36,11 @@ impl Feed {
     /// Creates a feed of the responses that the task `reader` forwards.
     pub fn new(
         requests: mpsc::Sender<pb::WatchRequest>,
-        told: mpsc::UnboundedReceiver<Reply>,
+        received: mpsc::UnboundedReceiver<Reply>,
         reader: JoinHandle<()>,
     ) -> Feed {
         let (replies, events) = (VecDeque::new(), BTreeMap::new());
-        Feed { requests, told, reader, replies, events, fragments: 0 }
+        Feed { requests, received, reader, replies, events, fragments: 0 }
     }
 
     /// Sends a request on the stream.
@@ -51,7 +51,7 @@ impl Feed {
 
     /// Sorts the responses that have arrived into `replies` and `events`.
     pub fn drain(&mut self) {
-        while let Ok(reply) = self.told.try_recv() {
+        while let Ok(reply) = self.received.try_recv() {
             match reply {
                 Ok(response) if !response.events.is_empty() => self.take(response),
                 other => self.replies.push_back(other),
@@ -62,8 +62,8 @@ impl Feed {
     fn take(&mut self, response: pb::WatchResponse) {
         self.fragments += u64::from(response.fragment);
         let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let told = response.events.into_iter().map(|event| Told { event, header_revision });
-        self.events.entry(response.watch_id).or_default().extend(told);
+        let received = response.events.into_iter().map(|event| Received { event, header_revision });
+        self.events.entry(response.watch_id).or_default().extend(received);
     }
 
     /// Returns the number of a watcher's events that have not been compared yet.
@@ -72,7 +72,7 @@ impl Feed {
     }
 
     /// Removes and returns a watcher's events that have not been compared yet.
-    pub fn events_of(&mut self, watch_id: i64) -> Vec<Told> {
+    pub fn events_of(&mut self, watch_id: i64) -> Vec<Received> {
         self.events.remove(&watch_id).unwrap_or_default().into()
     }
 }

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 
 pub use self::counters::{Counters, Use};
 use self::drive::{Found, Run};
-pub use self::feed::Told;
+pub use self::feed::Received;
 pub use self::known::{Counts, Known};
 pub use self::prng::Prng;
 use self::server::Server;

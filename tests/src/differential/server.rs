@@ -159,13 +159,13 @@ impl Member {
 
     fn open_watch(&self) -> Feed {
         let (requests, sent) = mpsc::channel(STREAM_REQUESTS);
-        let (told, feed) = mpsc::unbounded_channel();
+        let (replies, feed) = mpsc::unbounded_channel();
         let mut client = self.watch.clone();
         let reader = tokio::spawn(async move {
             let mut responses = match client.watch(ReceiverStream::new(sent)).await {
                 Ok(responses) => responses.into_inner(),
                 Err(status) => {
-                    let _ = told.send(Err(Refusal::from(status)));
+                    let _ = replies.send(Err(Refusal::from(status)));
                     return;
                 }
             };
@@ -176,7 +176,7 @@ impl Member {
                     Err(status) => Err(Refusal::from(status)),
                 };
                 let over = reply.is_err();
-                if told.send(reply).is_err() || over {
+                if replies.send(reply).is_err() || over {
                     return;
                 }
             }

@@ -11,12 +11,12 @@ use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::proto::mvccpb::{Event, event::EventType};
 
 use super::compare::{difference, pretty, stripped_reply};
-use super::feed::{Feed, Told};
+use super::feed::{Feed, Received};
 use super::known::{Counts, Known};
 use super::options::FRAGMENT;
 
 /// How long a server may take to send an expected watch response.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
+const RECEIVED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The watch ID of the probe, a temporary watcher that shows when a stream has caught up. No other watcher uses it.
 const PROBE: i64 = 8_000_000;
@@ -35,7 +35,7 @@ pub(super) struct Watcher {
     /// Whether it may still be unsynced in etcd, which syncs such watchers every 100 ms.
     pub lags: bool,
     expected: VecDeque<Event>,
-    told: u64,
+    received: u64,
     /// Its request's options, which count as successful once it receives events.
     options: Vec<&'static str>,
 }
@@ -55,7 +55,7 @@ impl Watcher {
             start,
             lags: start <= created_at,
             expected: VecDeque::new(),
-            told: 0,
+            received: 0,
             options,
         };
         let first = history.partition_point(|event| mod_revision(event) < start);
@@ -99,8 +99,8 @@ impl Watcher {
     }
 
     /// Returns whether the watcher has received any event.
-    pub fn has_told(&self) -> bool {
-        self.told > 0
+    pub fn has_received(&self) -> bool {
+        self.received > 0
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) fn mod_revision(event: &Event) -> i64 {
 
 /// Removes a known difference in the header revision of an event: [`Known::HeaderOfHistory`] if the watcher `lags`, and
 /// [`Known::HeaderOfBatch`] if its member `follows` another.
-fn reconcile_header(etcd: &mut Told, detcd: &Told, lags: bool, follows: bool, counts: &mut Counts) {
+fn reconcile_header(etcd: &mut Received, detcd: &Received, lags: bool, follows: bool, counts: &mut Counts) {
     let at = mod_revision(&etcd.event);
     let (theirs, ours) = (etcd.header_revision, detcd.header_revision);
     if at != mod_revision(&detcd.event) || at > theirs.min(ours) {
@@ -176,13 +176,13 @@ impl Stream {
     /// # Errors
     /// Fails if a server does not reply, if the replies differ, or if the stream has ended.
     pub async fn reply(&mut self) -> Result<pb::WatchResponse, String> {
-        self.wait(TOLD_WITHIN, |stream| !stream.etcd.replies.is_empty() && !stream.detcd.replies.is_empty()).await;
+        self.wait(RECEIVED_WITHIN, |stream| !stream.etcd.replies.is_empty() && !stream.detcd.replies.is_empty()).await;
         let etcd = self.etcd.replies.pop_front().map(stripped_reply);
         let detcd = self.detcd.replies.pop_front().map(stripped_reply);
         match difference(&etcd, &detcd) {
             Some(text) => Err(format!("the replies on the stream differ:\n{text}")),
             None => etcd
-                .ok_or_else(|| format!("neither replies within {TOLD_WITHIN:?}"))?
+                .ok_or_else(|| format!("neither replies within {RECEIVED_WITHIN:?}"))?
                 .map_err(|refusal| format!("the stream has ended: {refusal:?}")),
         }
     }
@@ -194,9 +194,9 @@ impl Stream {
     pub async fn observe(&mut self, head: i64) -> Result<(Vec<Event>, Counts), String> {
         let reached = |feed: &Feed| {
             let events = feed.events.get(&0).and_then(VecDeque::back);
-            events.is_some_and(|told| mod_revision(&told.event) >= head)
+            events.is_some_and(|received| mod_revision(&received.event) >= head)
         };
-        let is_there = self.wait(TOLD_WITHIN, |stream| reached(&stream.etcd) && reached(&stream.detcd)).await;
+        let is_there = self.wait(RECEIVED_WITHIN, |stream| reached(&stream.etcd) && reached(&stream.detcd)).await;
         let (mut etcd, detcd) = (self.etcd.events_of(0), self.detcd.events_of(0));
         let mut counts = Counts::new();
         for (etcd, detcd) in etcd.iter_mut().zip(&detcd) {
@@ -206,9 +206,9 @@ impl Stream {
             return Err(format!("the events of the observer differ:\n{text}"));
         }
         if !is_there {
-            return Err(format!("the observer is told nothing of revision {head} within {TOLD_WITHIN:?}"));
+            return Err(format!("the observer receives no event of revision {head} within {RECEIVED_WITHIN:?}"));
         }
-        Ok((etcd.into_iter().map(|told| told.event).collect(), counts))
+        Ok((etcd.into_iter().map(|received| received.event).collect(), counts))
     }
 
     /// Waits until no watcher on this member lags. It creates a probe that starts at `head`, which must have events:
@@ -228,9 +228,10 @@ impl Stream {
         let request = |union| pb::WatchRequest { request_union: Some(union) };
         self.send(request(RequestUnion::CreateRequest(create))).await;
         self.reply().await?;
-        if !self.wait(TOLD_WITHIN, |stream| stream.etcd.waiting(PROBE) > 0 && stream.detcd.waiting(PROBE) > 0).await {
-            let told = (self.etcd.waiting(PROBE), self.detcd.waiting(PROBE));
-            return Err(format!("of revision {head} a new watcher is told {told:?} events by (etcd, detcd)"));
+        if !self.wait(RECEIVED_WITHIN, |stream| stream.etcd.waiting(PROBE) > 0 && stream.detcd.waiting(PROBE) > 0).await
+        {
+            let received = (self.etcd.waiting(PROBE), self.detcd.waiting(PROBE));
+            return Err(format!("a new watcher gets {received:?} events of revision {head} from (etcd, detcd)"));
         }
         self.send(request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: PROBE }))).await;
         self.reply().await?;
@@ -261,10 +262,11 @@ impl Stream {
     /// # Errors
     /// Fails if the events differ between the servers, or from those of the reference watcher.
     pub async fn catch_up(&mut self) -> Result<Counts, String> {
-        let is_told = |feed: &Feed, stream: &Stream| {
+        let is_complete = |feed: &Feed, stream: &Stream| {
             stream.watchers.iter().all(|(id, watcher)| feed.waiting(*id) >= watcher.expected.len())
         };
-        self.wait(TOLD_WITHIN, |stream| is_told(&stream.etcd, stream) && is_told(&stream.detcd, stream)).await;
+        self.wait(RECEIVED_WITHIN, |stream| is_complete(&stream.etcd, stream) && is_complete(&stream.detcd, stream))
+            .await;
         if let Some(reply) = self.etcd.replies.pop_front() {
             return Err(format!("etcd replies without being asked: {}", pretty(&reply)));
         }
@@ -292,7 +294,7 @@ impl Stream {
 
 impl Watcher {
     /// Applies [`reconcile_header`] to each pair of events.
-    fn reconcile(&self, etcd: &mut [Told], detcd: &[Told], follows: bool, counts: &mut Counts) {
+    fn reconcile(&self, etcd: &mut [Received], detcd: &[Received], follows: bool, counts: &mut Counts) {
         for (etcd, detcd) in etcd.iter_mut().zip(detcd) {
             let lags = self.lags || mod_revision(&etcd.event) <= self.created_at;
             reconcile_header(etcd, detcd, lags, follows, counts);
@@ -300,12 +302,12 @@ impl Watcher {
     }
 
     /// Compares the events on which both servers agree with those that the reference watcher predicts.
-    fn judge(&mut self, told: &[Told]) -> Result<(), String> {
+    fn judge(&mut self, received: &[Received]) -> Result<(), String> {
         let identity = |event: &Event| (event.r#type, event.kv.clone());
-        let told: Vec<_> = told.iter().map(|told| identity(&told.event)).collect();
+        let received: Vec<_> = received.iter().map(|received| identity(&received.event)).collect();
         let expected: Vec<_> = self.expected.drain(..).map(|event| identity(&event)).collect();
-        self.told += told.len() as u64;
-        match difference(&expected, &told) {
+        self.received += received.len() as u64;
+        match difference(&expected, &received) {
             None => Ok(()),
             Some(text) => Err(format!("both tell the same, but not what the observer saw (-):\n{text}")),
         }
@@ -354,9 +356,9 @@ mod tests {
 
     #[test]
     fn headers_differ_only_for_those_who_lag_or_follow() {
-        let told = |header_revision| Told { event: event("a", 5, EventType::Put), header_revision };
+        let received = |header_revision| Received { event: event("a", 5, EventType::Put), header_revision };
         let known = |theirs, ours, lags, follows| {
-            let (mut etcd, detcd, mut counts) = (told(theirs), told(ours), Counts::new());
+            let (mut etcd, detcd, mut counts) = (received(theirs), received(ours), Counts::new());
             reconcile_header(&mut etcd, &detcd, lags, follows, &mut counts);
             assert_eq!(etcd == detcd, theirs == ours || !counts.is_empty());
             counts.into_keys().next()

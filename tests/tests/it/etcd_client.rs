@@ -42,13 +42,13 @@ impl Three {
 }
 
 /// Formats a key-value pair as `key=value`.
-fn told(pair: &KeyValue) -> String {
+fn formatted(pair: &KeyValue) -> String {
     format!("{}={}", pair.key_str().expect("text"), pair.value_str().expect("text"))
 }
 
 /// Formats the key-value pairs of a response on one line.
 fn pairs(response: &GetResponse) -> String {
-    response.kvs().iter().map(told).collect::<Vec<String>>().join(" ")
+    response.kvs().iter().map(formatted).collect::<Vec<String>>().join(" ")
 }
 
 /// Returns the message of the gRPC error that the call must have failed with.
@@ -71,12 +71,12 @@ fn kv_put_takes_every_option() {
         let second = client.put("a", "two", Some(PutOptions::new().with_prev_key().with_ignore_lease())).await;
         let second = second.expect("written");
         let before = second.prev_key().expect("there was one");
-        assert_eq!((told(before).as_str(), before.lease(), before.version()), ("a=one", lease, 1));
+        assert_eq!((formatted(before).as_str(), before.lease(), before.version()), ("a=one", lease, 1));
         let kept = client.put("a", "", Some(PutOptions::new().with_ignore_value().with_prev_key())).await;
         assert_eq!(kept.expect("written").prev_key().expect("there was one").lease(), lease, "it was kept");
         let found = client.get("a", None).await.expect("read");
         let pair = &found.kvs()[0];
-        assert_eq!((told(pair).as_str(), pair.lease(), pair.version()), ("a=two", 0, 3));
+        assert_eq!((formatted(pair).as_str(), pair.lease(), pair.version()), ("a=two", 0, 3));
         assert_eq!((pair.create_revision(), pair.mod_revision()), (2, 4));
         let refused = client.put("none", "", Some(PutOptions::new().with_ignore_value())).await;
         assert_eq!(refusal(refused), "etcdserver: key not found");
@@ -149,7 +149,7 @@ fn kv_get_stream_has_what_get_has() {
         let chunks = chunks.as_mut().expect("a stream");
         let (mut found, mut count) = (Vec::new(), 0);
         while let Some(chunk) = chunks.message().await.expect("a chunk") {
-            found.extend(chunk.kvs().iter().map(told));
+            found.extend(chunk.kvs().iter().map(formatted));
             count = chunk.count();
         }
         assert_eq!(found, ["a/1=w", "a/2=y", "a/3=x"]);
@@ -178,7 +178,7 @@ fn kv_delete_takes_every_option() {
         fill(client).await;
         let options = DeleteOptions::new().with_prefix().with_prev_key();
         let deleted = client.delete("a/", Some(options)).await.expect("deleted");
-        assert_eq!(deleted.prev_kvs().iter().map(told).collect::<Vec<String>>(), ["a/1=w", "a/2=y", "a/3=x"]);
+        assert_eq!(deleted.prev_kvs().iter().map(formatted).collect::<Vec<String>>(), ["a/1=w", "a/2=y", "a/3=x"]);
         let left = client.get("", Some(GetOptions::new().with_all_keys())).await.expect("read");
         assert_eq!(pairs(&left), "b=v");
     });
@@ -238,9 +238,9 @@ fn kv_txn_takes_every_compare_and_operation() {
         else {
             panic!("an answer to each operation: {answers:?}");
         };
-        assert_eq!(told(put.prev_key().expect("there was one")), "a/1=w");
+        assert_eq!(formatted(put.prev_key().expect("there was one")), "a/1=w");
         assert_eq!(pairs(get), "a/1=new", "it sees what was written before it");
-        assert_eq!(told(&delete.prev_kvs()[0]), "a/2=y");
+        assert_eq!(formatted(&delete.prev_kvs()[0]), "a/2=y");
         assert!(!inner.succeeded());
         let inner = inner.op_responses();
         assert!(
@@ -270,7 +270,7 @@ fn kv_compact_forgets_with_and_without_waiting() {
 }
 
 #[test]
-fn leases_are_granted_renewed_told_of_listed_and_revoked() {
+fn leases_are_granted_renewed_queried_listed_and_revoked() {
     block_on(async {
         let three = Three::start(&[]).await;
         let client = &mut three.member(0).await;
@@ -316,10 +316,10 @@ async fn next(stream: &mut WatchStream) -> WatchResponse {
 
 fn event(event: &Event) -> String {
     let pair = event.kv().expect("a pair");
-    let (key, before) = (pair.key_str().expect("text"), event.prev_kv().map(told));
+    let (key, before) = (pair.key_str().expect("text"), event.prev_kv().map(formatted));
     let before = before.map_or(String::new(), |before| format!(" was {before}"));
     match event.event_type() {
-        EventType::Put => format!("put {}{before}", told(pair)),
+        EventType::Put => format!("put {}{before}", formatted(pair)),
         EventType::Delete => format!("delete {key}{before}"),
     }
 }
@@ -388,9 +388,9 @@ fn watchers_share_a_stream_have_ids_and_are_canceled() {
         assert!(taken.canceled(), "{taken:?}");
         assert!(taken.cancel_reason().contains("duplicate"), "{taken:?}");
         client.put("a", "1", None).await.expect("written");
-        let mut told_to = [next(&mut stream).await.watch_id(), next(&mut stream).await.watch_id()];
-        told_to.sort_unstable();
-        assert_eq!(told_to, [5, 6]);
+        let mut receivers = [next(&mut stream).await.watch_id(), next(&mut stream).await.watch_id()];
+        receivers.sort_unstable();
+        assert_eq!(receivers, [5, 6]);
         stream.cancel(5).await.expect("sent");
         let canceled = next(&mut stream).await;
         assert_eq!((canceled.canceled(), canceled.watch_id()), (true, 5));
@@ -406,7 +406,7 @@ fn watchers_share_a_stream_have_ids_and_are_canceled() {
 }
 
 #[test]
-fn watch_progress_is_told_on_request_and_by_itself() {
+fn watch_progress_is_sent_on_request_and_periodically() {
     block_on(async {
         let three = Three::start(&["--watch-progress-notify-interval=200ms"]).await;
         let mut client = three.member(0).await;
@@ -427,7 +427,7 @@ fn watch_progress_is_told_on_request_and_by_itself() {
 }
 
 #[test]
-fn alarms_go_on_are_listed_refuse_and_go_off() {
+fn alarms_are_activated_listed_enforced_and_deactivated() {
     block_on(async {
         let three = Three::start(&[]).await;
         let client = &mut three.member(0).await;

@@ -60,28 +60,28 @@ async fn an_election_is_won_proclaimed_observed_and_resigned() {
     assert_eq!((leader.name(), leader.lease()), (&b"e"[..], leases[0]));
     assert_eq!(leader.key(), format!("e/{:x}", leases[0]).as_bytes());
     let mut observer = client.observe("e").await.expect("a stream");
-    let told = observer.message().await.expect("no error").expect("somebody leads");
-    assert_eq!(told.kv().expect("a key").value(), b"one");
+    let response = observer.message().await.expect("no error").expect("somebody leads");
+    assert_eq!(response.kv().expect("a key").value(), b"one");
 
     let mut other = client.clone();
     let mut second = tokio::spawn(async move { other.campaign("e", "two", leases[1]).await });
     assert!(tokio::time::timeout(QUIET, &mut second).await.is_err(), "somebody leads");
     let as_leader = || Some(ProclaimOptions::new().with_leader(leader.clone()));
     client.proclaim("uno", as_leader()).await.expect("it leads");
-    let told = client.leader("e").await.expect("somebody leads");
+    let response = client.leader("e").await.expect("somebody leads");
     assert_eq!(
-        (told.kv().expect("a key").value(), told.kv().expect("a key").create_revision()),
+        (response.kv().expect("a key").value(), response.kv().expect("a key").create_revision()),
         (&b"uno"[..], leader.rev())
     );
-    let told = observer.message().await.expect("no error").expect("it said something");
-    assert_eq!(told.kv().expect("a key").value(), b"uno");
+    let response = observer.message().await.expect("no error").expect("it said something");
+    assert_eq!(response.kv().expect("a key").value(), b"uno");
 
     client.resign(Some(ResignOptions::new().with_leader(leader.clone()))).await.expect("resigned");
     let second = tokio::time::timeout(TIMEOUT, second).await.expect("in time").expect("no panic").expect("its turn");
     assert_eq!(second.leader().expect("a leader").lease(), leases[1]);
-    let told = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
-    let told = told.expect("no error").expect("somebody leads");
-    assert_eq!(told.kv().expect("a key").key(), second.leader().expect("a leader").key());
+    let response = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
+    let response = response.expect("no error").expect("somebody leads");
+    assert_eq!(response.kv().expect("a key").key(), second.leader().expect("a leader").key());
     assert_eq!(refusal(client.proclaim("eins", as_leader()).await), "election: not leader");
     let missing = r#""leader" field must be provided"#;
     assert_eq!(refusal(client.proclaim("x", None).await), missing);

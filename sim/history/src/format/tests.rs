@@ -241,7 +241,7 @@ fn every_kind_of_line_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn an_error_of_any_text_is_a_refusal_only_if_it_says_so() {
+fn an_error_is_a_definite_failure_only_if_its_text_guarantees_that() {
     let ending = |error: &str| {
         let invoke = "{\"at_ns\":1,\"event\":\"invoke\",\"op\":1,\"client\":1,\"request\":{\"put\":{\"key\":\"k\"}}}";
         let end = format!("{{\"at_ns\":1,\"event\":\"return\",\"op\":1,\"error\":\"{error}\"}}");
@@ -259,7 +259,7 @@ fn an_error_of_any_text_is_a_refusal_only_if_it_says_so() {
 }
 
 #[test]
-fn a_first_line_that_is_none_is_refused() {
+fn a_first_line_that_is_no_header_is_refused() {
     let first = |text: &str| read(text).expect_err("it is wrong").to_string();
     assert!(first("").starts_with("line 1: not a JSON object on one line"));
     assert!(first("[]").contains("line 1: expected a history header: {\"format\": \"detcd-history\""));
@@ -275,7 +275,7 @@ fn a_first_line_that_is_none_is_refused() {
 }
 
 #[test]
-fn a_line_that_is_wrong_is_told_its_number_and_what_would_be_right() {
+fn the_error_for_a_malformed_line_has_its_number_and_the_expected_form() {
     let put = "{\"at_ns\":5,\"event\":\"invoke\",\"op\":1,\"client\":1,\"request\":{\"put\":{\"key\":\"k\"}}}";
     for (lines, wanted) in [
         (vec![put, "{\"at_ns\""], "line 3: not a JSON object on one line: EOF while parsing"),

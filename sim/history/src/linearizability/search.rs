@@ -149,12 +149,12 @@ impl Search {
         let first = self.settled(State { next: 0, placed: Vec::new(), key, is_unseen: false });
         let mut visited: HashMap<State, Vec<Spent>> = HashMap::new();
         // `free` has the states that can go on without a write of unknown outcome. Only when it is empty is such a
-        // write tried, on the states in `dear` that got furthest in the history.
-        let (mut free, mut dear) = (vec![(first, Spent::default())], BTreeMap::<_, Vec<(State, Spent)>>::new());
+        // write tried, on the states in `blocked` that got furthest in the history.
+        let (mut free, mut blocked) = (vec![(first, Spent::default())], BTreeMap::<_, Vec<(State, Spent)>>::new());
         let mut work = 0;
         while work < WORK_MAX + 100 * self.calls.len() {
             let Some((state, spent)) = free.pop() else {
-                let Some((_, stuck)) = dear.pop_last() else { return self.misfit(visited.keys()) };
+                let Some((_, stuck)) = blocked.pop_last() else { return self.counterexample(visited.keys()) };
                 for (state, spent) in stuck {
                     for (to, stock) in self.moves(&state, &spent, true) {
                         let mut more: Vec<usize> = spent.iter().copied().chain(stock.filter(|_| stocks_end)).collect();
@@ -176,7 +176,7 @@ impl Search {
                 before.push(spent.clone());
                 free.extend(self.moves(&state, &spent, false).into_iter().map(|(to, _)| (to, spent.clone())));
                 if !self.stocks.is_empty() {
-                    dear.entry((state.next, std::cmp::Reverse(spent.len()))).or_default().push((state, spent));
+                    blocked.entry((state.next, std::cmp::Reverse(spent.len()))).or_default().push((state, spent));
                 }
             }
         }
@@ -184,7 +184,7 @@ impl Search {
     }
 
     /// Builds the counterexample: the furthest call that the search reached, and the possible states of the key there.
-    fn misfit<'a>(&self, visited: impl Iterator<Item = &'a State> + Clone) -> Found {
+    fn counterexample<'a>(&self, visited: impl Iterator<Item = &'a State> + Clone) -> Found {
         const SHOWN_MAX: usize = 6;
         let furthest = visited.clone().map(|state| state.next).max().expect("there was a first state");
         let said = visited.filter(|state| state.next == furthest).map(|state| match &state.key {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn it_finds_an_order_exactly_if_trying_all_does() {
+    fn the_search_agrees_with_brute_force() {
         let call = |draw: u64| {
             let pick = |n: u64, bound: u64| below(nth(draw, n), bound) as usize;
             let value = |n: u64| Bytes::from(["a", "b", "ab"][pick(n, 3)]);

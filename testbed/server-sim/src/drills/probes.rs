@@ -44,7 +44,7 @@ pub(super) async fn alarms(drill: &Drill) -> DrillResult {
     drill.check_health("without an alarm", &expected.map(|(path, _)| (path, true))).await
 }
 
-/// A member that is low on memory refuses writes, until it has room again.
+/// A member that is low on memory refuses writes, until enough memory is free again.
 pub(super) async fn low_memory(drill: &Drill) -> DrillResult {
     let (session, has_alarm) = (drill.session(0).await?, || !drill.view().alarms().is_empty());
     drill.world.lock().machines[drill.machine].memory_faults += 1;

@@ -57,13 +57,13 @@ fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
     if let Some(time) = args.faults_for {
         scenario.phases.faults_ms = Span::fixed(time.as_millis() as u64);
     }
-    let mut told = Default::default();
+    let mut reported = Default::default();
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {
         let (source, left_out) = adapt(&scenario, seed, "")?;
         if args.scenario != DEFAULT_SCENARIO {
-            left_out.difference(&told).for_each(|what| say(format!("left out {what}")));
+            left_out.difference(&reported).for_each(|what| say(format!("left out {what}")));
         }
-        told = left_out;
+        reported = left_out;
         let status = serve_seed(args, source, seed, &interrupt)?;
         match interrupt.status().unwrap_or(status) {
             0 => {}

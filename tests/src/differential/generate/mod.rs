@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_long_comes_early_once() {
+    fn each_slow_kind_of_step_occurs_once_early() {
         let steps = steps(1, 800);
         assert!(steps.iter().any(|step| matches!(step, Step::AwaitExpiry { .. })));
         let long = |step: &Step| matches!(step, Step::Call(Request::Put(put)) if put.key.starts_with(b"long/"));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_alarm_that_goes_on_goes_off_again() {
+    fn every_activated_alarm_is_deactivated() {
         let mut on = std::collections::BTreeMap::new();
         let mut most = 0;
         for step in steps(1, 20_000) {

@@ -72,7 +72,7 @@ known! {
 pub type Counts = BTreeMap<Known, u64>;
 
 /// Returns whether no key exists at `revision`, according to `history`. See [`Known::HashOfEmpty`].
-pub(super) fn nothing_lives(history: &[Event], revision: i64) -> bool {
+pub(super) fn is_empty_at(history: &[Event], revision: i64) -> bool {
     let mut alive = BTreeSet::new();
     for event in history {
         let Some(pair) = event.kv.as_ref().filter(|pair| pair.mod_revision <= revision) else { continue };
@@ -161,8 +161,8 @@ pub(super) fn reconcile_members(etcd: &mut Answer, detcd: &mut Answer) -> Counts
 pub(super) fn reconcile_elected(etcd: &Answer, detcd: &mut Answer) -> Counts {
     let mut counts = Counts::new();
     if let (Ok(Response::LeaseTimeToLive(etcd)), Ok(Response::LeaseTimeToLive(detcd))) = (etcd, detcd) {
-        let lives = |lease: &pb::LeaseTimeToLiveResponse| (0..=lease.granted_ttl).contains(&lease.ttl);
-        let apart = etcd.ttl != detcd.ttl && lives(etcd) && lives(detcd);
+        let is_in_range = |lease: &pb::LeaseTimeToLiveResponse| (0..=lease.granted_ttl).contains(&lease.ttl);
+        let apart = etcd.ttl != detcd.ttl && is_in_range(etcd) && is_in_range(detcd);
         if apart {
             detcd.ttl = etcd.ttl;
         }

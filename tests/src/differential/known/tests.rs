@@ -144,7 +144,7 @@ fn a_second_more_or_less_is_known_and_an_unknown_lease_is_not() {
 }
 
 #[test]
-fn of_a_long_message_both_say_the_same_numbers() {
+fn the_errors_for_an_oversized_message_must_have_the_same_sizes() {
     let long = tonic::Code::ResourceExhausted;
     let etcd = refused(long, "grpc: received message larger than max (20 vs. 10)");
     let words = |found| format!("Error, decoded message length too large: found {found} bytes, the limit is: 10 bytes");
@@ -157,24 +157,24 @@ fn of_a_long_message_both_say_the_same_numbers() {
 #[test]
 fn alarms_come_in_any_order_and_all_of_them_come() {
     let request = Request::Alarm(pb::AlarmRequest::default());
-    let told = |members: &[u64]| {
+    let listing = |members: &[u64]| {
         let alarms = members.iter().map(|member_id| pb::AlarmMember { member_id: *member_id, alarm: 1 }).collect();
         Ok(Response::Alarm(pb::AlarmResponse { header: None, alarms }))
     };
-    assert_eq!(settled(&request, told(&[2, 1]), told(&[1, 2])), (true, vec![Known::OrderOfAlarms]));
-    assert!(!settled(&request, told(&[2, 1]), told(&[1])).0);
-    assert!(!settled(&request, told(&[2, 1]), told(&[1, 3])).0);
+    assert_eq!(settled(&request, listing(&[2, 1]), listing(&[1, 2])), (true, vec![Known::OrderOfAlarms]));
+    assert!(!settled(&request, listing(&[2, 1]), listing(&[1])).0);
+    assert!(!settled(&request, listing(&[2, 1]), listing(&[1, 3])).0);
 }
 
 #[test]
-fn nothing_lives_where_all_is_deleted() {
+fn the_store_is_empty_at_revisions_where_all_keys_are_deleted() {
     let event = |kind: EventType, key, mod_revision| {
         let pair = KeyValue { mod_revision, ..pair(key, 1, 0) };
         Event { r#type: kind as i32, kv: Some(pair), prev_kv: None }
     };
     let (put, delete) = (EventType::Put, EventType::Delete);
     let history = [event(put, "a", 2), event(put, "b", 3), event(delete, "a", 4), event(delete, "b", 4)];
-    assert_eq!([1, 2, 3, 4, 5].map(|at| nothing_lives(&history, at)), [true, false, false, true, true]);
+    assert_eq!([1, 2, 3, 4, 5].map(|at| is_empty_at(&history, at)), [true, false, false, true, true]);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn only_a_ttl_that_is_too_long_is_refused_before_an_alarm() {
 #[test]
 fn leases_come_in_any_order_of_several_members_only_and_all_of_them_come() {
     let request = Request::LeaseLeases(pb::LeaseLeasesRequest {});
-    let told = |ids: &[i64]| -> Answer {
+    let listing = |ids: &[i64]| -> Answer {
         let leases = ids.iter().map(|id| pb::LeaseStatus { id: *id }).collect();
         Ok(Response::LeaseLeases(pb::LeaseLeasesResponse { header: None, leases }))
     };
@@ -200,8 +200,8 @@ fn leases_come_in_any_order_of_several_members_only_and_all_of_them_come() {
         let counts = reconcile_members(&mut etcd, &mut detcd);
         (etcd == detcd, counts.into_keys().collect::<Vec<_>>())
     };
-    assert_eq!(settled(&request, told(&[2, 1]), told(&[1, 2])), (false, vec![]));
-    assert_eq!(among_members(told(&[2, 1]), told(&[1, 2])), (true, vec![Known::OrderOfLeases]));
-    assert_eq!(among_members(told(&[1, 2]), told(&[1, 2])), (true, vec![]));
-    assert!(!among_members(told(&[2, 1]), told(&[1])).0);
+    assert_eq!(settled(&request, listing(&[2, 1]), listing(&[1, 2])), (false, vec![]));
+    assert_eq!(among_members(listing(&[2, 1]), listing(&[1, 2])), (true, vec![Known::OrderOfLeases]));
+    assert_eq!(among_members(listing(&[1, 2]), listing(&[1, 2])), (true, vec![]));
+    assert!(!among_members(listing(&[2, 1]), listing(&[1])).0);
 }

@@ -49,7 +49,7 @@ fn three_members_restored_with_etcdutl_serve_every_key_with_the_ids_that_it_chos
     let before = block_on(async {
         let mut client = Client::connect([&cluster.endpoints()[0]], None).await.expect("it serves");
         fill(&mut client).await;
-        told(&mut client).await
+        contents(&mut client).await
     });
     let file = cluster.folder().join("snapshot.db");
     run(&ctl, &["--endpoints", &cluster.endpoints()[0], "snapshot", "save", file.to_str().expect("a name")]);
@@ -75,7 +75,7 @@ fn three_members_restored_with_etcdutl_serve_every_key_with_the_ids_that_it_chos
     }
     (0..3).for_each(|place| cluster.kill(place));
     cluster.start_all().expect("they restart");
-    for (keys, leases, _) in told_by_all(&cluster) {
+    for (keys, leases, _) in contents_of_all(&cluster) {
         let (new, old): (Vec<String>, Vec<String>) = keys.into_iter().partition(|key| key.contains("revision: 405"));
         assert!(new.len() == 1 && old == before.0 && leases == before.1, "{new:?}");
     }

@@ -44,7 +44,7 @@ async fn fill(client: &mut Client) {
 }
 
 /// Reads what a backup must preserve: all keys now and at an older revision, the leases, and the `HashKV` hash.
-async fn told(client: &mut Client) -> (Vec<String>, Vec<i64>, u32) {
+async fn contents(client: &mut Client) -> (Vec<String>, Vec<i64>, u32) {
     let mut keys = Vec::new();
     let compacted = client.hash_kv(0).await.expect("it answers").compact_version();
     for revision in [0, compacted.max(300)] {
@@ -117,8 +117,8 @@ fn restore_from(cluster: &Cluster, place: usize, sources: &[&str], more: &[&str]
 }
 
 /// Returns the [`contents`] of each member.
-fn told_by_all(cluster: &Cluster) -> Vec<(Vec<String>, Vec<i64>, u32)> {
-    let ask = |url: String| async move { told(&mut Client::connect([url], None).await.expect("it serves")).await };
+fn contents_of_all(cluster: &Cluster) -> Vec<(Vec<String>, Vec<i64>, u32)> {
+    let ask = |url: String| async move { contents(&mut Client::connect([url], None).await.expect("it serves")).await };
     cluster.endpoints().into_iter().map(|url| block_on(ask(url))).collect()
 }
 
@@ -130,7 +130,7 @@ fn three_members_of_detcd_serve_a_backup_of_etcd_and_what_a_stopped_one_leaves()
     let before = block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
         fill(&mut client).await;
-        told(&mut client).await
+        contents(&mut client).await
     });
     let backup = cluster.folder().join("backup.db");
     run(&ctl, &["--endpoints", &cluster.endpoints()[0], "snapshot", "save", backup.to_str().expect("a name")]);
@@ -143,7 +143,7 @@ fn three_members_of_detcd_serve_a_backup_of_etcd_and_what_a_stopped_one_leaves()
             assert!(is_done && said.starts_with("restored revision 404 to "), "{said}");
         }
         restored.start_all().expect("they open it");
-        for after in told_by_all(&restored) {
+        for after in contents_of_all(&restored) {
             assert!(before == after, "{before:?}\n{after:?}");
         }
     }
@@ -198,7 +198,7 @@ fn etcd_serves_a_backup_of_detcd() {
     let before = block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
         fill(&mut client).await;
-        told(&mut client).await
+        contents(&mut client).await
     });
     let file = cluster.folder().join("backup.db");
     let file = file.to_str().expect("a name");
@@ -212,7 +212,7 @@ fn etcd_serves_a_backup_of_detcd() {
     other.start_all().expect("etcd opens it");
     let after = block_on(async {
         let mut client = Client::connect(other.endpoints(), None).await.expect("it serves");
-        told(&mut client).await
+        contents(&mut client).await
     });
     assert!(before == after, "{before:?}\n{after:?}");
 }

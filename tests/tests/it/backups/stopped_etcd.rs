@@ -11,7 +11,7 @@ use detcd_tests::{block_on, etcd, launch};
 use etcd_client::{Client, Txn, TxnOp};
 use tokio::sync::Semaphore;
 
-use super::{fill, restore, restore_from, run, sole, told, told_by_all};
+use super::{contents, contents_of_all, fill, restore, restore_from, run, sole};
 
 /// How many clients write at once.
 const WRITERS: usize = 8;
@@ -101,9 +101,9 @@ fn what_an_etcd_had_acknowledged_when_it_was_killed_is_in_detcd_at_its_revision(
     cluster.restart(0).expect("etcd starts again");
     let again = block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
-        told(&mut client).await
+        contents(&mut client).await
     });
-    for after in told_by_all(&restored) {
+    for after in contents_of_all(&restored) {
         assert_eq!(again.2, after.2, "the hash of all versions of all keys");
         assert!(again == after, "{again:?}\n{after:?}");
     }
@@ -134,7 +134,7 @@ fn of_three_members_that_were_killed_the_one_whose_log_ends_last_has_all_that_wa
     }
     restored.start_all().expect("they open it");
     expect_written(&restored, &written);
-    assert!(told_by_all(&restored).windows(2).all(|pair| pair[0] == pair[1]));
+    assert!(contents_of_all(&restored).windows(2).all(|pair| pair[0] == pair[1]));
 
     let alone = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     let (is_done, said) = restore(&alone, 0, &left[0].join("member/snap/db"), &["--skip-hash-check"]);
@@ -218,7 +218,7 @@ fn an_old_etcd_is_imported_after_rejected_requests_or_after_following_the_advice
 }
 
 #[test]
-fn what_cannot_be_brought_in_is_refused_with_the_reason() {
+fn what_cannot_be_imported_is_refused_with_the_reason() {
     let untested = "refused data of an etcd";
     let Some(server) = etcd::peer(untested) else { return };
     let (mut cluster, left, _) = killed(&server, 1);

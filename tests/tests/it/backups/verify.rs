@@ -9,7 +9,7 @@ use detcd_tests::{block_on, launch};
 use etcd_client::Client;
 use serde_json::Value;
 
-use super::{fill, restore, sole, told};
+use super::{contents, fill, restore, sole};
 
 /// Runs `detcd verify`, checks that the directory is unchanged, and returns the exit status and the output.
 fn verify(dir: &Path, more: &[&str]) -> (i32, String) {
@@ -32,7 +32,7 @@ fn stopped(flags: &[&str]) -> (Cluster, (Vec<String>, Vec<i64>, u32)) {
     let before = block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
         fill(&mut client).await;
-        told(&mut client).await
+        contents(&mut client).await
     });
     cluster.terminate(0).expect("it stops");
     (cluster, before)
@@ -55,7 +55,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 #[test]
-fn a_whole_directory_is_told_as_its_member_told_it() {
+fn the_report_on_an_intact_directory_matches_what_its_member_served() {
     let (mut cluster, (keys, leases, hash)) = stopped(&["--snapshot-count", "100"]);
     let dir = cluster.members()[0].data_dir();
     let (status, found) = json(&dir, &[]);
@@ -76,7 +76,7 @@ fn a_whole_directory_is_told_as_its_member_told_it() {
 }
 
 #[test]
-fn what_is_no_member_is_called_what_it_is() {
+fn a_directory_that_is_no_member_is_identified() {
     let folder = tempfile::tempdir().expect("a folder");
     let (status, said) = verify(folder.path(), &[]);
     assert!(status == 1 && said.ends_with(" contains no member data\n"), "{said}");
@@ -106,8 +106,9 @@ fn what_is_damaged_is_named_and_the_rest_is_saved_and_served() {
         let (is_done, said) = restore(&other, 0, &file, &[]);
         assert!(is_done && said.starts_with(&format!("restored revision {revision} to ")), "{said}");
         other.start_all().expect("it opens");
-        let served =
-            block_on(async { told(&mut Client::connect(other.endpoints(), None).await.expect("it serves")).await.2 });
+        let served = block_on(async {
+            contents(&mut Client::connect(other.endpoints(), None).await.expect("it serves")).await.2
+        });
         assert_eq!(state["hash"], served);
         assert!(revision < 404 || served == hash);
     };
@@ -133,7 +134,7 @@ fn what_is_damaged_is_named_and_the_rest_is_saved_and_served() {
 }
 
 #[test]
-fn what_the_others_can_bring_back_is_told_to_be_repairable_and_comes_back() {
+fn damage_that_peers_can_repair_is_reported_as_repairable_and_is_repaired() {
     let flags = ["--snapshot-count", "100"].map(str::to_owned).to_vec();
     let options = ClusterOptions { flags, ..ClusterOptions::three(launch::detcd()) };
     let mut cluster = Cluster::start(&options).expect("it comes up");
@@ -147,5 +148,5 @@ fn what_the_others_can_bring_back_is_told_to_be_repairable_and_comes_back() {
     cluster.restart(2).expect("it begins anew");
     assert!(cluster.members()[2].log().contains("damaged"), "{}", cluster.members()[2].log());
     let url = cluster.members()[2].client_url();
-    block_on(async { told(&mut Client::connect([url], None).await.expect("it serves")).await });
+    block_on(async { contents(&mut Client::connect([url], None).await.expect("it serves")).await });
 }

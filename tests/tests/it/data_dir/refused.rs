@@ -96,7 +96,7 @@ fn flip_a_bit(path: &Path, offset: u64) {
 }
 
 #[test]
-fn the_data_of_an_etcd_is_called_what_it_is() {
+fn a_data_directory_of_etcd_is_identified() {
     let cluster = stopped_member(true);
     let dir = cluster.members()[0].data_dir();
     std::fs::write(dir.join("member/snap/db"), "bbolt").expect("the folder is there");

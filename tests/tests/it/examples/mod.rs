@@ -13,7 +13,7 @@ use program::{Program, Stage};
 use rustix::process::Signal;
 
 #[test]
-fn calls_go_to_the_services_that_live() {
+fn calls_go_only_to_running_services() {
     let mut stage = Stage::new();
     let registered = |service: &mut Program| {
         let said = service.hear(" is registered");
@@ -71,7 +71,7 @@ fn a_value_goes_back_and_no_change_is_lost() {
 }
 
 #[test]
-fn a_listener_that_missed_what_was_compacted_reads_anew() {
+fn a_listener_that_missed_compacted_events_reads_everything_again() {
     let mut stage = Stage::new();
     assert!(stage.run("config set shop/rate 7").0 && stage.run("config set shop/open yes").0);
     let mut listener = stage.start("config listen shop/");

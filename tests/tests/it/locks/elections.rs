@@ -8,10 +8,10 @@ use super::client::{QUIET, TIMEOUT, three_members};
 
 /// Returns the key and value of the next leader that an observer receives.
 async fn next(observer: &mut Streaming<pb::LeaderResponse>) -> (Bytes, Bytes) {
-    let told = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
-    let told = told.expect("no error").expect("no end");
-    assert!(told.header.expect("a header").revision > 1);
-    let kv = told.kv.expect("a key");
+    let response = tokio::time::timeout(TIMEOUT, observer.message()).await.expect("in time");
+    let response = response.expect("no error").expect("no end");
+    assert!(response.header.expect("a header").revision > 1);
+    let kv = response.kv.expect("a key");
     (kv.key, kv.value)
 }
 
@@ -43,8 +43,8 @@ async fn candidates_on_different_members_lead_one_after_the_other_and_observers_
     for observer in [&mut early, &mut late] {
         assert_eq!(next(observer).await, (keys[0].clone(), "uno".into()));
     }
-    let told = clients[1].elections().leader(named("e")).await.expect("somebody leads").into_inner();
-    let kv = told.kv.expect("a key");
+    let response = clients[1].elections().leader(named("e")).await.expect("somebody leads").into_inner();
+    let kv = response.kv.expect("a key");
     assert_eq!((kv.key, kv.create_revision), (keys[0].clone(), leader.rev));
 
     clients[2].elections().resign(pb::ResignRequest { leader: Some(leader) }).await.expect("resigned");
@@ -64,7 +64,7 @@ async fn candidates_on_different_members_lead_one_after_the_other_and_observers_
 
 /// The values far exceed the stream's flow control window. A slow observer must block no writer and miss no value.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observer_that_reads_late_is_told_everything_in_order() {
+async fn a_slow_observer_receives_every_value_in_order() {
     const VALUES: usize = 60;
     let (_cluster, clients) = three_members().await;
     let lease = clients[0].grant(60).await;

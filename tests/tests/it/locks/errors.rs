@@ -75,7 +75,7 @@ async fn a_member_without_a_quorum_says_so_in_time_and_at_once_if_a_leader_is_as
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_room_nobody_enters_and_who_leaves_still_leaves_no_key() {
+async fn under_a_space_alarm_no_lock_is_acquired_and_a_waiter_still_leaves_no_key() {
     let (_cluster, clients) = three_members().await;
     let client = &clients[0];
     let leases = [client.grant(60).await, client.grant(60).await];
@@ -84,10 +84,10 @@ async fn without_room_nobody_enters_and_who_leaves_still_leaves_no_key() {
     let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
     let request = pb::AlarmRequest { action, alarm, member_id: 1 };
     MaintenanceClient::new(client.0.clone()).alarm(request).await.expect("the alarm is on");
-    let no_room = "etcdserver: mvcc: database space exceeded";
-    expect("lock", client.lock("m", leases[0]).await.expect_err("no room"), no_room);
-    expect("lock", client.lock("m", 0).await.expect_err("no room"), no_room);
-    expect("campaign", client.campaign("e", leases[0], "v").await.expect_err("no room"), no_room);
+    let no_space = "etcdserver: mvcc: database space exceeded";
+    expect("lock", client.lock("m", leases[0]).await.expect_err("no space"), no_space);
+    expect("lock", client.lock("m", 0).await.expect_err("no space"), no_space);
+    expect("campaign", client.campaign("e", leases[0], "v").await.expect_err("no space"), no_space);
     second.leave();
     assert_eq!(client.wait_for(1, "n/").await[0].key, first.key);
     client.unlock(&first.key).await;

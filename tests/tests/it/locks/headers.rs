@@ -84,18 +84,18 @@ async fn elections_are_answered_with_the_revision_of_what_was_asked_for() {
     let proclaimed = elections.proclaim(proclaim).await.expect("it leads").into_inner();
     assert_eq!(revision(proclaimed.header), 5);
     let named = election::LeaderRequest { name: "e".into() };
-    let told = elections.leader(named.clone()).await.expect("somebody leads").into_inner();
-    assert_eq!((told.kv, revision(told.header)), (key("e/2a", "eins", LEASES[0], 2, 5, 3), 5));
+    let response = elections.leader(named.clone()).await.expect("somebody leads").into_inner();
+    assert_eq!((response.kv, revision(response.header)), (key("e/2a", "eins", LEASES[0], 2, 5, 3), 5));
     let mut observer = elections.observe(named.clone()).await.expect("a stream").into_inner();
-    let told = observer.message().await.expect("no error").expect("somebody leads");
-    assert_eq!((told.kv, revision(told.header)), (key("e/2a", "eins", LEASES[0], 2, 5, 3), 5));
+    let response = observer.message().await.expect("no error").expect("somebody leads");
+    assert_eq!((response.kv, revision(response.header)), (key("e/2a", "eins", LEASES[0], 2, 5, 3), 5));
     let lease_of_its_own = election::LeaderKey { lease: 0, ..leader.clone() };
     let proclaim = election::ProclaimRequest { leader: Some(lease_of_its_own), value: "un".into() };
     let proclaimed = elections.proclaim(proclaim).await.expect("it leads").into_inner();
     assert_eq!(revision(proclaimed.header), 6);
-    let told = observer.message().await.expect("no error").expect("it said something");
-    let kv = told.kv.expect("a key");
-    assert_eq!((&kv.value[..], kv.version, revision(told.header)), (&b"un"[..], 4, 6));
+    let response = observer.message().await.expect("no error").expect("it said something");
+    let kv = response.kv.expect("a key");
+    assert_eq!((&kv.value[..], kv.version, revision(response.header)), (&b"un"[..], 4, 6));
     assert!(!LEASES.contains(&kv.lease) && kv.lease > 0, "{kv:?}");
 
     let resign = election::ResignRequest { leader: Some(leader) };
@@ -103,6 +103,6 @@ async fn elections_are_answered_with_the_revision_of_what_was_asked_for() {
     assert_eq!(revision(elections.resign(resign).await.expect("all is well").into_inner().header), 7);
     let second = second.end().await.expect("its turn");
     assert_eq!(elected(&second), ("e".into(), "e/-2a".into(), 3, LEASES[1], 3), "the header is that of its entry");
-    let told = observer.message().await.expect("no error").expect("somebody leads");
-    assert_eq!((told.kv, revision(told.header)), (key("e/-2a", "two", LEASES[1], 3, 3, 1), 7));
+    let response = observer.message().await.expect("no error").expect("somebody leads");
+    assert_eq!((response.kv, revision(response.header)), (key("e/-2a", "two", LEASES[1], 3, 3, 1), 7));
 }

@@ -17,7 +17,7 @@ use super::client::Client;
 const UNKNOWN: [i64; 4] = [12_345, i64::MAX, i64::MIN, -1];
 
 /// The outcomes of a server's calls: a label and a one-line description for each.
-type Told = Vec<(&'static str, String)>;
+type Outcomes = Vec<(&'static str, String)>;
 
 /// The outcomes that are expected from both servers.
 const ANSWERS: &[(&str, &str)] = &[
@@ -96,12 +96,12 @@ async fn key_of_a_drawn_lease(client: &Client, prefix: &str) -> (i64, String) {
     let [kv] = &kvs[..] else { panic!("one key below {prefix}, not {kvs:?}") };
     let named = kv.key == format!("{prefix}{:x}", kv.lease);
     let request = pb::LeaseTimeToLiveRequest { id: kv.lease, keys: true };
-    let told = client.leases().lease_time_to_live(request).await.expect("it lives").into_inner();
+    let response = client.leases().lease_time_to_live(request).await.expect("it lives").into_inner();
     let (created, version, value) = (kv.create_revision, kv.version, &kv.value);
-    let keeps_it = told.keys == [kv.key.clone()];
-    let granted = told.granted_ttl;
-    let told = format!("lease {granted} s, drawn {}, holds it {keeps_it}; named {named}", kv.lease > 0);
-    (kv.lease, format!("{told}, {value:?}, created {created}, version {version}"))
+    let keeps_it = response.keys == [kv.key.clone()];
+    let granted = response.granted_ttl;
+    let lease = format!("lease {granted} s, drawn {}, holds it {keeps_it}; named {named}", kv.lease > 0);
+    (kv.lease, format!("{lease}, {value:?}, created {created}, version {version}"))
 }
 
 /// Describes whether the lease's TTL counts down, that is, whether the server does not renew it for the lock's holder.
@@ -115,90 +115,91 @@ async fn passes(client: &Client, lease: i64) -> String {
     format!("it passes: {}", remaining().await <= before - 2)
 }
 
-async fn locks(client: &Client, told: &mut Told) {
+async fn locks(client: &Client, outcomes: &mut Outcomes) {
     let first = client.lock("n", 0).await.expect("nobody is before it");
-    told.push(("lock without a lease", format!("at {}", revision(first.header))));
+    outcomes.push(("lock without a lease", format!("at {}", revision(first.header))));
     let (lease, key) = key_of_a_drawn_lease(client, "n/").await;
-    told.push(("its key", key));
-    told.push(("its lease", passes(client, lease).await));
+    outcomes.push(("its key", key));
+    outcomes.push(("its lease", passes(client, lease).await));
     // Any caller that passes the owner's lease counts as the owner.
     let again = client.lock("n", lease).await.expect("it has the lock");
-    told.push(("lock again", format!("at {}, same key {}", revision(again.header), again.key == first.key)));
+    outcomes.push(("lock again", format!("at {}, same key {}", revision(again.header), again.key == first.key)));
     let second = client.waits("n", 0, 2).await;
     let keys = client.below("n/").await;
-    told.push(("another without a lease", format!("another lease {}", keys[0].lease != keys[1].lease)));
+    outcomes.push(("another without a lease", format!("another lease {}", keys[0].lease != keys[1].lease)));
     second.leave();
     client.wait_for(1, "n/").await;
     client.revoke(lease).await;
-    told.push(("its lease is gone", format!("{:?}", client.below("n/").await)));
-    told.push(("lock on a dead lease", failure(client.lock("n", lease).await)));
+    outcomes.push(("its lease is gone", format!("{:?}", client.below("n/").await)));
+    outcomes.push(("lock on a dead lease", failure(client.lock("n", lease).await)));
     for lease in UNKNOWN {
-        told.push(("lock on no lease", failure(client.lock("n", lease).await)));
+        outcomes.push(("lock on no lease", failure(client.lock("n", lease).await)));
     }
-    told.push(("keys that are left", format!("{:?}", client.below("n/").await)));
+    outcomes.push(("keys that are left", format!("{:?}", client.below("n/").await)));
     let nothing = lock::UnlockRequest { key: "n/1".into() };
-    told.push(("unlock of nothing", end(client.locks().unlock(nothing).await, |unlocked| unlocked.header)));
+    outcomes.push(("unlock of nothing", end(client.locks().unlock(nothing).await, |unlocked| unlocked.header)));
 }
 
-async fn elections(client: &Client, told: &mut Told) {
+async fn elections(client: &Client, outcomes: &mut Outcomes) {
     let mut elections = client.elections();
     let elected = client.campaign("e", 0, "one").await.expect("nobody is before it");
     let leader = elected.leader.expect("a leader");
     let (lease, key) = key_of_a_drawn_lease(client, "e/").await;
-    told.push(("campaign without a lease", format!("at {}, office of {}", revision(elected.header), leader.rev)));
-    told.push(("its answer", format!("{:?}, its lease {}", leader.name, leader.lease == lease)));
-    told.push(("its key", key));
-    told.push(("its lease", passes(client, lease).await));
+    outcomes.push(("campaign without a lease", format!("at {}, office of {}", revision(elected.header), leader.rev)));
+    outcomes.push(("its answer", format!("{:?}, its lease {}", leader.name, leader.lease == lease)));
+    outcomes.push(("its key", key));
+    outcomes.push(("its lease", passes(client, lease).await));
     let again = client.campaign("e", lease, "uno").await.expect("it leads");
-    told.push(("campaign again", format!("at {}, {}", revision(again.header), again.leader == Some(leader.clone()))));
+    outcomes
+        .push(("campaign again", format!("at {}, {}", revision(again.header), again.leader == Some(leader.clone()))));
     let with = |lease| election::LeaderKey { lease, ..leader.clone() };
     for lease in UNKNOWN {
-        told.push(("campaign on no lease", failure(client.campaign("f", lease, "v").await)));
+        outcomes.push(("campaign on no lease", failure(client.campaign("f", lease, "v").await)));
         let proclaim = election::ProclaimRequest { leader: Some(with(lease)), value: "v".into() };
-        told.push(("proclaim on no lease", end(elections.proclaim(proclaim).await, |done| done.header)));
+        outcomes.push(("proclaim on no lease", end(elections.proclaim(proclaim).await, |done| done.header)));
     }
     let proclaim = election::ProclaimRequest { leader: Some(with(0)), value: "un".into() };
-    told.push(("proclaim without a lease", end(elections.proclaim(proclaim.clone()).await, |done| done.header)));
+    outcomes.push(("proclaim without a lease", end(elections.proclaim(proclaim.clone()).await, |done| done.header)));
     let kvs = client.below("e/").await;
     let moved = kvs[0].lease != lease && kvs[0].lease > 0;
-    told.push(("its key", format!("another lease {moved}, {:?}, version {}", kvs[0].value, kvs[0].version)));
+    outcomes.push(("its key", format!("another lease {moved}, {:?}, version {}", kvs[0].value, kvs[0].version)));
     client.revoke(lease).await;
-    told.push(("without its first lease", format!("{} keys", client.below("e/").await.len())));
+    outcomes.push(("without its first lease", format!("{} keys", client.below("e/").await.len())));
     let resign = |leader| election::ResignRequest { leader: Some(leader) };
     let another = election::LeaderKey { rev: leader.rev + 1, ..with(0) };
-    told.push(("resign of another", end(elections.resign(resign(another)).await, |done| done.header)));
-    told.push(("it leads", format!("{} keys", client.below("e/").await.len())));
-    told.push(("resign on no lease", end(elections.resign(resign(with(UNKNOWN[0]))).await, |done| done.header)));
-    told.push(("resign without a lease", end(elections.resign(resign(with(0))).await, |done| done.header)));
-    told.push(("it has resigned", format!("{:?}", client.below("e/").await)));
-    told.push(("proclaim afterwards", end(elections.proclaim(proclaim).await, |done| done.header)));
+    outcomes.push(("resign of another", end(elections.resign(resign(another)).await, |done| done.header)));
+    outcomes.push(("it leads", format!("{} keys", client.below("e/").await.len())));
+    outcomes.push(("resign on no lease", end(elections.resign(resign(with(UNKNOWN[0]))).await, |done| done.header)));
+    outcomes.push(("resign without a lease", end(elections.resign(resign(with(0))).await, |done| done.header)));
+    outcomes.push(("it has resigned", format!("{:?}", client.below("e/").await)));
+    outcomes.push(("proclaim afterwards", end(elections.proclaim(proclaim).await, |done| done.header)));
     let nobody = election::LeaderRequest { name: Bytes::from_static(b"e") };
-    told.push(("leader", failure(elections.leader(nobody).await)));
+    outcomes.push(("leader", failure(elections.leader(nobody).await)));
 }
 
-async fn told_by(program: PathBuf) -> Told {
+async fn outcomes_of(program: PathBuf) -> Outcomes {
     let (_cluster, client) = one_member(program).await;
-    let mut told = Told::new();
-    locks(&client, &mut told).await;
-    elections(&client, &mut told).await;
-    told
+    let mut outcomes = Outcomes::new();
+    locks(&client, &mut outcomes).await;
+    elections(&client, &mut outcomes).await;
+    outcomes
 }
 
-fn expect(told: &Told) {
-    for ((what, told), (expected, answer)) in told.iter().zip(ANSWERS) {
-        assert_eq!((what, &told[..]), (expected, *answer));
+fn expect(outcomes: &Outcomes) {
+    for ((what, outcome), (expected, answer)) in outcomes.iter().zip(ANSWERS) {
+        assert_eq!((what, &outcome[..]), (expected, *answer));
     }
-    assert_eq!(told.len(), ANSWERS.len());
+    assert_eq!(outcomes.len(), ANSWERS.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_without_a_lease_or_with_an_unknown_one_are_answered_as_by_etcd() {
-    expect(&told_by(launch::detcd()).await);
+    expect(&outcomes_of(launch::detcd()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_answers_them_so() {
+async fn etcd_gives_the_same_answers() {
     if let Some(etcd) = etcd::peer("odd leases of locks and elections of etcd") {
-        expect(&told_by(etcd).await);
+        expect(&outcomes_of(etcd).await);
     }
 }

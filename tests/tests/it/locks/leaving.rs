@@ -8,7 +8,7 @@ use tonic::Code;
 use super::client::{TIMEOUT, three_members};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_goes_away_while_it_waits_leaves_no_key() {
+async fn a_waiter_that_disconnects_leaves_no_key() {
     let (_cluster, clients) = three_members().await;
     let leases = [clients[0].grant(60).await, clients[1].grant(60).await, clients[2].grant(60).await];
     let first = clients[0].lock("n", leases[0]).await.expect("nobody is before it");
@@ -30,7 +30,7 @@ async fn who_goes_away_while_it_waits_leaves_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_that_passes_ends_the_wait_and_leaves_no_key() {
+async fn a_deadline_ends_the_wait_and_leaves_no_key() {
     let (_cluster, clients) = three_members().await;
     let leases = [clients[0].grant(60).await, clients[1].grant(60).await];
     clients[0].lock("n", leases[0]).await.expect("nobody is before it");

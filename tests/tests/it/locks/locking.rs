@@ -41,13 +41,13 @@ async fn a_lock_without_a_lease_gets_one_of_a_minute() {
     let lease = clients[1].below("n/").await[0].lease;
     assert_eq!(done.key, format!("n/{lease:x}"));
     let request = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
-    let told = clients[0].leases().lease_time_to_live(request).await.expect("it lives").into_inner();
-    assert_eq!((told.granted_ttl, told.keys), (60, vec![done.key]));
+    let response = clients[0].leases().lease_time_to_live(request).await.expect("it lives").into_inner();
+    assert_eq!((response.granted_ttl, response.keys), (60, vec![done.key]));
 }
 
 /// Each owner reads a counter, pauses, and increments it. The total is right only if the lock is exclusive.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_owners_do_is_never_mixed() {
+async fn critical_sections_never_overlap() {
     const WORKERS: usize = 6;
     const ROUNDS: usize = 5;
     let (_cluster, clients) = three_members().await;

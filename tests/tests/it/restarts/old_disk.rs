@@ -63,7 +63,7 @@ fn a_member_with_an_old_disk_halts_or_gets_everything_back() {
 }
 
 #[test]
-fn what_is_lost_over_an_old_disk_is_kept_and_told_by_who_still_has_it() {
+fn a_write_lost_through_an_old_disk_is_kept_and_reported_by_the_member_that_has_it() {
     for _ in 0..tries(1) {
         let (mut cluster, [knows, old, behind], urls) = with_a_copy();
         cluster.kill(behind);

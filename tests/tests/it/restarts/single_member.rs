@@ -30,7 +30,7 @@ fn the_first_read_after_a_kill_sees_the_last_acknowledged_write() {
 }
 
 #[test]
-fn what_flags_say_of_the_founding_counts_at_the_first_start_only() {
+fn the_initial_cluster_flags_apply_only_to_the_first_start() {
     let mut cluster = sole();
     let member = &cluster.members()[0];
     let (url, arguments) = (member.client_url(), member.arguments().to_vec());

@@ -44,7 +44,7 @@ fn an_emptied_member_refuses_and_takes_no_acknowledged_write_with_it() {
 }
 
 #[test]
-fn a_cluster_that_is_founded_twice_keeps_both_histories_apart_and_says_so() {
+fn a_cluster_that_is_bootstrapped_twice_keeps_both_histories_apart_and_reports_it() {
     let (mut cluster, urls) = founded();
     block_on(put(&urls[0], "first")).expect("three write");
     wait_for("the write to be everywhere", || {

@@ -14,7 +14,7 @@ fn secured(cluster: &Cluster, trusted: &Authority, Identity { certificate, key }
 }
 
 #[test]
-fn a_member_is_let_in_only_with_a_certificate_that_counts_and_at_once_when_it_gets_one() {
+fn a_member_is_accepted_only_with_a_valid_certificate_and_at_once_when_it_gets_one() {
     let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
     let member = |by: &Authority, host, edit: fn(&mut CertificateParams)| {
         by.sign(&[host], |wanted| {
@@ -70,7 +70,7 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
     let (ours, folder) = (Authority::new("ours"), tempfile::tempdir().expect("a folder"));
     let cluster = start(1, &ours.flags(folder.path(), &[""], &ours.sign(&["127.0.0.1"], |_| {})));
     block_on(async {
-        let [root, app, stranger, nameless] =
+        let [root, app, unknown, nameless] =
             ["root", "app", "stranger", ""].map(|name| secured(&cluster, &ours, ours.name(name)));
         set_up(&root).await;
         let token = log_in(&nameless, "app", PASSWORD).await.expect("a token");
@@ -78,7 +78,7 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
             (&root, "", "any", Code::Ok),
             (&app, "", "app/key", Code::Ok),
             (&app, "", "any", Code::PermissionDenied),
-            (&stranger, "", "app/key", Code::PermissionDenied),
+            (&unknown, "", "app/key", Code::PermissionDenied),
             (&nameless, "", "app/key", Code::InvalidArgument),
             (&root, &token, "any", Code::PermissionDenied),
             (&root, "forged", "any", Code::Unauthenticated),
@@ -87,17 +87,17 @@ fn a_common_name_is_a_user_unless_there_is_a_token() {
         }
     });
     if openssl(folder.path(), "version") {
-        let told = dial(&cluster, &ours.name("root"), "", "POST /v3/auth/user/list");
-        assert!(told.contains("400 Bad Request") && told.contains("CommonName of client"), "{told}");
-        let is_told =
+        let response = dial(&cluster, &ours.name("root"), "", "POST /v3/auth/user/list");
+        assert!(response.contains("400 Bad Request") && response.contains("CommonName of client"), "{response}");
+        let is_logged =
             |line: &str| ["audit: refused", r#""root""#, "/v3/auth/user/list"].iter().all(|it| line.contains(it));
-        assert!(cluster.members()[0].log().lines().any(is_told));
+        assert!(cluster.members()[0].log().lines().any(is_logged));
     }
 }
 
 /// By default, `openssl` creates CA certificates and, up to its version 3.1, X.509 version 1 certificates.
 #[test]
-fn the_plainest_certificates_of_openssl_count_as_with_etcd() {
+fn the_default_certificates_of_openssl_are_accepted_as_by_etcd() {
     let Some(ctl) = etcd::etcdctl("certificates of openssl") else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let new = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
@@ -128,10 +128,10 @@ fn the_plainest_certificates_of_openssl_count_as_with_etcd() {
             ("foreign", "app", false),
             ("expired", "app", false),
         ] {
-            let (url, patience) = (&cluster.endpoints()[0], if counts { "30s" } else { "500ms" });
+            let (url, timeout) = (&cluster.endpoints()[0], if counts { "30s" } else { "500ms" });
             let words = format!("get key --cacert own.crt --cert {certificate}.crt --key {key}.key --endpoints {url}");
             let mut asking = Command::new(&ctl);
-            asking.args(words.split(' ')).args(["--command-timeout", patience, "--dial-timeout", patience]);
+            asking.args(words.split(' ')).args(["--command-timeout", timeout, "--dial-timeout", timeout]);
             assert_eq!(
                 asking.current_dir(&folder).output().expect("it starts").status.success(),
                 counts,
@@ -199,8 +199,8 @@ fn clients_need_a_version_a_suite_and_a_common_name_that_flags_allow() {
         ("--client-cert-allowed-cn=one,app", ("app", ""), ("other", "")),
     ] {
         let cluster = start(1, &[&flags[..], &[flag.into()]].concat());
-        let told = [good, bad].map(|(name, options)| dial(&cluster, &ours.name(name), options, "GET /version"));
-        assert!(told[0].contains("200 OK") && told[1].is_empty(), "{flag}: {told:?}");
+        let response = [good, bad].map(|(name, options)| dial(&cluster, &ours.name(name), options, "GET /version"));
+        assert!(response[0].contains("200 OK") && response[1].is_empty(), "{flag}: {response:?}");
     }
 }
 

@@ -66,15 +66,15 @@ fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
         AuthClient::new(channel.clone()).user_add(with(&root, long)).await.expect_err("bcrypt takes 72 bytes");
         let create = pb::WatchCreateRequest { key: "app/".into(), range_end: "\0".into(), ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-        let told = WatchClient::new(channel).watch(with(&token, tokio_stream::iter([request]))).await;
-        let told = told.expect("a stream").into_inner().message().await.expect("no error").expect("a response");
-        assert_eq!(told.cancel_reason, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+        let response = WatchClient::new(channel).watch(with(&token, tokio_stream::iter([request]))).await;
+        let response = response.expect("a stream").into_inner().message().await.expect("no error").expect("a response");
+        assert_eq!(response.cancel_reason, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
         token
     });
     assert!(http(&cluster, "POST /v3/kv/range", &token, r#"{"key":"YXBwLw=="}"#).contains("200 OK"));
     assert!(http(&cluster, "POST /v3/cluster/member/remove", &token, r#"{"ID":255}"#).contains("403 Forbidden"));
     assert!(http(&cluster, "GET /readyz", "", "").contains("200 OK"), "probes need no user");
-    let told = [
+    let responses = [
         http(&cluster, "POST /v3/auth/authenticate", "", &format!("{PASSWORD:?}")),
         http(&cluster, "GET /metrics", "", ""),
     ];
@@ -101,7 +101,7 @@ fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
     assert_eq!(lines.skip(6).collect::<Vec<_>>(), expected);
     let files = image(cluster.folder()).expect("it can be read");
     let files = files.values().map(|bytes| String::from_utf8_lossy(&bytes[..bytes.len().min(1 << 20)]).into_owned());
-    for text in files.chain(told) {
+    for text in files.chain(responses) {
         for secret in [PASSWORD, &token[..16], VALUE] {
             assert!(!text.contains(secret), "{secret}");
         }
@@ -109,7 +109,7 @@ fn an_audit_finds_each_refusal_and_change_and_nobody_finds_a_secret() {
 }
 
 #[test]
-fn signed_tokens_count_with_each_method_here_and_with_etcd_unless_forged_or_stale() {
+fn signed_tokens_are_valid_with_each_method_here_and_in_etcd_unless_forged_or_stale() {
     let folder = tempfile::tempdir().expect("a folder");
     let rsa = "genrsa -out key 2048";
     let peer = etcd::peer("signed tokens of etcd");
@@ -199,7 +199,7 @@ fn others_are_served_and_log_in_during_a_flood_of_logins() {
 }
 
 #[test]
-fn who_loses_its_token_while_it_waits_for_a_lock_leaves_no_key() {
+fn a_lock_waiter_that_loses_its_token_leaves_no_key() {
     let cluster = start(1, &[]);
     let [root, app] = block_on(async {
         let channel = channel(&cluster, 0);
@@ -220,7 +220,7 @@ fn who_loses_its_token_while_it_waits_for_a_lock_leaves_no_key() {
 }
 
 #[test]
-fn who_is_not_let_in_cannot_take_the_streams_of_others() {
+fn an_unauthenticated_client_cannot_use_up_the_streams_of_others() {
     let cluster = start(1, &[]);
     block_on(async {
         let channel = channel(&cluster, 0);
