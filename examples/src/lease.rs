@@ -35,13 +35,13 @@ impl Lease {
     }
 
     /// Returns whether the lease is certainly still valid, judging by the local clock alone.
-    pub fn lives(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         Instant::now() < *self.until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps renewing the lease. Returns when it has expired, or may have.
     pub async fn keep(self) {
-        while self.lives() {
+        while self.is_valid() {
             let requested_at = Instant::now();
             // Each renewal opens its own stream with a short timeout, so that a member that hangs delays only one
             // attempt.
@@ -58,7 +58,7 @@ impl Lease {
 
     /// Revokes the lease, which deletes its keys. If no member responds, gives up and lets the lease expire.
     pub async fn revoke(self) {
-        let revoked = retry_while(|| self.lives(), async || self.client.lease_client().revoke(self.id).await);
+        let revoked = retry_while(|| self.is_valid(), async || self.client.lease_client().revoke(self.id).await);
         let _ = timeout(self.ttl, revoked).await;
     }
 }

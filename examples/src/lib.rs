@@ -12,9 +12,11 @@ use tonic::Code;
 
 mod follow;
 mod lease;
+mod released;
 
 pub use follow::{Pairs, follow};
 pub use lease::Lease;
+pub use released::*;
 
 /// The delay before a failed request is retried.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -119,10 +121,6 @@ pub fn print_line(line: impl fmt::Display) {
 
 /// An error message for the user. Its `Debug` output, which `main` prints, is the plain message.
 pub struct AppError(pub String);
-
-// Former names, which keep working.
-#[doc(hidden)]
-pub use self::{AppError as Trouble, print_line as say};
 
 impl fmt::Debug for AppError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

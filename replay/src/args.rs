@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use detcd_scenarios::args::{parse_duration, parse_jobs, parse_ms};
-use detcd_scenarios::seeds::{SeedRange, parse_seed, parse_seeds};
+use detcd_scenarios::campaign::seeds::{SeedRange, parse_seed, parse_seeds};
+use detcd_scenarios::cli::args::{parse_duration, parse_jobs, parse_ms};
 use detcd_sim::facts::KINDS;
 use detcd_sim::machine::MachineId;
 

@@ -45,7 +45,7 @@ impl Curve {
         times.sort_unstable();
         times.dedup();
         interrupt::catch();
-        let is_over = || began.elapsed() >= time || interrupt::has_come();
+        let is_over = || began.elapsed() >= time || interrupt::is_requested();
         let curve = Curve::search(times, runs, |at| {
             let failures = reseed::failures(run, at, 0..runs, &is_over)?;
             Some(failures.values().filter(|it| it.checker == ending.checker).count() as u64)

@@ -27,6 +27,7 @@ pub mod origin;
 mod pair;
 #[doc(hidden)]
 pub mod program;
+mod released;
 pub mod replay;
 pub mod report;
 pub mod reseed;
@@ -42,6 +43,4 @@ pub mod trace;
 #[doc(hidden)]
 pub mod tui;
 
-/// The former name of [`reseed`].
-#[doc(hidden)]
-pub use reseed as futures;
+pub use released::*;

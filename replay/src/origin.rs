@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::ops::Range;
 
+use detcd_scenarios::campaign::runner;
+use detcd_scenarios::campaign::seeds::parse_seed;
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::Ending;
-use detcd_scenarios::seeds::parse_seed;
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
@@ -108,7 +108,7 @@ impl Simulated {
         };
         if let Some(from_ms) = *from {
             let so_far = RunOptions { until: turn.map(|turn| turn.at), ..run.options.clone() };
-            let end_ms = trial::play(&run.source, run.seed, &so_far).sim_ms;
+            let end_ms = runner::simulate(&run.source, run.seed, &so_far).sim_ms;
             if from_ms > end_ms {
                 return Err(UsageError(format!("--from {from_ms} is after the end of the run, at {end_ms} ms")));
             }
@@ -119,7 +119,7 @@ impl Simulated {
 
     /// Simulates the run with `options` and returns its violation, or `None` if it passes.
     pub fn ending(&self, options: &RunOptions) -> Option<Ending> {
-        trial::ending_of(&trial::play(&self.source, self.seed, options))
+        runner::ending_of(&runner::simulate(&self.source, self.seed, options))
     }
 }
 
@@ -170,7 +170,7 @@ impl Origin {
     /// Formats the run's verdict for display: the violation, or a statement that there was none.
     pub fn said(&self, ending: Option<&Ending>) -> String {
         match (ending, self) {
-            (Some(ending), _) => trial::said(ending),
+            (Some(ending), _) => runner::describe(ending),
             (None, _) if self.warning().is_some_and(|it| it.starts_with(NOT_JUDGED)) => NOT_JUDGED.into(),
             (None, Origin::Simulated(_) | Origin::Observed(_)) => "all invariants held".into(),
             (None, Origin::Flight(_)) => "no member panicked or halted".into(),
@@ -197,7 +197,7 @@ impl Origin {
                 sink(line)
             }
         };
-        Ok(trial::ending_of(&trial::play_traced(&run.source, run.seed, &options, &mut sink)))
+        Ok(runner::ending_of(&runner::simulate_traced(&run.source, run.seed, &options, &mut sink)))
     }
 }
 

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
+use detcd_scenarios::campaign::runner::{self, DETERMINISM};
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::{Build, Ending, Failure};
-use detcd_scenarios::trial::{self, DETERMINISM};
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::RunOptions;
@@ -59,7 +59,7 @@ impl Recorded {
 
     /// Simulates the run again, and compares its digests and its verdict with those in the file.
     pub fn replay(&self) -> Replayed {
-        self.compare(&trial::play(&self.source, self.failure.seed, &self.options()))
+        self.compare(&runner::simulate(&self.source, self.failure.seed, &self.options()))
     }
 
     /// Returns whether the same checker failed at the same time as in the file. The message must match, too, unless
@@ -88,7 +88,7 @@ impl Recorded {
                 failure.events, failure.digest, report.events, report.digest
             ));
         }
-        let ending = trial::ending_of(report);
+        let ending = runner::ending_of(report);
         if let Some(now) = ending.as_ref().filter(|now| self.is_same_end(now)) {
             let reworded = (now.detail != failure.verdict.detail).then(|| now.detail.clone());
             return Replayed::Same { reworded };
@@ -99,7 +99,7 @@ impl Recorded {
                 failure.verdict.detail
             ));
         }
-        let now = ending.as_ref().map_or("all invariants held".to_string(), trial::said);
+        let now = ending.as_ref().map_or("all invariants held".to_string(), runner::describe);
         Replayed::Parted(format!("all digests match, but the verdict differs: {now}"))
     }
 }
@@ -107,7 +107,7 @@ impl Recorded {
 impl fmt::Display for Recorded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Failure { scenario, seed, verdict, events, digest, .. } = &self.failure;
-        write!(f, "{scenario} (seed {seed}), {events} events, digest {digest}: {}", trial::said(verdict))
+        write!(f, "{scenario} (seed {seed}), {events} events, digest {digest}: {}", runner::describe(verdict))
     }
 }
 
@@ -127,14 +127,14 @@ pub fn other_build(failure: &Failure) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_scenarios::row::Verdict;
+    use detcd_history::Verdict;
 
     const TOML: &str = "name = \"brief\"\nwhy = \"To be run again.\"\nnodes = 3\n\n[phases]\nfaults_ms = 2_000\n";
 
     /// Returns a failure file with this `verdict` for a run that really passes, and that run's report.
     fn recorded(verdict: Ending) -> (Recorded, RunReport) {
         let source = catalogue::parse("brief.toml", TOML).expect("it is right");
-        let report = trial::play(&source, 7, &RunOptions::default());
+        let report = runner::simulate(&source, 7, &RunOptions::default());
         let failure = Failure {
             scenario: "brief".to_string(),
             scenario_toml: TOML.to_string(),
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_run_with_the_recorded_end_is_the_same() {
         let (mut recorded, report) = recorded(some_ending());
-        let mut again = trial::play(&recorded.source, 7, &recorded.options());
+        let mut again = runner::simulate(&recorded.source, 7, &recorded.options());
         assert_eq!(again.digest, report.digest);
         again.verdict = broken("nothing");
         assert_eq!(recorded.compare(&again), Replayed::Same { reworded: None });
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn only_another_build_may_word_the_violation_differently() {
         let (mut recorded, _) = recorded(some_ending());
-        let mut again = trial::play(&recorded.source, 7, &recorded.options());
+        let mut again = runner::simulate(&recorded.source, 7, &recorded.options());
         again.verdict = broken("nothing at m2");
         assert!(matches!(recorded.compare(&again), Replayed::Parted(_)));
         recorded.failure.build.source = "another".to_string();
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn a_different_verdict_with_the_same_digests_is_reported() {
         let (recorded, report) = recorded(some_ending());
-        assert_eq!(trial::ending_of(&report), None);
+        assert_eq!(runner::ending_of(&report), None);
         assert!(parted(&recorded).contains("all invariants held"));
     }
 

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use detcd_scenarios::campaign::runner;
 use detcd_scenarios::failure::Ending;
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::run::{RunOptions, Turn};
 
@@ -28,13 +28,13 @@ pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     warn(run.warning.clone());
     let Some(((from_ms, seeds), turn)) = selector.from.zip(selector.reseed).zip(run.options.turn) else {
         let ending = run.ending(&run.options);
-        print(&ending.as_ref().map_or("all invariants held".into(), trial::said));
+        print(&ending.as_ref().map_or("all invariants held".into(), runner::describe));
         return Ok(ending.map_or(0, |ending| ending.kind.exit_status()));
     };
     let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false).expect("there is no time limit");
     print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
     let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(seed, it)| (&it.checker, (seed, it))).collect();
-    firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", trial::said(ending))));
+    firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", runner::describe(ending))));
     if let Some(seed) = (seeds.start..seeds.end).find(|seed| !failed.contains_key(seed)) {
         print(&format!("  --reseed {seed}: all invariants held"));
     }

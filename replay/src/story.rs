@@ -228,7 +228,7 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
 
 #[cfg(test)]
 mod tests {
-    use detcd_scenarios::row::Verdict;
+    use detcd_history::Verdict;
 
     use super::*;
     use crate::args::RunSelector;

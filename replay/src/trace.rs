@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use detcd_core::Note;
-use detcd_scenarios::crashpoints;
-use detcd_scenarios::history_file::event_to_json;
+use detcd_history::format::event_to_json;
+use detcd_scenarios::cli::crashpoints;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::contents::Contents;
 use detcd_sim::history::HistoryEvent;

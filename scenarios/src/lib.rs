@@ -23,29 +23,11 @@ pub mod extension;
 pub mod failure;
 #[doc(hidden)]
 pub mod interrupt;
+mod released;
 #[doc(hidden)]
 pub mod size;
 #[doc(hidden)]
 pub mod usage;
 pub mod zoo;
 
-// Former module paths, which keep working.
-#[doc(hidden)]
-pub use campaign::{
-    aggregate as fold, canary as must_fail, merge_inputs as given, results, results_file as ledger, run_result as row,
-    runner as trial, seeds, signature, summary,
-};
-#[doc(hidden)]
-pub use cli::{args, check, crashpoints, export, merge, record, run};
-#[doc(hidden)]
-pub use coverage_marks as marks;
-#[doc(hidden)]
-pub use detcd_history::{
-    format as history_file, import as foreign, input, linearizability as orders, streaming as judge,
-};
-
-#[cfg(feature = "endpoints")]
-#[doc(hidden)]
-pub mod live {
-    pub use crate::cli::record::record_cluster as record;
-}
+pub use released::*;

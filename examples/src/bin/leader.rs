@@ -73,19 +73,21 @@ async fn campaign_forever(client: &Client, options: &Options, latest: &mut Optio
 /// Campaigns until elected, then leads for as long as the lease is certainly valid.
 async fn lead(mut client: Client, lease: &Lease, name: &str) -> Result<(), AppError> {
     let words = format!("{name} leads");
-    let won = retry_while(|| lease.lives(), async || client.campaign(ELECTION, words.as_str(), lease.id).await).await?;
+    let won =
+        retry_while(|| lease.is_valid(), async || client.campaign(ELECTION, words.as_str(), lease.id).await).await?;
     let Some(leader) = won.leader() else { return Err(AppError("the campaign response has no leader key".into())) };
     let as_leader = ProclaimOptions::new().with_leader(leader.clone());
     for step in 1.. {
         // The leader's exclusive work goes here. Check the lease before each step, because another process may have
         // become the leader while this one was paused.
-        if !lease.lives() {
+        if !lease.is_valid() {
             break;
         }
         // A retry may proclaim the same value twice, and a delayed attempt may overwrite a later value. If that
         // matters, make the write conditional as `lock.rs` does.
         let words = format!("{name} is at step {step}");
-        retry_while(|| lease.lives(), async || client.proclaim(words.as_str(), Some(as_leader.clone())).await).await?;
+        retry_while(|| lease.is_valid(), async || client.proclaim(words.as_str(), Some(as_leader.clone())).await)
+            .await?;
         sleep(Duration::from_millis(500)).await;
     }
     Ok(())

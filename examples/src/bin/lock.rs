@@ -59,7 +59,7 @@ async fn count(client: &mut Client, lease: &Lease, options: &Options) -> Result<
     let name = &options.name;
     // A retry with the same lease keeps its place in the queue.
     let with_lease = LockOptions::new().with_lease(lease.id);
-    let lock = retry_while(|| lease.lives(), async || client.lock(LOCK, Some(with_lease.clone())).await).await?;
+    let lock = retry_while(|| lease.is_valid(), async || client.lock(LOCK, Some(with_lease.clone())).await).await?;
     let found = retry_while(a_few_times(), async || client.get(lock.key(), None).await).await?;
     let Some(held) = found.kvs().first() else {
         return Err(AppError(format!("{name} lost the lock right after acquiring it")));

@@ -99,7 +99,7 @@ async fn register(client: &Client, key: &str, address: &str, ttl: u32) -> Result
     let lease = Lease::grant(client, ttl).await?;
     let with_lease = PutOptions::new().with_lease(lease.id);
     let mut kv = client.kv_client();
-    retry_while(|| lease.lives(), async || kv.put(key, address, Some(with_lease.clone())).await).await?;
+    retry_while(|| lease.is_valid(), async || kv.put(key, address, Some(with_lease.clone())).await).await?;
     print_line(format!("{address} is registered"));
     lease.keep().await;
     Ok(())

@@ -79,7 +79,7 @@ impl Incarnation {
         while length > 0 {
             // Go backwards, so that a disk completion is removed before the input that caused its action.
             let mut end = self.inputs.len().saturating_sub(1);
-            while end > 0 && began.elapsed() < time && !interrupt::has_come() {
+            while end > 0 && began.elapsed() < time && !interrupt::is_requested() {
                 let part = end.saturating_sub(length)..end;
                 end = part.start;
                 if self.end_without(part.clone(), None).as_ref() == Some(&self.end) {

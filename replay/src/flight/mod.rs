@@ -10,9 +10,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use detcd_core::Member;
+use detcd_history::Verdict;
 use detcd_recording::{Beginning, Done, Happening, Player, PrivateKey, SOURCE, Step, Stop, segments};
 use detcd_scenarios::failure::Ending;
-use detcd_scenarios::row::Verdict;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::machine::MachineId;
 use detcd_sim::members::Members;

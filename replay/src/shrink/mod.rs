@@ -9,10 +9,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use detcd_scenarios::campaign::runner;
 use detcd_scenarios::catalogue;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::size::Shrunk;
-use detcd_scenarios::trial;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe::planned;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -35,7 +35,7 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     {
         return Err(UsageError(format!(
             "shrink needs a failure file; create one with `detcd-sim run {} --seed {seed}`",
-            trial::quoted(scenario)
+            runner::quoted(scenario)
         )));
     }
     let recorded = Recorded::read(&args.file)?;
@@ -59,7 +59,7 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     };
     let Ending { kind, checker, .. } = &recorded.failure.verdict;
     let mut search = begin(&run, args.for_time, args.jobs);
-    if trial::ending_of(&search.report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
+    if runner::ending_of(&search.report).is_none_or(|now| (&now.kind, &now.checker) != (kind, checker)) {
         search.bar.finish_and_clear();
         let why = other_build(&recorded.failure).map_or(String::new(), |other| format!(": {other}"));
         return Err(UsageError(format!(
@@ -72,9 +72,9 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     search.bar.finish_and_clear();
     let (finished, Search { best, report, runs, .. }) = (!search.is_over(), search);
 
-    let ending = trial::ending_of(&report).expect("only a run that fails is kept");
+    let ending = runner::ending_of(&report).expect("only a run that fails is kept");
     let source = catalogue::parse("the shrunk scenario", &format!("{}\n{}", preface(&best, &ending), best.text()))?;
-    write_new(&repro, &trial::failure_of(&source, &report, &best.options(), ending.clone()).to_text())?;
+    write_new(&repro, &runner::failure_of(&source, &report, &best.options(), ending.clone()).to_text())?;
     let scenario = best.crash.is_none().then_some(scenario);
     scenario.iter().try_for_each(|path| write_new(path, &source.toml))?;
     let name = |path: PathBuf| path.display().to_string();
@@ -104,7 +104,7 @@ fn finish(run: &Simulated, mut search: Search) -> Option<Simulated> {
 }
 
 fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jobs: Option<usize>) -> Search {
-    let (began, report) = (Instant::now(), trial::play(source, *seed, options));
+    let (began, report) = (Instant::now(), runner::simulate(source, *seed, options));
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));
     bar.enable_steady_tick(Duration::from_millis(200));
@@ -134,7 +134,7 @@ fn preface(case: &Case, ending: &Ending) -> String {
     let mut steps: Vec<_> = ops.chain(faults).collect();
     steps.sort();
     let steps: String = steps.iter().map(|(at, what)| format!("# {:>7} ms  {what}\n", at / MS)).collect();
-    format!("# With seed {}: {}\n#\n{steps}", case.seed, trial::said(ending).replace(char::is_control, " "))
+    format!("# With seed {}: {}\n#\n{steps}", case.seed, runner::describe(ending).replace(char::is_control, " "))
 }
 
 /// Writes a new file; fails if it exists.

@@ -6,7 +6,8 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use detcd_scenarios::{interrupt, trial};
+use detcd_scenarios::campaign::runner;
+use detcd_scenarios::interrupt;
 use detcd_sim::check::Violation;
 use detcd_sim::prng::nth;
 use detcd_sim::report::RunReport;
@@ -33,7 +34,7 @@ pub(super) struct Search {
 
 impl Search {
     pub fn is_over(&self) -> bool {
-        self.began.elapsed() >= self.time || self.runs >= self.runs_max || interrupt::has_come()
+        self.began.elapsed() >= self.time || self.runs >= self.runs_max || interrupt::is_requested()
     }
 
     /// Makes the first candidate that fails the same checker, and as clearly, the new best case. Returns its index.
@@ -68,7 +69,7 @@ impl Search {
 fn start(case: Case) -> Receiver<(Case, RunReport)> {
     let (sender, run) = mpsc::channel();
     thread::spawn(move || {
-        let report = trial::play(&case.source()?, case.seed, &case.options());
+        let report = runner::simulate(&case.source()?, case.seed, &case.options());
         sender.send((case, report)).ok()
     });
     run

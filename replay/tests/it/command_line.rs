@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use detcd_scenarios::campaign::{canary, runner};
+use detcd_scenarios::catalogue;
 use detcd_scenarios::failure::Failure;
 use detcd_scenarios::size::Shrunk;
-use detcd_scenarios::{catalogue, must_fail, trial};
 
 /// A scenario that always fails: every message is lost, so no leader is ever elected.
 const HOPELESS: &str = "name = \"hopeless\"\nwhy = \"To fail.\"\nnodes = 3\n\n[network]\nloss_permille = 1_000\n
@@ -19,8 +20,8 @@ fn detcd_replay(args: &[&str]) -> Output {
 /// Writes the failure file of a run in this process, for `detcd-replay` to reproduce in its own.
 fn failure_in(folder: &Path) -> PathBuf {
     let source = catalogue::parse("hopeless.toml", HOPELESS).expect("it is right");
-    let trial = trial::make(&source, 5, false, folder);
-    PathBuf::from(trial.row.repro.expect("it fails and is put on file"))
+    let outcome = runner::run_seed(&source, 5, false, folder);
+    PathBuf::from(outcome.row.repro.expect("it fails and is put on file"))
 }
 
 fn refused(args: &[&str]) -> String {
@@ -127,12 +128,12 @@ fn other_files_and_no_file_are_refused() {
 fn a_trace_of_the_planted_failure_ends_at_its_violation() {
     let folder = tempfile::tempdir().expect("a folder");
     let source = catalogue::one(catalogue::MUST_FAIL).expect("there is one");
-    let trial = trial::make(&source, must_fail::SEED, false, folder.path());
-    let file = trial.row.repro.expect("it fails and is put on file");
+    let outcome = runner::run_seed(&source, canary::SEED, false, folder.path());
+    let file = outcome.row.repro.expect("it fails and is put on file");
     let output = detcd_replay(&["trace", &file]);
     let said = String::from_utf8(output.stderr).expect("text");
     let failure = Failure::read(Path::new(&file)).expect("it is whole");
-    assert_eq!(said.trim_end(), trial::said(&failure.verdict));
+    assert_eq!(said.trim_end(), runner::describe(&failure.verdict));
     let lines = String::from_utf8(output.stdout).expect("text").lines().count() as u64;
     assert_eq!(lines, failure.events, "one line an event, up to the violation");
 }
@@ -164,7 +165,7 @@ fn shrinking_leaves_the_cause_alone_on_any_number_of_cores() {
     let folder = tempfile::tempdir().expect("a folder");
     let busy = HOPELESS.replace("nodes = 3", "nodes = 5\nswarm = true");
     let source = catalogue::parse("busy.toml", &busy).expect("it is right");
-    let file = trial::make(&source, 5, false, folder.path()).row.repro.expect("it fails");
+    let file = runner::run_seed(&source, 5, false, folder.path()).row.repro.expect("it fails");
     let Shrunk { before, after, finished, repro, scenario, seed, .. } = shrunk(&[&file, "--jobs=1", "--for=10m"]);
     assert!(finished && before.operations > 100 && before.knobs > 5, "{before}");
     assert_eq!((after.faults, after.operations, after.knobs), (0, 0, 0));
@@ -173,7 +174,7 @@ fn shrinking_leaves_the_cause_alone_on_any_number_of_cores() {
 
     let test = catalogue::one(&scenario.expect("it has no crash point")).expect("it is a scenario");
     assert_eq!(test.scenario.phases.converge_within_ms, 2_000, "the bound is as it was");
-    let digest = trial::make(&test, seed, false, &folder.path().join("again")).row.digest;
+    let digest = runner::run_seed(&test, seed, false, &folder.path().join("again")).row.digest;
     assert_eq!(digest, Failure::read(Path::new(&repro)).expect("it is whole").digest);
 
     let other = shrunk(&[&file, "--jobs=3", "--for=10m", "--out", path(&folder.path().join("other.json"))]);
@@ -215,7 +216,7 @@ fn the_printed_replay_command_works_outside_a_checkout() {
         assert!(output.status.success(), "{command}: {output:?}");
         String::from_utf8(output.stdout).expect("text")
     };
-    let summary = shell(&format!("detcd-replay shrink --for=1ms {}", trial::quoted(path(&failure_in(&work)))));
+    let summary = shell(&format!("detcd-replay shrink --for=1ms {}", runner::quoted(path(&failure_in(&work)))));
     let command = summary.lines().find_map(|line| line.strip_prefix("  replay: ")).expect("it prints a command");
     assert!(shell(command).starts_with("reproduced: "));
     assert!(shell("detcd-replay state calm:1 --at-ms 100").starts_with("calm (seed 1) "), "the catalogue is built in");

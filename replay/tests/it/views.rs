@@ -63,7 +63,8 @@ fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
                 { kind = 'power-loss', at_ms = [1000], duration_ms = 4000 }]";
     let folder = tempfile::tempdir().expect("a folder");
     let source = detcd_scenarios::catalogue::parse("", text).expect("valid");
-    let file = detcd_scenarios::trial::make(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let file =
+        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
     said(&["run", &file], 0);
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["explain", shrunk["repro"].as_str().expect("a path")], 0);
@@ -76,7 +77,8 @@ fn an_exceeded_bound_is_replayed_shrunk_to_its_fault_and_explained() {
 fn the_nearest_run_that_passes_lacks_one_thing() {
     let folder = tempfile::tempdir().expect("a folder");
     let source = detcd_scenarios::catalogue::one("must-fail").expect("there is one");
-    let file = detcd_scenarios::trial::make(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let file =
+        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["diff", shrunk["repro"].as_str().expect("a path")], 0);
     assert!(page.contains("Without operation") && page.contains("The passing run"), "{page}");
@@ -160,7 +162,8 @@ fn messages_requests_and_answers_are_data() {
 fn a_view_of_another_run_than_the_files_says_so() {
     let folder = tempfile::tempdir().expect("a folder");
     let source = detcd_scenarios::catalogue::one("must-fail").expect("there is one");
-    let file = detcd_scenarios::trial::make(&source, 1, false, folder.path()).row.repro.expect("it fails");
+    let file =
+        detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
     let mut failure = detcd_scenarios::failure::Failure::read(file.as_ref()).expect("it was just written");
     let page = folder.path().join("page.html");
     for (seed, is_another) in [(1, false), (2, true)] {

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use detcd_scenarios::args::MergeArgs;
-use detcd_scenarios::merge::merge;
+use detcd_scenarios::cli::args::MergeArgs;
+use detcd_scenarios::cli::merge::merge;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let file = tempfile::NamedTempFile::new().expect("a file");

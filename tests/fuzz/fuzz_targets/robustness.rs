@@ -2,9 +2,9 @@
 
 #![no_main]
 
-use detcd_scenarios::check::judge_from;
-use detcd_scenarios::foreign::Origin;
+use detcd_history::check::check_from;
+use detcd_history::import::Origin;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _ = judge_from(Origin::EtcdRobustness, data, None);
+    let _ = check_from(Origin::EtcdRobustness, data, None);
 });

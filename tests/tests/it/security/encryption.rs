@@ -191,7 +191,7 @@ fn only_the_right_key_starts_verifies_and_restores_a_member() {
 
 #[test]
 fn a_recording_of_an_encrypted_member_needs_a_public_key_and_replays_without_the_master_key() {
-    use detcd_replay::{args::Which, flight::Flight};
+    use detcd_replay::{args::RunSelector, flight::Flight};
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let keys = ["genpkey -algorithm x25519 -out own", "pkey -in own -pubout -out public"];
@@ -208,7 +208,7 @@ fn a_recording_of_an_encrypted_member_needs_a_public_key_and_replays_without_the
     write_keys(&cluster, &[2, 1]);
     wait_for_key(&cluster, 2);
     cluster.terminate(0).unwrap();
-    let which = Which { what: path("recording"), private_key: Some(path("own")), ..Which::default() };
+    let which = RunSelector { what: path("recording"), private_key: Some(path("own")), ..RunSelector::default() };
     let mut report = String::new();
     assert_eq!(Flight::of(&which).and_then(|flight| flight.run(&mut |line| report += line)), Ok(true));
     assert!(report.contains("from a checkpoint"), "{report}");

@@ -1,6 +1,6 @@
 //! Tests which sensitive data a `--record` recording exposes.
 
-use detcd_replay::args::Which;
+use detcd_replay::args::RunSelector;
 use detcd_replay::flight::Flight;
 use detcd_tests::cluster::image;
 
@@ -30,7 +30,8 @@ fn a_recording_has_no_password_or_token_and_with_a_key_no_value() {
         let has = [PASSWORD, &token[..16], VALUE].map(|secret| String::from_utf8_lossy(&bytes).contains(secret));
         assert_eq!(has, [false, false, is_clear]);
         let replays = [Some("own"), Some("other"), None].map(|key| {
-            let flight = Flight::of(&Which { what: path(name), private_key: key.map(path), ..Which::default() });
+            let flight =
+                Flight::of(&RunSelector { what: path(name), private_key: key.map(path), ..RunSelector::default() });
             flight.and_then(|flight| flight.run(&mut |_| ())) == Ok(true)
         });
         assert_eq!(replays, [true, is_clear, is_clear]);

@@ -13,7 +13,7 @@ const CRATES_MAY_USE: [(&str, &[&str]); 15] = [
     ("sim/history", &["detcd-core", "detcd-sim"]),
     ("scenarios", &["detcd-core", "detcd-history", "detcd-sim", "detcd-source-digest"]),
     ("shim/recording", &["detcd-core", "detcd-source-digest"]),
-    ("replay", &["detcd-core", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
+    ("replay", &["detcd-core", "detcd-history", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
     ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
     ("testbed/server-sim", &["detcd", "detcd-core", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("shim/wire", &[]),

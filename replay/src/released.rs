@@ -1,0 +1,4 @@
+//! Former names that released versions offered. Use the names that they stand for.
+
+#[doc(hidden)]
+pub use crate::reseed as futures;
