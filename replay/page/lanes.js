@@ -4,13 +4,13 @@
 import { leading } from "./run.js";
 
 const [LEFT, AXIS, BAR, LANE] = [76, 20, 16, 54];
-/** With more events in sight, messages would only be a grey area. */
+/** Messages are not drawn if more events than this are visible, because they would blur together. */
 const MESSAGES_MAX = 2500;
 /** @type {Record<string, string>} */
 const ROLES = { Leader: "leader", Follower: "follower", Down: "down", Halted: "down", Loading: "unknown" };
 
 /**
- * Each in the first row that is free, or else in the last.
+ * Puts each span into the first row in which it overlaps no other, or else into the last row.
  * @type {(spans: Span[], rowsMax: number) => Span[][]}
  */
 const packed = (spans, rowsMax) => {
@@ -130,7 +130,7 @@ export class Lanes {
   }
 
   /**
-   * With the first of the labels that fits.
+   * Draws a bar, with the first of the labels that fits into it.
    * @param {number[]} box  Left, right, top and height.
    * @param {string} colour @param {string[]} labels
    */
@@ -171,7 +171,7 @@ export class Lanes {
     run.members.forEach((_, lane) => this.drawMember(lane));
     for (const { spans, y } of this.rows) {
       spans.forEach(({ from, to, kind, label }, place) => {
-        // In the last row they may lie on each other.
+        // Spans in the last row may overlap.
         const isCovered = (spans[place + 1]?.from ?? Infinity) < (to ?? Infinity);
         const labels = isCovered ? [] : [label, label.split(",")[0], label.split(/[ ,]/)[0]];
         this.bar([this.x(from), this.x(to), y, BAR - 2], kind, ...labels);

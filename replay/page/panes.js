@@ -76,7 +76,7 @@ export function showImpact({ impact, knobs, ending, at }) {
 }
 
 /**
- * Only the rows in sight are there.
+ * Renders the list of events. Only the visible rows are in the DOM.
  * @param {Run} run @param {number[]} listed @param {number} selected @param {boolean} follows
  */
 export function showList(run, listed, selected, follows) {
@@ -125,7 +125,7 @@ export function showMoment(run, event) {
 }
 
 /**
- * What was written last comes first.
+ * Lists the keys, most recently written first.
  * @param {Run} run @param {number} event
  */
 function showKeys({ writes }, event) {

@@ -33,12 +33,12 @@
  * @property {Member[]} members
  * @property {Span[]} faults
  * @property {Span[]} operations
- * @property {[number, number][]} lost  Events that sent something in vain, and to whom.
+ * @property {[number, number][]} lost  The events that sent a message which was lost, and its recipient.
  * @property {[number, [string, string | null]][]} writes
  */
 
 /**
- * How many at the beginning of a sorted list are so.
+ * Returns the length of the prefix of a sorted list for which `isSo` holds.
  * @type {<T>(all: T[], isSo: (one: T) => boolean) => number}
  */
 export const leading = (all, isSo) => {

@@ -21,7 +21,7 @@ pub(super) struct Keys {
     shown: BTreeMap<MachineId, Revision>,
 }
 
-/// A member's store as of its last step, within one uninterrupted part of its recording.
+/// A member's store as of its last step. It is tracked afresh after a gap in the recording or an installed snapshot.
 pub(super) struct Followed {
     view: StoreView,
     /// Whether `Keys::emitted` has been taken from this member before, so that the two have the same history.

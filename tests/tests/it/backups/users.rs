@@ -45,7 +45,7 @@ fn users_outlast_a_killed_etcd_a_backup_of_detcd_and_the_way_back() {
 
     let (left, backup) = (first.members()[0].data_dir(), first.folder().join("backup.db"));
     for from in [&left, &backup] {
-        // Start only two of three members, so that the cluster never agrees on a cluster version.
+        // Start only two of the three members: the users must work before all have announced their versions.
         let mut ours = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("folders and ports");
         for place in 0..2 {
             let (is_done, said) = restore(&ours, place, from, &[]);

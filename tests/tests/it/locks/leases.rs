@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 
 use super::client::Client;
 
-/// IDs of leases that were never granted. Inside etcd's client library, -1 stands for no lease.
+/// IDs of leases that were never granted. etcd's Election service uses -1 itself, for calls that need no lease.
 const UNKNOWN: [i64; 4] = [12_345, i64::MAX, i64::MIN, -1];
 
 /// The outcomes of a server's calls: a label and a one-line description for each.
