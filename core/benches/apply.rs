@@ -20,7 +20,7 @@ const KEYS: u64 = 10_000;
 fn writes(criterion: &mut Criterion<CpuTime>) {
     let mut numbers = Numbers::below(KEYS);
 
-    // As a step of a node does it: decode, apply, take the digest, publish the view.
+    // The same work as in a node's step: decode, apply, take the digest, publish the view.
     let mut machine = loaded(KEYS);
     let mut published = machine.view();
     criterion.bench_function("put: decode, apply, digest, view", |bencher| {
@@ -43,7 +43,7 @@ fn writes(criterion: &mut Criterion<CpuTime>) {
         bencher.iter_batched(|| put(numbers.draw()), |request| apply(&mut machine, request), BatchSize::SmallInput);
     });
 
-    // Compacts every 5,000 revisions, as Kubernetes does with time: the sweep and its end are part of the cost.
+    // Compacts every 5,000 revisions, as Kubernetes does periodically. The cost includes the sweep.
     let mut machine = loaded(KEYS);
     criterion.bench_function("put: apply, with compactions", |bencher| {
         bencher.iter_batched(

@@ -14,7 +14,7 @@ use member::Single;
 
 const LEASES: i64 = 100_000;
 
-/// How long a lease lives, in seconds: longer than the member's clock gets.
+/// The TTL of the leases, in seconds. None expires during the benchmark.
 const TTL_S: i64 = 1_000_000;
 
 fn grant(single: &mut Single, id: i64) {
@@ -27,7 +27,7 @@ fn leases(criterion: &mut Criterion<CpuTime>) {
     let mut group = criterion.benchmark_group("100,000 leases");
     group.warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(2)).sample_size(30);
     let mut number = 0;
-    // From one end to the other and over, in strides that no cache likes.
+    // Visit the leases in large strides, to defeat the CPU cache.
     group.bench_function("keepalive: call, answer", |bencher| {
         bencher.iter(|| {
             number = (number + 7_919) % LEASES;

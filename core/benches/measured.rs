@@ -7,7 +7,7 @@ use criterion::Criterion;
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds that this thread was on a CPU.
+/// Returns the CPU time of this thread, in nanoseconds.
 fn cpu_ns() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let of = |part| u64::try_from(part).expect("a thread's time is not negative");
@@ -41,13 +41,13 @@ impl Measurement for CpuTime {
         *value as f64
     }
 
-    /// That of time by the clock, which counts nanoseconds, too.
+    /// Reuses the wall-clock formatter, whose unit is also nanoseconds.
     fn formatter(&self) -> &dyn ValueFormatter {
         WallTime.formatter()
     }
 }
 
-/// What all groups of benchmarks are configured with.
+/// Returns the Criterion configuration that all benchmarks share.
 pub fn by_cpu_time() -> Criterion<CpuTime> {
     Criterion::default().with_measurement(CpuTime)
 }

@@ -6,10 +6,10 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::types::{CallId, ClusterId, NodeId};
 use detcd_core::{DiskReply, Effect, Input, Instant, Listing, Member, Node, NodeConfig, Outputs, Role};
 
-/// Calls wait for an answer at most this long, by the member's clock.
+/// The request timeout, on the member's clock.
 const TIMEOUT_MS: u64 = 60_000;
 
-/// The member, and what is on its way to it.
+/// A single-member cluster and its queue of inputs.
 pub struct Single {
     node: Node,
     now_ms: u64,
@@ -20,7 +20,7 @@ pub struct Single {
 }
 
 impl Single {
-    /// A member that leads already.
+    /// Returns a member that has elected itself.
     pub fn leading() -> Single {
         let id = NodeId(1);
         let member = Member { id, name: "m1".to_owned(), peer_urls: vec!["http://m1:2380".to_owned()] };
@@ -34,12 +34,12 @@ impl Single {
             assert!(single.now_ms < TIMEOUT_MS, "a member that is alone leads soon");
             single.pass_ms(10);
         }
-        // What a leader writes first.
+        // Let the new leader write its initial entries.
         single.pass_ms(100);
         single
     }
 
-    /// Calls, and gives the answer.
+    /// Sends a request and returns the response.
     pub fn ask(&mut self, request: Request) -> Response {
         self.calls += 1;
         let call = CallId(self.calls);
@@ -64,7 +64,7 @@ impl Single {
         }
     }
 
-    /// Lets the member take everything that is on its way.
+    /// Steps the member until its input queue is empty.
     fn settle(&mut self) {
         while let Some(input) = self.inbox.pop_front() {
             self.node.step(Instant::from_millis(self.now_ms), input, &mut self.out);

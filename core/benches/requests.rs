@@ -13,29 +13,29 @@ use detcd_core::seed::draw;
 use detcd_core::state_machine::{Command, StateMachine};
 use detcd_core::types::ClusterId;
 
-/// The key with this number, in order of the numbers.
+/// Returns the key with this number. Keys sort by number.
 pub fn key(number: u64) -> Bytes {
     Bytes::from(format!("/registry/things/{number:08}"))
 }
 
-/// What every key holds.
+/// Returns the value of every key.
 fn value() -> Bytes {
     Bytes::from(vec![b'v'; 256])
 }
 
-/// Numbers below a limit that look random, and are the same in every run.
+/// A deterministic sequence of pseudo-random numbers below a limit.
 pub struct Numbers {
     below: u64,
     drawn: u64,
 }
 
 impl Numbers {
-    /// Numbers below `below`.
+    /// Creates a sequence of numbers below `below`.
     pub fn below(below: u64) -> Numbers {
         Numbers { below, drawn: 0 }
     }
 
-    /// The next one.
+    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.drawn += 1;
         draw(1, &[self.drawn]) % self.below
@@ -69,7 +69,7 @@ pub fn guarded_update(number: u64, further: Option<Op>) -> pb::InternalRaftReque
     pb::InternalRaftRequest { txn: Some(txn), ..pb::InternalRaftRequest::default() }
 }
 
-/// Reads `count` keys in a row, from the one with this number on.
+/// Reads `count` consecutive keys, starting at this number.
 pub fn row(first: u64, count: u64) -> pb::RangeRequest {
     pb::RangeRequest { key: key(first), range_end: key(first + count), ..pb::RangeRequest::default() }
 }

@@ -18,7 +18,7 @@ const KEYS: u64 = 1_000_000;
 /// How many keys a range reads.
 const ROW: u64 = 1_000;
 
-/// How long a lease lives, in seconds; nothing ends one here.
+/// The TTL of the leases, in seconds. Nothing expires them here.
 const TTL_S: i64 = 60;
 
 fn store(criterion: &mut Criterion<CpuTime>) {
@@ -26,7 +26,7 @@ fn store(criterion: &mut Criterion<CpuTime>) {
     let mut numbers = Numbers::below(KEYS);
     let mut starts = Numbers::below(KEYS - ROW);
     let mut group = criterion.benchmark_group("a million keys");
-    // Every write stays in the history, so that long measurements would be about an ever larger store.
+    // Keep the measurements short: every write grows the history, and so changes what is measured.
     group.warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(2)).sample_size(30);
 
     let view = machine.view();
@@ -37,14 +37,14 @@ fn store(criterion: &mut Criterion<CpuTime>) {
     group.bench_function("range of 1,000", |bencher| {
         bencher.iter(|| execute(&view, row(starts.draw(), ROW)));
     });
-    // A view that is kept would make each write copy what it shares with it, over and over.
+    // A retained view would force each write to copy the tree nodes that it shares.
     drop(view);
 
     group.throughput(Throughput::Elements(1));
     group.bench_function("put: apply", |bencher| {
         bencher.iter_batched(|| put(numbers.draw()), |request| apply(&mut machine, request), BatchSize::SmallInput);
     });
-    // As a member does it, after each step.
+    // Take a view after each write, as a member does after each step.
     let mut published = machine.view();
     group.bench_function("put: apply, view", |bencher| {
         bencher.iter_batched(

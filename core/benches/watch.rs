@@ -19,13 +19,13 @@ use requests::{Numbers, apply, key, loaded, put};
 
 const KEYS: u64 = 1_000_000;
 
-/// The watchers are spread over so many streams.
+/// The number of streams over which the watchers are spread.
 const STREAMS: u64 = 10;
 
 /// Credit that is never used up.
 const PLENTY_BYTES: u64 = 1 << 40;
 
-/// A message carries about so many bytes of events, as by default in a member.
+/// The approximate size of the events in one response, as by default in a member.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// A hub with watchers of all keys, and what it sends.
@@ -35,7 +35,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// `watchers` of all keys from revision `first` on, or from now on if that is 0. None has credit.
+    /// Creates `watchers` watchers of all keys from revision `first`, or from now if that is 0. None has credit.
     fn by(watchers: u64, first: Revision, view: &StoreView) -> Watched {
         Watched::of_first_keys(KEYS, watchers, first, view)
     }
@@ -67,7 +67,7 @@ impl Watched {
         }
     }
 
-    /// Delivers everything, and forgets it: what a driver does with it is not measured here.
+    /// Delivers all pending events and discards the responses. The driver's work on them is not measured.
     fn deliver(&mut self, view: &StoreView) {
         let (header, now) = moment();
         let mut more = self.hub.applied(view, &header, now, &mut self.out);
@@ -114,7 +114,7 @@ fn watch(criterion: &mut Criterion<CpuTime>) {
         });
         watched.expect_all_told(watchers);
 
-        // As many deliveries with many watchers as with few.
+        // Keep the total number of deliveries independent of the number of watchers.
         let events = 1_000_000 / watchers;
         let first = machine.view().revision() + 1;
         (0..events).for_each(|_| write(&mut machine, &mut numbers));

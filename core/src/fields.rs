@@ -7,7 +7,7 @@ pub(crate) const NUMBER: u64 = 0;
 /// The wire type of a length-delimited field.
 pub(crate) const BYTES: u64 = 2;
 
-/// How long a number can be.
+/// The maximum length of a varint.
 const VARINT_BYTES_MAX: usize = 10;
 
 /// A protobuf field number.
@@ -85,8 +85,8 @@ pub(crate) fn put_length(tag: Tag, len: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(head.bytes());
 }
 
-// These are inlined, and what they call takes and gives slices by value: a slice whose address is given away would be
-// read from memory and written back there at each step.
+// The readers below are inlined, and their out-of-line parts take and return slices by value. Passing `&mut &[u8]` to a
+// real call would force the slice from registers into memory.
 
 /// Reads a varint from the front of `rest`.
 #[inline(always)]
@@ -103,7 +103,7 @@ pub(crate) fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
 /// Reads a varint of more than two bytes. It is kept out of line, because [`varint`] is inlined in many places.
 #[inline(never)]
 fn long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    // Most are indexes, and most of those have three bytes.
+    // Fast path: most of these are log indexes of three bytes.
     if let [first, second, third, behind @ ..] = bytes
         && *third < 0x80
     {
@@ -115,7 +115,7 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
         let byte = *bytes.get(index)?;
         value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
-            // Of the tenth byte, only the lowest bit has room.
+            // The tenth byte holds only the 64th bit, so it must be 0 or 1.
             let fits = index + 1 < VARINT_BYTES_MAX || byte < 2;
             return fits.then(|| (value, &bytes[index + 1..]));
         }

@@ -36,7 +36,7 @@ impl<A: Copy + Ord, B: Copy + Ord> Number for (A, B) {
 /// of order shifts the later items.
 #[derive(Debug)]
 pub struct InOrder<T, N = u64> {
-    /// By ascending number. What was taken out leaves its place empty; neither the first nor more than half are.
+    /// Sorted by key. A removed item leaves an empty slot. The first slot is never empty, and at most half of them are.
     slots: VecDeque<(N, Option<T>)>,
     len: usize,
 }
@@ -123,7 +123,7 @@ impl<T, N: Number> InOrder<T, N> {
 
     /// Returns the slot of `number`, or the slot at which to insert it.
     fn find(&self, number: N) -> Result<usize, usize> {
-        // Most often numbers follow each other without gaps, or with few.
+        // Keys are mostly consecutive, so try the slot at that distance from the first before searching.
         let guess = self.slots.front().map_or(0, |(first, _)| number.places_behind(*first));
         if self.slots.get(guess).is_some_and(|(found, _)| *found == number) {
             return Ok(guess);
@@ -146,7 +146,7 @@ mod tests {
             let (mut found, mut model) = (InOrder::default(), BTreeMap::new());
             for (at, (step, number)) in steps.into_iter().enumerate() {
                 match step {
-                    // As it is used: ascending, the first goes first.
+                    // The typical use: insert in ascending order, and remove the oldest.
                     0 => prop_assert_eq!(found.insert(1_000 + at as u64, at), model.insert(1_000 + at as u64, at)),
                     1 => prop_assert_eq!(found.insert(number, at), model.insert(number, at)),
                     2 => prop_assert_eq!(found.remove(number), model.remove(&number)),

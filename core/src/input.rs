@@ -113,8 +113,8 @@ impl MemoryUse {
     }
 
     /// Adds the memory that is reserved for deleting all keys ([`crate::StoreView::deletion_bytes`]), as far as it
-    /// exceeds half of the room above the alarm's threshold. The warning and the alarm depend on the result. Without a
-    /// limit, nothing is reserved.
+    /// exceeds half of the headroom between the alarm's threshold and the limit. The warning and the alarm depend on
+    /// the result. Without a limit, nothing is reserved.
     #[must_use]
     pub fn with_reserve(self, deletion_bytes: u64) -> MemoryUse {
         let room_bytes = self.share_bytes((100 - MemoryUse::ALARM_PERCENT) / 2);

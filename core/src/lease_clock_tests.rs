@@ -12,14 +12,14 @@ fn at_s(seconds: u64) -> Instant {
     Instant::from_millis(seconds * 1000)
 }
 
-/// Longer than any test takes.
+/// A checkpoint interval that no test reaches.
 const NO_CHECKPOINTS: Duration = Duration::from_secs(u32::MAX as u64);
 
 fn full(ttl_s: i64) -> LeaseTime {
     LeaseTime { ttl_s, remaining_s: 0 }
 }
 
-/// Leads, and takes in all of few leases at once.
+/// Starts a leadership, and loads all `leases` in one slice.
 fn lead(clock: &mut LeaseClock, now: Instant, leases: impl Iterator<Item = (LeaseId, i64)>) {
     clock.lead(now);
     clock.adopt_some(now, |after| {
@@ -197,7 +197,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    /// The model keeps, for each lease, the time until which its owner was last promised it.
+    /// The model records, for each lease, the latest deadline that its owner was promised.
     #[test]
     fn no_lease_ends_before_what_its_owner_was_promised(ops in prop::collection::vec((op(), 0..2500u64), 1..120)) {
         let mut clock = LeaseClock::new(Duration::ZERO, NO_CHECKPOINTS);
@@ -296,7 +296,7 @@ fn a_leadership_takes_its_leases_in_by_slices_and_knows_those_that_are_asked_for
     assert_eq!(slices, 3);
 }
 
-/// Leads from 0 s on, with checkpoints every second and no extension.
+/// Returns a clock that became leader at time 0, with checkpoints every second and no extension.
 fn checkpointing(leases: &[(i64, LeaseTime)]) -> LeaseClock {
     let mut clock = LeaseClock::new(Duration::ZERO, Duration::from_secs(1));
     clock.lead(at_s(0));
@@ -379,7 +379,7 @@ fn a_renewal_waits_while_an_older_checkpoint_is_on_its_way() {
     assert_eq!(clock.renew(LeaseId(1), at_s(3)), Renewal::Renewed { ttl_s: 5 });
 }
 
-/// The checkpoint of a lease that is gone is applied when another has its id: see `Leases::checkpoint`.
+/// A revoked lease's checkpoint is applied after another lease has reused its ID: see `Leases::checkpoint`.
 #[test]
 fn the_checkpoint_of_a_former_lease_clears_none_of_its_successors_that_is_on_its_way() {
     let mut clock = checkpointing(&[(1, full(5))]);
@@ -437,32 +437,32 @@ enum Across {
     Grant(i64, i64),
     Renew(i64),
     Revoke(i64),
-    /// What is due is proposed.
+    /// Propose everything that is due.
     Propose,
-    /// So many entries are committed and applied.
+    /// Commit and apply this many entries.
     Apply(usize),
-    /// Another leader, in whose log so many of the entries on their way are.
+    /// Elect another leader, whose log keeps this many of the entries in flight.
     Lead(usize),
 }
 
-/// An entry on its way.
+/// A proposed entry that is not applied yet.
 #[derive(Clone, Debug)]
 enum Proposed {
     Grant(i64, i64),
     Revoke(i64),
-    /// With the index that was applied when it was made.
+    /// The lease, its remaining seconds, and the leader's applied index when it was proposed.
     Checkpoint(i64, i64, u64),
 }
 
-/// What is replicated, who is promised what, and the clock of whoever leads.
+/// A model of successive leaders: the replicated leases, the deadlines promised to clients, and the leader's clock.
 struct Leaders {
     clock: LeaseClock,
     now: Instant,
     log: VecDeque<Proposed>,
     applied: u64,
-    /// By lease: its time, and the index that granted it.
+    /// Each lease's TTL, and the index of its grant.
     leases: BTreeMap<i64, (LeaseTime, u64)>,
-    /// Until when a lease was promised to live.
+    /// The deadline that each lease's owner was promised.
     promised: BTreeMap<i64, Instant>,
 }
 
@@ -516,7 +516,7 @@ impl Leaders {
         }
     }
 
-    /// Proposes what is due, and says which lease would end before its time.
+    /// Proposes what is due, and returns a lease that would expire early, if any.
     fn propose(&mut self) -> Option<i64> {
         let mut out = Vec::new();
         self.clock.poll_checkpoints(self.now, &mut out);
@@ -541,7 +541,7 @@ fn across() -> impl Strategy<Value = Across> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Whatever is checkpointed, cleared, lost and taken over, in whatever order.
+    /// For any order of checkpoints, renewals, lost entries and leader changes.
     #[test]
     fn no_lease_ends_early_across_leaders(ops in prop::collection::vec((across(), 0..1_500u64), 1..100)) {
         let clock = checkpointing(&[]);

@@ -57,7 +57,7 @@ macro_rules! marks {
             }
         }
 
-        // Traces say it as results do.
+        // Traces print a mark by the same text as results do.
         impl std::fmt::Debug for $Mark {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 write!(f, "{:?}", self.text())

@@ -14,7 +14,7 @@ use crate::types::{ClusterId, NodeId};
 
 pub use crate::proto::detcdpeer::frame::Body;
 
-/// The numbers of a frame's fields, of those that most frames consist of.
+/// The field numbers of `Frame` that the hand-written fast path uses.
 const CLUSTER_TAG: Tag = 1;
 const FROM_TAG: Tag = 2;
 const TO_TAG: Tag = 3;

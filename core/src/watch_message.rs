@@ -12,7 +12,8 @@ use crate::proto::mvccpb::Event;
 use crate::state_machine::Record;
 use crate::types::Revision;
 
-/// The number of the field `events` of a response. It is the last one, so that events may be written behind the rest.
+/// The field number of `WatchResponse::events`. It is the highest, so events can be appended to the other encoded
+/// fields.
 const EVENTS: u32 = 11;
 
 /// A watch event shared between watchers. It is cheap to clone, and is encoded only once, on first use.

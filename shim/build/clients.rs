@@ -5,7 +5,7 @@ use tonic_build::CodeGenBuilder;
 
 use crate::{Row, SERVICES, message, snake};
 
-/// Their code.
+/// A gRPC service for which a client is generated.
 pub fn generate() -> String {
     let generator = CodeGenBuilder::new();
     let services = SERVICES.iter().map(|(package, name, calls)| Service::new(package, name, calls));
@@ -24,7 +24,7 @@ struct Call {
     name: &'static str,
     /// The name in Rust: `hash_kv` for `HashKV`.
     function_name: String,
-    /// The path of the message's type, and whether there are many of them.
+    /// The Rust paths of the request and response types, each with whether it is streamed.
     question: String,
     asks_often: bool,
     answer: String,

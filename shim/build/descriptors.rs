@@ -16,18 +16,18 @@ use syn::{Attribute, Expr, Ident, Item, ItemEnum, ItemMod, ItemStruct, LitInt, L
 
 use crate::{SERVICES, message, snake};
 
-/// The packages that clients see, each behind those that it uses.
+/// The protobuf packages of the client API, in dependency order.
 const PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 
-/// Messages of the log, which clients never see.
+/// The file with the messages of log entries, which are not part of the client API.
 const ENTRIES: &str = "entry.rs";
 
-/// What stands in the files of one package.
+/// The items parsed from the Rust files of one protobuf package.
 #[derive(Default)]
 struct Package {
     structs: Vec<ItemStruct>,
     enumerations: Vec<Enumeration>,
-    /// What belongs to a message, by its name in small letters.
+    /// The types nested in each message, by the message's name in snake case.
     nested: BTreeMap<String, Nested>,
 }
 
@@ -37,7 +37,7 @@ struct Nested {
     choices: Vec<ItemEnum>,
 }
 
-/// `SortOrder { None = 0 "NONE", }`, as the macro of that name takes it.
+/// A parsed invocation of `enumeration!`, such as `SortOrder { None = 0 "NONE", }`.
 struct Enumeration {
     name: Ident,
     values: Vec<(i32, String)>,
@@ -60,14 +60,14 @@ impl Parse for Enumeration {
     }
 }
 
-/// The packages that are found in this folder, and the services.
+/// Returns the descriptors of the packages in `folder`, and of the services.
 pub fn describe(folder: &Path) -> FileDescriptorSet {
     let packages = PACKAGES.map(|name| (name, Package::read(folder, name)));
     let names: Vec<(String, &str)> = packages
         .iter()
         .flat_map(|(name, package)| package.structs.iter().map(|item| (item.ident.to_string(), *name)))
         .collect();
-    // The names of messages are never the same in two packages.
+    // Message names are unique across packages.
     let full_name = |message: &str| {
         let (_, package) = names.iter().find(|(name, _)| name == message).unwrap_or_else(|| panic!("no {message}"));
         format!(".{package}.{message}")
@@ -195,7 +195,7 @@ impl Enumeration {
     }
 }
 
-/// What `#[prost(...)]` says: words, some with a value.
+/// The arguments of a `#[prost(...)]` attribute, each with its value, if any.
 struct Words(BTreeMap<String, String>);
 
 impl Words {

@@ -11,7 +11,7 @@ use std::{env, fs};
 
 use prost::Message;
 
-/// Name, what is asked, what is answered.
+/// A method's name, request type and response type.
 type Row = (&'static str, &'static str, &'static str);
 
 /// Services by package and name, each with its calls.
@@ -94,7 +94,7 @@ fn main() {
     println!("cargo::rerun-if-changed={}", messages.display());
 }
 
-/// The message behind `stream `, and whether that stands before it.
+/// Strips the prefix `stream ` from a message type, and returns whether it was there.
 fn message(text: &str) -> (&str, bool) {
     text.strip_prefix("stream ").map_or((text, false), |message| (message, true))
 }

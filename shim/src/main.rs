@@ -119,7 +119,7 @@ fn run(given: &FlagValues) -> ExitCode {
         Err(error) => return fatal(START_FAILED, &format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
     let outcome = runtime.block_on(live(config, levels));
-    // Whatever still runs, say a client that does not take its answer, is not waited for.
+    // Do not wait for remaining tasks, such as that of a client that does not read its response.
     runtime.shutdown_background();
     match outcome {
         Ok(Some(signal)) => die_by(signal),
@@ -189,8 +189,8 @@ async fn live(config: Config, levels: Levels) -> Result<Option<Signal>, Failure>
     process::run(config, host, signal).await
 }
 
-/// Ends the process the way the signal would have done it, as etcd does. Process 1 just exits: for it the operating
-/// system ignores its own signals.
+/// Terminates the process by re-raising the signal, as etcd does. PID 1 exits normally instead, because the kernel
+/// ignores the signals that it sends to itself.
 fn die_by(signal: Signal) -> ExitCode {
     if rustix::process::getpid().is_init() {
         return ExitCode::SUCCESS;

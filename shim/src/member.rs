@@ -108,7 +108,7 @@ pub struct Member {
     published: Arc<Published>,
     end: watch::Receiver<Option<End>>,
     stopping: watch::Sender<bool>,
-    /// Whether new calls are refused, too.
+    /// Set to true late in a shutdown, to reject new calls on open connections.
     refusing: watch::Sender<bool>,
     connections: (Arc<Semaphore>, u32),
     client_addresses: Vec<SocketAddr>,
@@ -147,7 +147,8 @@ impl Member {
         let (published, end) =
             start_driver(&host, node, Arc::clone(&dir), &inbox, outboxes.clone(), observers, recorder)?;
 
-        // A member that is still loading, or that will refuse its data, talks to nobody.
+        // Peer connections start only after a successful load, so a member that rejects its data never contacts its
+        // peers.
         let listens = config.peer_urls_in_use();
         let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
         let accept = |port| host.spawn(after_loading(published.status(), links.clone().accept(port)));
@@ -167,7 +168,8 @@ impl Member {
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         start_monitors(&config, &keys, &calls, &memory, &metrics)?;
         let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
-        // From the first moment, so that nobody ends a member that loads its data. Calls are taken later.
+        // Serve probes at once, so that a liveness probe does not kill a member that is loading. gRPC calls are
+        // accepted only afterwards.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
         let mut routes = Routes::new(&config, services, http::with_variables(plain, calls.clone()), refuses, &metrics);
         tasks.extend(config.has_console.then(|| routes.start_console(&config, dialer, &metrics)));
@@ -224,7 +226,7 @@ impl Member {
     pub async fn ended(&self) -> End {
         let mut end = self.end.clone();
         let ended = end.wait_for(Option::is_some).await;
-        // Without a word the thread was torn down from outside, which only a panic does.
+        // The channel closes without a result only if the node's thread panicked.
         ended.ok().and_then(|end| end.clone()).unwrap_or(End::Panicked)
     }
 
@@ -233,13 +235,13 @@ impl Member {
     /// Returns `None` if the node does not stop within 25 seconds. Acknowledged writes are durable either way.
     pub async fn stop(self) -> Option<End> {
         self.transfer_leadership().await;
-        // Only a receiver that is gone could refuse, and then nobody is left to be told.
+        // This fails only if no listener is left to stop.
         let _ = self.stopping.send(true);
         self.drain().await;
         self.refusing.send_replace(true);
         self.inbox.enqueue(Input::Stop.into());
         let end = self.host.within(STOP_TIME_MAX, self.ended()).await;
-        // Who was not answered before is told now.
+        // Let the connections deliver the errors of the requests that were still pending.
         self.drain().await;
         for task in self.tasks {
             task.end().await;
@@ -273,7 +275,7 @@ impl Member {
         }
     }
 
-    /// Waits until no client has a connection any more, or for as long as may be.
+    /// Waits until all client connections have closed, for at most [`DRAIN_TIME_MAX`].
     async fn drain(&self) {
         let (open, max) = &self.connections;
         let _ = self.host.within(DRAIN_TIME_MAX, open.acquire_many(*max)).await;
@@ -316,7 +318,7 @@ async fn prepare_directory(
 
 type Running = (Arc<Published>, watch::Receiver<Option<End>>);
 
-/// Opens the node and gives it its thread.
+/// Opens the node, and starts its driver on a dedicated thread.
 fn start_driver(
     host: &Host,
     (config, encryption): (NodeConfig, Option<Encryption>),
@@ -382,7 +384,8 @@ fn start_monitors(
     calls.host().dedicated("keys", after_loading(calls.published().status(), task))
 }
 
-/// Keeps the data directory ready for being copied, until the member stops.
+/// Maintains the hard link to the watermark file, which makes a copy of the running member recoverable, until the
+/// member stops.
 async fn link_watermark(dir: Arc<DataDir>) {
     let link = MarksLink::create(&dir);
     drop(dir);

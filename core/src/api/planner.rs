@@ -23,7 +23,7 @@ use crate::types::Revision;
 #[derive(Debug)]
 pub struct Planner {
     request_bytes: usize,
-    /// A transaction that writes changes a private copy.
+    /// The store to read. A transaction that writes is executed on a private copy.
     store: Arc<Store>,
     /// The logical size of the view. The private copy grows by the records that only it holds.
     shared_bytes: i64,

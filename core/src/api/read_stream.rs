@@ -9,7 +9,7 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::state_machine::range::{Selection, cost, count, select, select_uncounted};
 use crate::state_machine::{Record, StoreView};
 
-/// How many keys the first chunk has.
+/// The number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: usize = 10;
 
 /// Returns etcd's error message if `RangeStream` does not support the options of an otherwise valid range request.
@@ -35,17 +35,17 @@ pub fn is_sorted(request: &pb::RangeRequest) -> bool {
 #[derive(Debug)]
 pub struct RangeChunks {
     view: StoreView,
-    /// The rest of the range; its limit is that of all chunks.
+    /// The part of the range that is not sent yet. Its limit applies to all chunks together.
     request: pb::RangeRequest,
     header: pb::ResponseHeader,
     /// How many keys the next chunk may have.
     chunk_keys: usize,
-    /// How large chunks should become, in bytes.
+    /// The target size of a chunk, in bytes.
     chunk_bytes: usize,
-    /// How many keys were given.
+    /// The number of keys returned so far.
     given: i64,
-    /// What is left of a range that had to be sorted as a whole. etcd sorts each chunk, and goes on behind the last key
-    /// of that, so that keys can be missing or come twice. The records are in reverse order.
+    /// The unsent records of a range that had to be sorted as a whole, in reverse order. etcd instead sorts each chunk
+    /// and resumes after its last key, which can skip or repeat keys.
     sorted: Option<Selection<Record>>,
     is_over: bool,
 }

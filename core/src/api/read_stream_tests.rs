@@ -8,7 +8,7 @@ use crate::contract::{ReadRequest, Response};
 use crate::proto::mvccpb::KeyValue;
 use crate::state_machine::{Command, StateMachine};
 
-/// A store with so many keys of ten bytes each, the last of them overwritten.
+/// Returns a store with `keys` keys of ten bytes each, the last of them overwritten.
 fn view(keys: usize) -> StoreView {
     let mut machine = StateMachine::default();
     let mut put = |key: usize, value: &'static str| {

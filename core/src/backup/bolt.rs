@@ -12,13 +12,13 @@
 //! - Keys are sorted, and each key of a branch is the first key below it.
 //! - Every page is reachable exactly once, or is on the free list.
 
-/// How long a page is.
+/// The size of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// The size of a page header; `ELEMENT_BYTES` is the size of each element header.
 pub(super) const HEAD_BYTES: usize = 16;
 pub(super) const ELEMENT_BYTES: usize = 16;
 
-/// What kind of page it is.
+/// The page type flags.
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 const META: u16 = 4;
@@ -34,9 +34,9 @@ pub(super) const IS_BUCKET: u32 = 1;
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     leaves: Vec<Leaf>,
-    /// The pages above the leaves, which come behind them.
+    /// The encoded branch pages, which follow the leaves in the file.
     pub(super) branches: Vec<u8>,
-    /// Its page.
+    /// The number of the root page.
     pub(super) root: u64,
 }
 
@@ -204,7 +204,7 @@ pub(super) fn first_pages(buckets: u64, pages: u64) -> Vec<u8> {
         let mut bytes = head(page, META, 0, PAGE_BYTES);
         let numbers = [MAGIC, FORMAT, short(PAGE_BYTES), 0];
         numbers.iter().for_each(|number| bytes.extend(number.to_le_bytes()));
-        // The root bucket and its sequence, the free list, the number of pages, and that of the transaction.
+        // The root bucket's page and sequence, the free list's page, the number of pages, and the transaction ID.
         [buckets, 0, 2, pages, page].iter().for_each(|number| bytes.extend(number.to_le_bytes()));
         let checksum = fnv_1a(&bytes[HEAD_BYTES..]);
         bytes.extend(checksum.to_le_bytes());

@@ -56,7 +56,7 @@ pub struct Converted {
     pub members: Vec<Member>,
     /// The restored revision.
     pub revision: Revision,
-    /// What the operator should be told.
+    /// Warnings for the operator.
     pub warnings: Vec<RestoreWarning>,
 }
 
@@ -126,7 +126,7 @@ pub fn convert(
     }
     let has_checkpoint = listing.files.iter().any(|(file, _)| parse_checkpoint_name(file).is_some());
     if !(has(listing, DATABASE) || has_checkpoint && has(listing, SEGMENT)) {
-        // The database was taken away in mid-conversion. Cleaning up would leave a directory that looks new.
+        // The database was removed in mid-conversion. Cleaning up would leave a directory that looks new.
         return Err(ConvertError::Unfinished);
     }
     let converted = if has(listing, DATABASE) { Some(rewrite(config, encryption, listing, perform)?) } else { None };
@@ -142,7 +142,7 @@ pub fn convert(
     Ok(converted)
 }
 
-/// Performs steps 1 to 4.
+/// Performs steps 1 to 4 of the conversion, which the module's documentation lists.
 fn rewrite(
     config: &NodeConfig,
     encryption: Option<Encryption>,
@@ -210,7 +210,7 @@ fn read_database(config: &NodeConfig, perform: Perform<'_>) -> Result<Restored, 
         }
         restore_with_warnings(&read_at, config, Revisions::default()).map_err(ConvertError::Store)
     });
-    // After a failed read, even a success may rest on the older meta page.
+    // After a failed read, even a successful restore may have used the older meta page, so report the failure.
     failure.take().map_or(restored, Err)
 }
 

@@ -32,7 +32,7 @@ use crate::types::{LogIndex, NodeId, Term};
 use crate::wal::ReadFile;
 use crate::wal::etcds_log::{EtcdsLog, read_etcds_log};
 
-/// What was checked when it was proposed is not limited once more.
+/// etcd checked its size limits when it proposed the entries, so none apply on import.
 const LIMITS: Limits = Limits { txn_ops_max: usize::MAX, request_bytes_max: usize::MAX };
 
 /// Read access to the data directory of a stopped etcd.
@@ -72,7 +72,7 @@ pub struct BroughtIn {
     /// The term and index of the last WAL entry. Among several members, the one with the highest pair has every
     /// acknowledged write.
     pub last: (Term, LogIndex),
-    /// What the operator should be told.
+    /// Warnings for the operator.
     pub warnings: Vec<RestoreWarning>,
 }
 
@@ -145,8 +145,8 @@ fn import(
     let (known, log) = etcd.read_log()?;
     let mut store = Store::clone(&state.view().store);
     drop(state);
-    // What an etcd refused for an alarm has to be refused again. The database of 3.4 may already lack an alarm that
-    // the WAL disarms, because that version records the applied index only with a change of a key or a user.
+    // Restore the alarms, so that replay rejects the writes that etcd rejected. A 3.4 database may already lack an
+    // alarm that the WAL disarms, because that version records the applied index only with a change of a key or a user.
     let disarmed = known.minor_version.is_some_and(|minor| minor < 5).then(|| disarmed_alarms(&log.entries));
     known.alarms.iter().copied().chain(disarmed.into_iter().flatten()).for_each(|alarm| store.alarms.activate(alarm));
     let auth_offset = store.auth.revision() - known.auth_revision;
@@ -213,7 +213,7 @@ pub(super) struct EtcdMeta {
     auth_revision: u64,
     /// The current and the removed members.
     members: Vec<NodeId>,
-    /// The 5 of cluster version 3.5.0. The patch number is always 0.
+    /// The minor number of the cluster version, such as 5 for 3.5.0. The patch number is always 0.
     minor_version: Option<u32>,
 }
 
@@ -275,7 +275,7 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
         pb::InternalRaftRequest { delete_range: Some(delete), .. } => Some(Request::DeleteRange(delete.clone())),
         pb::InternalRaftRequest { txn: Some(txn), .. } => Some(Request::Txn(txn.clone())),
         pb::InternalRaftRequest { lease_grant: Some(grant), .. } => {
-            // etcd raises a short time where it grants the lease, and detcd where it is asked for one.
+            // etcd raises a short TTL to the minimum at apply time, and detcd before proposing. So raise it here.
             grant.ttl = grant.ttl.max(config.lease_ttl_min_s());
             None
         }
@@ -294,12 +294,12 @@ fn request_of(entry: &Entry, config: &NodeConfig) -> Result<Option<pb::InternalR
     }
 }
 
-/// What an entry of etcd's is about.
+/// What an etcd entry changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subject {
     /// Keys, leases, alarms, users or roles.
     Store,
-    /// What leaves all of that alone.
+    /// None of those, so the import skips it.
     Other,
 }
 
@@ -317,10 +317,10 @@ fn subject(mut data: &[u8]) -> Option<Subject> {
         }
         let found = match tag {
             ID | HEADER => continue,
-            // A request of the second API, in which older versions told each other names and versions.
+            // A v2 request, with which older versions published member attributes and the cluster version.
             2 => return Some(Subject::Other),
             4..=11 | 1000 | 1011 | 1100 | 1101 | 1103..=1105 | 1200 | 1201 | 1203 | 1204 => Subject::Store,
-            // Ranges; logins, and looks at users and roles; versions, names, downgrades.
+            // Ranges, logins, reads of users and roles, cluster versions, member attributes and downgrades.
             3 | 1012 | 1013 | 1102 | 1106 | 1107 | 1202 | 1300..=1302 | 9900 => Subject::Other,
             _ => return None,
         };

@@ -17,7 +17,7 @@ fn entry(data: Vec<u8>) -> Entry {
     Entry { term: Term(1), index: LogIndex(8), kind: EntryKind::Normal, data: Bytes::from(data) }
 }
 
-/// A field with these bytes.
+/// Encodes a length-delimited field.
 fn field(tag: u32, bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     prost::encoding::bytes::encode(tag, &bytes.to_vec(), &mut out);

@@ -58,7 +58,7 @@ pub struct Newest {
 
 /// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
 pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Inspected {
-    // Only an empty directory would be given these ids.
+    // Placeholder IDs: recovery uses them only for an empty directory.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
     let (recovered, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
         Ok(recovered) => {
@@ -77,7 +77,7 @@ pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Insp
     let rank = |(meta, state): &(SnapshotMeta, StateMachine)| (is_of_the_log(state, &log), meta.index);
     for (file, size_bytes) in &listing.files {
         let Some((term, index)) = parse_checkpoint_name(file) else { continue };
-        // Of a damaged WAL, the IDs may be the foreign ones.
+        // A damaged WAL may have another cluster's ID, so do not check the checkpoint against it.
         let cluster_id = log.owner.filter(|_| damage.is_none()).map(|(_, cluster_id)| cluster_id);
         let loaded = load((file, *size_bytes), cluster_id, keyring, read);
         let damage = loaded.as_ref().err().cloned();

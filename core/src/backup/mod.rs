@@ -39,22 +39,22 @@ pub use self::source::{Source, is_unused_database, members_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member};
 
-/// Buckets, beside that with the keys, each with what it holds, by key.
+/// All buckets except `key`: each one's name, and its keys and values in key order.
 type Small = Vec<(&'static str, Vec<(Vec<u8>, Vec<u8>)>)>;
 
 /// The bucket with the versions of all keys.
 const KEYS: &str = "key";
-/// The pages before the buckets' own: two that begin the file, the free list, and the names of the buckets.
+/// The page of the root leaf, which lists the buckets. It follows the two meta pages and the free list.
 const NAMES_PAGE: u64 = 3;
 
 /// Streams a state as a bbolt file. The writer keeps its view of the state in memory until it is dropped.
 #[derive(Debug)]
 pub struct BackupWriter {
     view: StoreView,
-    /// Everything before the versions of the keys; taken when it is written.
+    /// The encoded pages that precede the `key` bucket. They are taken from here by the first piece.
     first: Vec<u8>,
     keys: Tree,
-    /// The page that comes next, and the leaf of the keys.
+    /// The number of the next page to write. `leaf` is its index among the leaves of the `key` bucket.
     page: u64,
     leaf: usize,
     after: Option<Position>,
@@ -160,7 +160,7 @@ fn small_buckets(view: &StoreView, term: Term) -> Small {
     ];
     if view.store.mvcc.compacted() >= 0 {
         meta.push((text("scheduledCompactRev"), revision_key(view.compacted())));
-        // Whoever restores it finishes what is not swept yet.
+        // Without `finishedCompactRev`, a restore resumes the unfinished compaction.
         if !view.is_sweeping() {
             meta.push((text("finishedCompactRev"), revision_key(view.compacted())));
         }

@@ -8,10 +8,10 @@ use super::bolt::{ELEMENT_BYTES, FORMAT, HEAD_BYTES, IS_BUCKET, MAGIC, fnv_1a};
 /// A callback that reads from a file, given an offset and a length. It returns `None` if the file lacks those bytes.
 pub type ReadAt<'a> = &'a dyn Fn(u64, usize) -> Option<Vec<u8>>;
 
-/// How long that part of the first pages is which says what the file is.
+/// The size of bbolt's meta structure, which follows the header of a meta page.
 const META_BYTES: usize = 64;
 const PAGE_BYTES_MAX: u64 = 64 << 10;
-/// No tree is deeper.
+/// The maximum depth of a tree. A deeper one is corrupt.
 const DEPTH_MAX: usize = 64;
 
 /// An open bbolt file, as described by its newest valid meta page.
@@ -20,7 +20,7 @@ pub(super) struct Reader<'a> {
     page_bytes: u64,
     pages: u64,
     root: u64,
-    /// How many pages may still be looked at in one go: in a whole file, none twice.
+    /// How many more pages the current traversal may visit. An intact file has no page twice, so this stops cycles.
     unseen: Cell<u64>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Reader<'a> {
 pub(super) enum BucketRoot {
     /// In the tree below this page.
     Page(u64),
-    /// In a page that stands in the value of the bucket's element.
+    /// In a page that is stored inline, as the value of the bucket's element.
     Inline(Vec<u8>),
 }
 
@@ -43,7 +43,7 @@ fn slice(bytes: &[u8], at: u64, len: u64) -> Option<&[u8]> {
     bytes.get(at..at.checked_add(len)?)
 }
 
-/// What takes an element: its flags, key and value.
+/// A callback that receives an element's flags, key and value.
 type Take<'t> = &'t mut dyn FnMut(u64, &[u8], &[u8]) -> Result<(), RestoreError>;
 
 impl<'a> Reader<'a> {

@@ -45,7 +45,7 @@ impl Replay {
     /// Applies the request of the WAL entry at `index`, unless etcd rejected it.
     ///
     /// # Errors
-    /// Returns `index` if it cannot be told what etcd did.
+    /// Returns `index` if it is impossible to determine what etcd did.
     pub(super) fn apply(&mut self, index: LogIndex, mut request: pb::InternalRaftRequest) -> Result<(), LogIndex> {
         let may_precede = |minor| self.minor_version.is_none_or(|version| version < minor);
         let (may_precede_3_6, may_precede_3_7) = (may_precede(6), may_precede(7));

@@ -18,8 +18,8 @@ use crate::state_machine::record::{Contents, Position};
 use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine, StoreView};
 use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
 
-/// How to make an etcd apply its own WAL for good. A restart is not enough: 3.4 records the applied index only with a
-/// change of a key or a user.
+/// Advice on making an etcd apply its own WAL durably. A restart is not enough: 3.4 records the applied index only with
+/// a change of a key or a user.
 pub(super) const FLUSH_ADVICE: &str = concat!(
     "start a quorum of that cluster again, change one key (during an alarm, delete one), ",
     "stop it with SIGTERM, and restore again"
@@ -96,7 +96,7 @@ impl fmt::Display for RestoreWarning {
 pub struct Restored {
     /// The initial state for the members of the new cluster.
     pub state: StateMachine,
-    /// What the operator should be told.
+    /// Warnings for the operator.
     pub warnings: Vec<RestoreWarning>,
 }
 
@@ -110,7 +110,7 @@ pub struct Revisions {
 }
 
 impl Revisions {
-    /// Returns `revision` after the bump. A bump leaves ample room below the highest revision that a checkpoint may
+    /// Returns `revision` after the bump. The result must stay far below the highest revision that a checkpoint may
     /// have, so that later backups restore, too.
     pub(super) fn bumped(self, revision: Revision) -> Result<Revision, RestoreError> {
         let max = if self.bump == 0 { Revision::MAX / 2 } else { Revision::MAX / 4 };
@@ -160,7 +160,7 @@ pub fn restore_with_warnings(
         Ok(assembly)
     };
     let mut assembly = assemble(&BTreeSet::new())?;
-    // Which version of a key is its last is known only now. This is rare, so a second pass is acceptable.
+    // Only now is each key's latest version known. Keys with a missing lease are rare, so a second pass is acceptable.
     let dangling = assembly.dangling();
     if let Some(first) = dangling.first() {
         let first_key = Bytes::copy_from_slice(first.key());

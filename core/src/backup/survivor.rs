@@ -24,7 +24,7 @@ use crate::state_machine::{Command, MemberAction, MemberChange, StateMachine, St
 use crate::types::{ClusterId, LogIndex, NodeId};
 use crate::wal::{ReadFile, Recovered, Recovery, WalConfig};
 
-/// What the draw of the new founding's number is for.
+/// The key that separates the random draw of the new cluster incarnation ID from other draws.
 const FOUNDING: u64 = 0xf1;
 
 /// The WAL and state of a stopped member that is to become a single-member cluster.
@@ -117,7 +117,7 @@ impl Survivor {
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };
         let view = StateMachine::from_store(store).view();
-        // What the log says of itself goes on, whatever the flags say.
+        // Keep the member and cluster IDs from the WAL, whatever the flags say.
         let config = NodeConfig { node_id: log.node_id, cluster_id: log.cluster_id, ..config.clone() };
         write_state(&config, encryption, &view, meta, log, perform)?;
         Ok(view)

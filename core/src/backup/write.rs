@@ -98,7 +98,7 @@ fn write_checkpoint(
         let size_bytes = offset + bytes.len() as u64;
         let allocate = || DiskAction::Allocate { file: file.clone(), size_bytes };
         if let Err(DiskError::NoSpace) = perform(allocate()) {
-            // What the member had kept free is for the next checkpoint, and this is one.
+            // The disk reserve exists for the next checkpoint, so release it for this one.
             perform(DiskAction::Remove { file: RESERVE_FILE.into() })?;
             perform(allocate())?;
         }

@@ -28,7 +28,7 @@ pub enum Caller {
     Member,
 }
 
-/// What a member's own entries have in the place of a revision, and no name.
+/// The auth revision that, with an empty user name, encodes [`Caller::Member`].
 const OF_A_MEMBER: u64 = u64::MAX;
 
 impl Caller {

@@ -3,7 +3,7 @@
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 
-/// What a put costs beside its key and value, in bytes.
+/// The quota cost of a put on top of its key and value, in bytes.
 const PUT_BYTES: i64 = 256;
 
 /// The quota cost of a lease, in bytes.

@@ -221,7 +221,7 @@ macro_rules! define {
     (@ writes) => { true };
 }
 
-/// The entry's field for a request, by who answers it.
+/// Moves a request into its field of a log entry, according to the `answered by` column of its row.
 macro_rules! enter {
     ($entry:ident, $request:ident, log $field:ident) => {{
         $entry.$field = Some($request);
@@ -240,7 +240,7 @@ macro_rules! enter {
     }};
 }
 
-/// What the entry's field for a request costs, if it has one and is set.
+/// Yields the quota cost of a request's field in a log entry, if the request has such a field and it is set.
 macro_rules! cost {
     ($entry:ident, $cost:path, log $field:ident) => {
         $entry.$field.as_ref().map_or(0, $cost)

@@ -16,8 +16,8 @@ mod tests;
 
 pub(super) use downgrade::downgrade;
 
-/// How deep transactions may be nested. Far beyond what clients do, and low enough that what a client could send can
-/// also be decoded from the log, which wraps it once more.
+/// The maximum nesting depth of transactions. It is far beyond what clients use, and low enough that the log entry,
+/// which adds a level, stays within the decoder's recursion limit.
 const TXN_DEPTH_MAX: usize = 32;
 
 /// The maximum length of a user or role name. Names are keys in a backup, and this is bbolt's limit for a key.

@@ -21,28 +21,28 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::event::EventType;
 use crate::types::Revision;
 
-/// What a contender was asking for last.
+/// The state of a contender, named after the request that it is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    /// Nothing yet.
+    /// Not started.
     Outside,
-    /// A lease, since the caller gave none.
+    /// Granting a lease, because the caller gave none.
     Granting,
-    /// Its key, and whether that is the first one.
+    /// Creating its key, and reading whether that is the oldest under the prefix.
     Entering,
-    /// Reading whether the key, which it found and which is first, was also first when it was created.
+    /// Its key already existed and is the oldest. Reading whether it was also the oldest when it was created.
     Recalling,
-    /// Writing the key that it found, to claim it or to change its value.
+    /// Rewriting the key that already existed, to claim it or to change its value.
     Proclaiming,
     /// Reading the key before its own, and whether its own key still exists.
     Looking,
-    /// Word of a deletion: of the key just before its own, or of its own.
+    /// Watching for the deletion of the key just before its own, or of its own.
     Waiting,
-    /// That what it did is undone, before it fails.
+    /// Removing its key or lease, after which it fails with this status.
     Undoing(Status),
-    /// Nothing any more: it has won.
+    /// Finished: it holds the lock, or is elected.
     Won,
-    /// Nothing any more: it has failed.
+    /// Finished with an error.
     Failed,
 }
 
@@ -52,19 +52,19 @@ pub struct Contender {
     prefix: Bytes,
     value: Bytes,
     lease: i64,
-    /// Whether the lease was made for this contender, so that nobody else knows it.
+    /// Whether the lease was granted for this call, so that no client knows its ID.
     own_lease: bool,
     key: Bytes,
     /// The create revision of its key.
     created: Revision,
     /// Whether an earlier call had created the key.
     is_found: bool,
-    /// The header of the answer that let it in.
+    /// The header of the transaction that created or found its key.
     entered: Option<pb::ResponseHeader>,
-    /// Whether others were before it when it entered.
+    /// Whether an older key existed at that time.
     waited: bool,
     step: Step,
-    /// How it fails when its key is gone.
+    /// The error to return if its key disappears.
     key_lost: Status,
 }
 
@@ -117,7 +117,7 @@ impl Contender {
         match (self.step, result) {
             (Step::Undoing(why), _) => self.fail(why),
             (Step::Granting, Err(why)) => self.fail(why),
-            // Whether it is in is unknown. With a lease of the caller's own, asking again finds out.
+            // The key may or may not exist. Leave it: the caller supplied the lease, so a retry finds the key again.
             (Step::Entering, Err(why)) if !self.own_lease => self.fail(why),
             (Step::Recalling, Err(Status::Compacted)) => self.claim(),
             (_, Err(why)) => self.undo_and_fail(why),
@@ -163,7 +163,7 @@ impl Contender {
         match (self.step, result) {
             (Step::Granting, Ok(response)) => Some(revoke(lease_of(&response))),
             (Step::Entering, _) if self.own_lease => Some(self.undo()),
-            // An owner's key stays, so that a retry with the same lease has the lock.
+            // If the caller got the lock, its key stays, so that a retry with the same lease still holds the lock.
             (Step::Entering, Ok(response)) => {
                 self.enter_with(&txn_of(response));
                 self.waited.then(|| self.undo())
@@ -178,7 +178,7 @@ impl Contender {
         Ask::Call(enter(&self.prefix, &self.key, &self.value, self.lease))
     }
 
-    /// Takes note of how it came in.
+    /// Records the result of the transaction that created or found its key.
     fn enter_with(&mut self, txn: &pb::TxnResponse) {
         self.created = if txn.succeeded {
             revision_of(txn.header.as_ref())
@@ -219,7 +219,7 @@ impl Contender {
         Ask::Call(proclaim(&self.key, self.created, &self.value, self.lease))
     }
 
-    /// Whether the value of a key that was there before matters: a lock's does not.
+    /// Returns whether an existing key's value must be updated. That is so in an election, but not for a lock.
     fn proclaims(&self) -> bool {
         self.key_lost == Status::NotElected
     }
@@ -228,7 +228,7 @@ impl Contender {
         match (txn.succeeded, self.waited) {
             (false, _) => self.fail_without_key(),
             (true, true) => self.look(),
-            // Nobody can have been created before it since.
+            // Its key was the oldest, and create revisions only grow, so it still is.
             (true, false) => self.won(txn.header),
         }
     }

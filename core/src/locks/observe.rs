@@ -20,11 +20,11 @@ use crate::types::Revision;
 #[derive(Debug)]
 pub struct Observe {
     prefix: Bytes,
-    /// The key of the leader who is followed; `None` while nobody leads.
+    /// The key of the current leader, which is being watched, or `None` if there is no leader.
     followed: Option<Bytes>,
-    /// What was told last: key and mod revision.
+    /// The key and mod revision of the last response.
     last: Option<(Bytes, Revision)>,
-    /// What is to be told to the caller.
+    /// The responses that the driver has not taken yet.
     pending: Vec<LeaderResponse>,
 }
 
@@ -40,7 +40,7 @@ impl Observe {
     }
 
     fn emit(&mut self, header: Option<pb::ResponseHeader>, kv: KeyValue) {
-        // After a compaction one looks again, and may find what was told already.
+        // After a compaction the leader is read again, which may repeat the last response.
         let state = Some((kv.key.clone(), kv.mod_revision));
         if self.last != state {
             self.last = state;
@@ -54,17 +54,17 @@ impl Observe {
         Ask::Watch(vec![watcher])
     }
 
-    /// Somebody became leader where nobody was.
+    /// Handles a watch response while there is no leader: the first put under the prefix elects one.
     fn elected(&mut self, response: pb::WatchResponse) -> Option<Ask<Infallible>> {
         let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put)?;
         let kv = put.kv.expect("every event has a key");
         let (key, revision) = (kv.key.clone(), kv.mod_revision);
-        // The response may have events of later revisions, too.
+        // Use the event's revision: the header's may be later.
         self.emit(response.header.map(|header| pb::ResponseHeader { revision, ..header }), kv);
         Some(self.follow(key, revision + 1))
     }
 
-    /// The leader said something else, or was the leader.
+    /// Handles a watch response for the leader's key: a put proclaims a new value, and a deletion ends the leadership.
     fn proclaimed(&mut self, response: pb::WatchResponse) -> Option<Ask<Infallible>> {
         for event in response.events {
             if event.r#type() == EventType::Delete {

@@ -12,10 +12,10 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::KeyValue;
 use crate::types::Revision;
 
-/// How long a lease lives that is made because the caller gave none, in seconds (contract, section 1.7).
+/// The TTL of the lease that is granted when the caller gives none, in seconds (contract, section 1.7).
 const LEASE_TTL_S: i64 = 60;
 
-/// What stands between a name and a lease in a key, and so ends every prefix.
+/// The separator between the name and the lease ID in a key. Every prefix ends with it.
 const SEPARATOR: u8 = b'/';
 
 /// Returns the key prefix of the lock or election `name`.

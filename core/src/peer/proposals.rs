@@ -6,28 +6,28 @@ use crate::fields::{BYTES, Head, NUMBER, Tag, delimited, key, put_length, varint
 use crate::proto::detcdpeer as pb;
 use crate::proto::detcdpeer::forward_request::What;
 
-/// The numbers of a request's fields.
+/// The field numbers of `ForwardRequest`.
 const TERM_TAG: Tag = 1;
 const BOOT_TAG: Tag = 2;
 const SEQUENCE_TAG: Tag = 3;
 const PROPOSE_TAG: Tag = 8;
 
-/// The number of the one field of a list of proposals.
+/// The number of the only field of `Proposals`.
 const PROPOSAL_TAG: Tag = 1;
 
-/// The numbers of a proposal's fields.
+/// The field numbers of `Proposal`.
 const PROPOSAL_SEQUENCE_TAG: Tag = 1;
 const DATA_TAG: Tag = 2;
 const CHANGES_MEMBERS_TAG: Tag = 3;
 const IS_LENIENT_TAG: Tag = 4;
 
-/// What a proposal takes before its data, at most.
+/// The maximum encoded size of a proposal's fields before its data.
 const PROPOSAL_HEAD_BYTES_MAX: usize = 2 * 11;
 
-/// What it takes behind it, at most.
+/// The maximum encoded size of its fields after the data.
 const PROPOSAL_TAIL_BYTES_MAX: usize = 2 * 11;
 
-/// What a request takes beside its proposals, at most.
+/// The maximum encoded size of a request without its proposals.
 const REQUEST_HEAD_BYTES_MAX: usize = 4 * 11;
 
 /// Encodes a request that forwards `proposals`, in two parts: the request's header and the proposal list.
@@ -80,7 +80,7 @@ pub(super) fn decode(bytes: &Bytes) -> Option<pb::ForwardRequest> {
     request.what.is_some().then_some(request)
 }
 
-/// The proposals that stand in `rest`, a part of `bytes`.
+/// Decodes the proposals in `rest`, which must be a subslice of `bytes`, so that their data is shared and not copied.
 fn decode_list(bytes: &Bytes, mut rest: &[u8]) -> Option<Vec<pb::Proposal>> {
     let mut proposals = Vec::new();
     while !rest.is_empty() {

@@ -2,7 +2,7 @@
 
 use crate::types::{LogIndex, Term};
 
-/// Where checkpoints live, relative to the data directory.
+/// The directory of the checkpoints, relative to the data directory.
 pub const CHECKPOINT_DIR: &str = "member/snap";
 
 /// The file that reserves disk space for the next checkpoint. All versions remove `.tmp` files at startup.

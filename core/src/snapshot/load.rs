@@ -24,7 +24,7 @@ use crate::state_machine::store::{Settled, Store};
 use crate::state_machine::{Auth, Compressor, StateMachine, StoreView};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
 
-/// No revision is as high: leaves room for the ones to come.
+/// The highest valid revision in a snapshot. It is low enough that later writes cannot overflow.
 const REVISION_MAX: Revision = Revision::MAX / 2;
 
 /// The header in the first chunk of a snapshot.
@@ -52,16 +52,16 @@ pub fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, SnapshotError> {
 pub struct SnapshotLoader {
     /// The bytes of a chunk that is not complete yet.
     pending: Vec<u8>,
-    /// Where `pending` begins.
+    /// The offset of `pending` in the snapshot.
     offset: u64,
     chunk: u64,
     progress: Option<Progress>,
     failed: Option<SnapshotError>,
-    /// Whether compressed values are stored plain.
+    /// Whether to decompress values as they are loaded.
     expands: bool,
 }
 
-/// What was loaded so far, from the header on.
+/// The state loaded so far. It exists once the header is read.
 #[derive(Clone, Debug)]
 struct Progress {
     header: SnapshotHeader,
@@ -69,8 +69,8 @@ struct Progress {
     section: ChunkKind,
     last_lease: Option<LeaseId>,
     last_record: Option<Position>,
-    /// How many keys hang on a lease that does not exist. Among older records, whose lease may be gone since, there
-    /// may be such; in the end there may not.
+    /// How many keys are attached to a lease that does not exist. An old version may name a lease that was revoked
+    /// since, but the count must be 0 once all records are loaded.
     dangling: u64,
     /// The retained bases that no record in `store` depends on yet.
     unused_bases: BTreeMap<Position, Record>,
@@ -403,7 +403,7 @@ fn section_of(kind: u8) -> Option<ChunkKind> {
         .find(|section| *section as u8 == kind)
 }
 
-/// A chunk that is all there.
+/// A complete chunk.
 pub(super) struct Chunk<'a> {
     payload: &'a [u8],
     /// The length of the whole chunk.
@@ -411,7 +411,7 @@ pub(super) struct Chunk<'a> {
     pub(super) crc: u32,
 }
 
-/// Splits the chunk with this number off the beginning; `None` if it is not all there yet.
+/// Splits the chunk with this number off the front of `bytes`. Returns `None` if it is incomplete.
 fn split_chunk(bytes: &[u8], number: u64, offset: u64) -> Result<Option<Chunk<'_>>, SnapshotError> {
     split_chained_chunk(bytes, number, offset, 0)
 }
@@ -602,7 +602,7 @@ mod tests {
         state
     }
 
-    /// The state's snapshot, cut as small as can be.
+    /// Writes a snapshot of `state` in the smallest possible chunks.
     fn written(state: &StateMachine) -> Vec<Bytes> {
         let meta = SnapshotMeta { index: state.applied(), term: Term(1), conf_state: ConfState::default() };
         let mut writer = SnapshotWriter::new(state.view(), meta, ClusterId(7));

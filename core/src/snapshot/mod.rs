@@ -35,16 +35,16 @@ pub use write::SnapshotWriter;
 
 pub use crate::log::SnapshotMeta;
 
-/// A payload may be this long. Records are far shorter; this only bounds what a damaged length can ask for.
+/// The maximum length of a payload. Real ones are far shorter; this only bounds what a corrupt length can allocate.
 const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// Length and number before the payload.
+/// The size of the length and the chunk number that precede the payload.
 const CHUNK_HEAD_BYTES: usize = 12;
 
 /// The checksum after the payload.
 const CHUNK_TAIL_BYTES: usize = 4;
 
-/// What the header begins with: names the format and its version.
+/// The magic bytes at the start of the header, which name the format and its version.
 const MAGIC: &[u8; 8] = b"detcdck4";
 
 /// The magic bytes of a state that has, or has had, users or roles.
@@ -103,7 +103,7 @@ impl SnapshotError {
     /// Converts the error into the halt reason for a corrupt checkpoint `file`.
     pub(crate) fn in_file(&self, file: &str) -> HaltReason {
         if *self == SnapshotError::NewerFormat {
-            // It must not be taken for corruption, which would start a repair.
+            // A newer format must not be reported as corruption, which would start a repair.
             return HaltReason::TooOld { what: format!("{file} has a newer format") };
         }
         if let SnapshotError::Encryption { offset, error } = self.clone() {

@@ -17,16 +17,16 @@ use crate::state_machine::StoreView;
 use crate::state_machine::record::{Position, Record};
 use crate::types::{ClusterId, LeaseId, NodeId};
 
-/// What most records take, keys and values included.
+/// An upper estimate for the size of most records, with key and value.
 const RECORD_BYTES_USUAL: usize = 4 << 10;
 
-/// What a lease takes: its id, its TTL, its remaining time and the index that granted it.
+/// The encoded size of a lease: its ID, TTL, remaining TTL and the index of its grant.
 const LEASE_BYTES: usize = 32;
 
 /// The loader decompresses a chunk in one step, so its values may be at most this many times larger than it.
 const EXPANSION_MAX: usize = 8;
 
-/// Where the writer stands: what comes next, after what.
+/// The next section to write, with the last item written in it.
 #[derive(Clone, Debug)]
 enum Next {
     Header,
@@ -80,7 +80,7 @@ impl SnapshotWriter {
 
     /// Returns the next chunk, or `None` after the last one. A chunk exceeds `about_bytes` by at most one record.
     pub fn next_chunk(&mut self, about_bytes: usize) -> Option<Bytes> {
-        // One long record may come after the bytes that were asked for.
+        // A chunk may exceed `about_bytes` by one record.
         let mut chunk = Encoder::with_capacity(self.bytes_left_max().min(about_bytes + RECORD_BYTES_USUAL));
         chunk.u32(0);
         chunk.u64(self.chunk);
@@ -120,8 +120,8 @@ impl SnapshotWriter {
         chunk.u64(store.cluster_id.0);
         chunk.u64(self.meta.index.0);
         chunk.u64(self.meta.term.0);
-        // The whole configuration, also the half that is being left: members that are restored without it count wrong
-        // quorums (the bug snapshot-drops-joint).
+        // Include the outgoing voters of a joint configuration. Without them, a restored member would compute wrong
+        // quorums (the planted bug snapshot-drops-joint).
         let conf_state = &self.meta.conf_state;
         for ids in [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing, &conf_state.learners_next] {
             assert!(ids.is_sorted_by(|a, b| a < b), "the lists of a configuration are sorted");
@@ -180,7 +180,7 @@ impl SnapshotWriter {
     fn leases(&mut self, chunk: &mut Encoder, after: Option<LeaseId>, about_bytes: usize) {
         chunk.u8(ChunkKind::Leases as u8);
         self.next = Next::Records(None);
-        // The keys of a lease are not written: they are those whose newest records name it.
+        // A lease's keys are not written. The loader derives them from the lease IDs in the latest records.
         for (id, lease) in self.view.store.leases.after(after) {
             assert!(after < Some(id), "a chunk continues after the last lease of the one before");
             self.leases_written += 1;

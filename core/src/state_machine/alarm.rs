@@ -70,7 +70,7 @@ impl Alarms {
                 true
             }
             Ok(AlarmAction::Deactivate) => self.deactivate(alarm),
-            // An action that does not exist does nothing, and there is no alarm of no kind.
+            // An unknown action does nothing, and neither does activating the type NONE.
             Ok(AlarmAction::Activate) | Err(_) => false,
         };
         if is_reported { vec![to_alarm_member(alarm)] } else { Vec::new() }
@@ -88,7 +88,8 @@ impl Alarms {
         if self.on.is_empty() {
             return Ok(());
         }
-        // Those that etcd refuses then. Alarms, members and users can still be changed, to mend what is wrong.
+        // The requests that etcd rejects under a CORRUPT alarm. Alarms, members and users can still be changed, so that
+        // the operator can repair the cluster.
         let is_clients = entry.put.is_some()
             || entry.delete_range.is_some()
             || entry.txn.is_some()

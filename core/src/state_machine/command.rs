@@ -293,13 +293,14 @@ struct MemberJson {
     name: String,
     #[serde(rename = "clientURLs", default, skip_serializing_if = "Option::is_none")]
     client_urls: Option<Vec<String>>,
-    /// Only in changes of a running cluster, there always.
+    /// Present in every change of a running cluster, and absent from the bootstrap entries.
     #[serde(rename = "isPromote", default, skip_serializing_if = "Option::is_none")]
     is_promote: Option<bool>,
-    /// Not etcd's: who proposed the change.
+    /// detcd extension: the member that proposed the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proposer: Option<u64>,
-    /// Not etcd's, where only the member that is asked looks who asks: name and revision.
+    /// detcd extension: the caller's user name and auth revision. etcd authorizes only on the member that receives the
+    /// request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     caller: Option<(String, u64)>,
 }

@@ -83,7 +83,8 @@ impl Compressor {
             delta.map(|(delta, anchor)| (delta, Some(anchor)))?
         } else {
             let (whole, template) = self.compress_by_template(history, record)?;
-            // A new anchor is worth some bytes, because it makes the next deltas smaller.
+            // Accept a delta only if it is clearly smaller. Otherwise this record becomes a new anchor, which makes the
+            // next deltas smaller.
             let delta = delta.filter(|(delta, _)| delta.len() < whole.len() / 3 * 2);
             delta.map_or((whole, template), |(delta, anchor)| (delta, Some(anchor)))
         };

@@ -38,7 +38,7 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Returns how many keys it may add to the cost of a compare that [`is_scan`].
+    /// Returns how much this growth may add to the cost, in keys, of a compare for which [`is_scan`] holds.
     fn scan_cost(self, compare: &pb::Compare) -> u64 {
         if compare.range_end.is_empty() {
             return self.value_bytes_max / SCAN_BYTES_PER_KEY;
@@ -119,12 +119,12 @@ fn is_scan(compare: &pb::Compare) -> bool {
     !compare.range_end.is_empty() || orders_values(compare)
 }
 
-/// Returns how many keys it counts as to delete `key`.
+/// Returns the cost of deleting `key`, in keys.
 pub(super) fn key_cost(key: &[u8]) -> u64 {
     1 + key.len() as u64 / SCAN_BYTES_PER_KEY
 }
 
-/// Returns how many keys it counts as to copy the value that a put keeps.
+/// Returns the cost, in keys, of copying the current value for a put with `ignore_value`.
 pub(super) fn kept_cost(store: &Store, put: &Put<'_>) -> u64 {
     let kept = if put.ignore_value { store.mvcc.get(put.key, ReadAt::Latest) } else { None };
     kept.map_or(0, |record| record.value_len() as u64 / SCAN_BYTES_PER_KEY)
@@ -188,14 +188,14 @@ impl Estimate<'_> {
         })
     }
 
-    /// Adds a read. A range operation also sees what its `own` transaction puts.
+    /// Adds the cost of a read. `own` is what the read's own transaction may put, which a range operation also sees.
     fn read(&mut self, read: &Read<'_>, own: Growth) -> Option<()> {
         // The current state says nothing about the cost at an older revision.
         if read.is_of_past {
             return None;
         }
         let is_range = u64::from(!read.range_end.is_empty());
-        // A single key counts here, whether it exists or not.
+        // A read of a single key costs one key here, whether or not it exists.
         let (own_keys, own_bytes) = if is_range > 0 { (own.keys, own.value_bytes) } else { (1, own.value_bytes_max) };
         let returns_own_values = read.needs_values && !read.is_of_previous;
         self.add(own_keys + u64::from(returns_own_values) * own_bytes / SCAN_BYTES_PER_KEY)?;
@@ -286,7 +286,7 @@ pub(crate) fn long_read(
     request.delete_range.clone().map(ReadRequest::DeleteRange).or_else(|| request.txn.clone().map(ReadRequest::Txn))
 }
 
-/// Returns how many keys it counts as to read the values in the response to a write.
+/// Returns the cost, in keys, of reading the values for the response to a write.
 pub(crate) fn response_cost(response: &Response) -> u64 {
     fn of_values(kvs: &[KeyValue]) -> u64 {
         kvs.iter().map(|kv| kv.value.len() as u64).sum::<u64>() / SCAN_BYTES_PER_KEY

@@ -13,7 +13,7 @@ use crate::contract::Status;
 use crate::proto::mvccpb;
 use crate::types::Revision;
 
-/// The name of what etcd keeps keys in; its hash begins with it.
+/// The name of etcd's bucket of keys, which is the first input of its hash.
 const KEYS: &[u8] = b"key";
 
 /// The field number of `KeyValue::value`. Only the lease follows it.
@@ -32,7 +32,7 @@ pub(crate) fn hash_kv(mvcc: &Mvcc, revision: Revision) -> Result<(u32, Revision)
     if revision > mvcc.revision() {
         return Err(Status::FutureRevision);
     }
-    // At a negative one there is nothing.
+    // A negative revision is accepted, and covers no records.
     let revision = if revision == 0 { mvcc.revision() } else { revision };
     Ok((hash_up_to(mvcc, revision), revision))
 }

@@ -10,28 +10,28 @@ use super::record::{Contents, Frame, Lineage, Position, Record};
 use crate::digest::Digest;
 use crate::types::Revision;
 
-/// How many versions of a key lie between two from which old ones are reached in few hops.
+/// The interval, in versions of a key, between milestones: the versions whose skip pointers reach far back.
 const MILESTONE: u32 = 8;
 
-/// How many records stand in one row. A row is what is copied when a record is written while somebody looks at the
-/// store, and one place in the map: more would make the one dearer, fewer the other.
+/// The number of records in a row. A write copies the last row if a view shares it, and each row takes one entry in the
+/// map. So longer rows make writes slower, and shorter ones make the map larger.
 const ROW: usize = 32;
 
-/// Records that were written one after the other, in order, without those that were swept.
+/// Consecutive records in write order, minus those that were swept.
 type Row = Vec<Record>;
 
 /// All stored records, with their total digest and size.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    /// By the place of the first record that each row had. No row is empty.
+    /// The full rows, keyed by the position of the first record that each had. No row is empty.
     rows: OrdMap<Position, Arc<Row>>,
-    /// The last row, with the place of the first record that it had: it is written to without a search. Empty only if
-    /// nothing was written after the rows before it, or that was swept.
+    /// The row that new records are appended to, with its key. It is kept outside the map so that a write needs no
+    /// search. Unlike the others, it may be empty.
     last: (Position, Arc<Row>),
     len: usize,
     digest: Digest,
     logical_bytes: i64,
-    /// How much less than that the records take, because they are compressed.
+    /// The bytes that compression saves, relative to `logical_bytes`.
     saved_bytes: u64,
     pub(crate) bases: Bases,
     /// The compressor has examined the records before this position, and their form is final. The others are plain.
@@ -191,7 +191,7 @@ impl History {
             Bound::Unbounded => (Position::default(), true),
         };
         let stands_before = |record: &Record| record.at() < first || (record.at() == first && !is_wanted);
-        // Most of the time somebody asks for what is new, which stands in the last row.
+        // Most callers read recent records, which are in the last row.
         let is_last = first >= self.last.0;
         let before = if is_last { None } else { self.rows.get_prev(&first) };
         let row: &[Record] = if is_last { &self.last.1 } else { before.map_or(&[], |(_, row)| row) };
@@ -256,7 +256,8 @@ fn saved_bytes(record: &Record) -> u64 {
 
 /// Returns the index in `row` of the record at position `at`.
 fn index_in_row(row: &[Record], at: Position) -> Option<usize> {
-    // Most rows have one record for each revision, or only one revision, and no gaps.
+    // Most rows have no gaps, and either one record per revision or a single revision. Try the index that this implies
+    // before searching.
     let first = row.first()?.at();
     let distance = match at.revision - first.revision {
         0 => i64::from(at.sub) - i64::from(first.sub),

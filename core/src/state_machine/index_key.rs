@@ -5,8 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-/// Keys up to this length stand in the index itself; that is as much as takes no more room than the place of a longer
-/// one.
+/// Keys up to this length are stored inline. It is the most that fits without making [`IndexKey`] larger.
 const SHORT_BYTES_MAX: usize = 23;
 
 /// A key in an index. A lookup compares about twenty keys, so short ones are stored inline for cache locality.
@@ -17,7 +16,6 @@ pub(super) enum IndexKey {
 }
 
 impl IndexKey {
-    /// The bytes of the key.
     #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
@@ -38,7 +36,7 @@ impl IndexKey {
 }
 
 impl From<&[u8]> for IndexKey {
-    /// The index has its own copy of a long key: a slice of a record would keep the value with it.
+    /// Copies a long key, because a slice of its record would keep the value alive, too.
     fn from(key: &[u8]) -> IndexKey {
         IndexKey::short(key).unwrap_or_else(|| IndexKey::Long(Bytes::copy_from_slice(key)))
     }
@@ -69,11 +67,11 @@ impl Ord for IndexKey {
     #[inline]
     fn cmp(&self, other: &IndexKey) -> Ordering {
         match (self, other) {
-            // Behind a short key there are zeros, so that one that is the beginning of the other comes first by them,
-            // or by its length if the other goes on with zeros, too.
+            // Inline keys are padded with zeros, so a prefix sorts first. The length breaks the tie if the longer key
+            // continues with zeros.
             (IndexKey::Short { len: ours, bytes: our }, IndexKey::Short { len: theirs, bytes: their }) => {
                 let (our, their) = (words(our), words(their));
-                // Most keys that meet differ there.
+                // Most keys differ in their first eight bytes.
                 if our[0] != their[0] {
                     return our[0].cmp(&their[0]);
                 }

@@ -98,7 +98,7 @@ impl Leases {
         if to != 0 {
             let id = LeaseId(to);
             let lease = self.leases.get_mut(&id).expect("a key is attached to a lease that exists: checked before");
-            // In memory of its own: the key comes in the entry, which stands in a block of the log.
+            // Copy the key, so that it does not pin the buffer of the log entry.
             if lease.keys.insert(Bytes::copy_from_slice(key)).is_none() {
                 self.contents = self.contents.with(attachment_digest(id, key));
             }

@@ -14,7 +14,7 @@ use crate::types::NodeId;
 pub(crate) struct Members {
     members: OrdMap<NodeId, pb::Member>,
     removed: OrdSet<NodeId>,
-    /// The numbers of their data directories, as far as they have told.
+    /// The data directory ID of each member that has published one.
     directories: OrdMap<NodeId, u64>,
     contents: Digest,
 }
@@ -64,7 +64,7 @@ impl Members {
             MemberAction::Remove => {
                 let voters = || self.members.values().filter(|member| !member.is_learner);
                 if self.members.contains_key(&id) && voters().all(|voter| voter.id == id.0) {
-                    // Nobody would be left who could decide anything.
+                    // The last voter cannot be removed: nothing could be committed afterwards.
                     return Err(Status::NotEnoughStarted);
                 }
                 let member = self.members.remove(&id).ok_or(Status::MemberNotFound)?;

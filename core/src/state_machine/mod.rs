@@ -111,7 +111,7 @@ pub enum LeaseChange {
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct StateMachine {
-    /// Written in place while nobody else holds it, else copied where it is written.
+    /// Copy-on-write: an entry updates it in place unless a reader holds a clone.
     view: StoreView,
     digest: Digest,
     /// The next entry, while it is applied in slices.

@@ -22,7 +22,7 @@ pub(super) const SWEEP_RECORDS_PER_ENTRY: u32 = 16;
 /// The maximum number of records that one entry may sweep (physically remove after a compaction).
 pub const SWEEP_RECORDS_MAX: u32 = 10_000;
 
-/// What [`Mvcc::compacted`] is before the first compaction, as in etcd: it lets a transaction read at −1.
+/// The value of [`Mvcc::compacted`] before the first compaction, as in etcd. It lets a transaction read at −1.
 const NEVER_COMPACTED: Revision = -1;
 
 /// The revision at which to read.
@@ -45,15 +45,15 @@ impl ReadAt {
 pub(crate) struct Mvcc {
     pub(super) index: Index,
     pub(crate) history: History,
-    /// Its own field, never inferred from records: the newest ones may be compacted away
-    /// (`scenarios/bugs/compaction-rev-regress`).
+    /// The current revision. It is stored and never inferred from the records, because compaction may remove the newest
+    /// ones (`scenarios/bugs/compaction-rev-regress`).
     revision: Revision,
     /// How many records the transaction in progress has written.
     written: u32,
     compacted: Revision,
-    /// The sweep has passed everything before this.
+    /// The first position that the sweep has not examined.
     sweep_next: Position,
-    /// What the live records take by the replicated measure.
+    /// The logical size of the current versions of all keys.
     live_bytes: i64,
     /// The total length of the keys that currently exist.
     live_key_bytes: u64,
@@ -179,7 +179,7 @@ impl Mvcc {
         if revision > self.revision {
             return Err(Status::FutureRevision);
         }
-        // What the last compaction kept because it stood exactly at its revision is now to be looked at again.
+        // The previous compaction kept the records exactly at its revision, so the sweep must examine those again.
         self.sweep_next = self.sweep_next.min(Position::first_of(self.compacted.max(0)));
         self.compacted = revision;
         Ok(())
@@ -189,7 +189,7 @@ impl Mvcc {
     /// unreachable for readers and watchers.
     #[inline]
     pub(crate) fn sweep(&mut self, records: u32) {
-        // Every entry asks, and most of the time there is nothing to do.
+        // This runs for every entry, and usually there is nothing to sweep.
         if self.is_sweeping() {
             let (before, bytes_before) = (self.history.len(), self.history.stored_bytes());
             self.sweep_some(records);

@@ -3,7 +3,7 @@
 use super::record::{Lineage, Position};
 use crate::types::Revision;
 
-/// More than the packed numbers ever take, with a head before them, in bytes.
+/// An upper bound on the size of a record's header and packed metadata, in bytes.
 const BYTES_MAX: usize = 88;
 
 /// A record's metadata: everything except its key, value and revision.
@@ -78,8 +78,8 @@ pub(super) fn unpack(packed: &[u8], revision: Revision) -> Numbers {
     Numbers { lineage: Lineage { depth, previous, jump }, ..visible }
 }
 
-// These are inlined, so that what nobody asks for is not put together; and a slice whose address is given away would be
-// read from memory and written back there at each number.
+// The decoders below are inlined, so that the compiler drops the fields that a caller does not use, and keeps the slice
+// in registers.
 
 /// Decodes the metadata except for the lineage, and also returns the remaining bytes, which encode the lineage.
 #[inline(always)]
@@ -102,7 +102,7 @@ fn back(distance: u64, revision: Revision) -> Revision {
 
 #[inline(always)]
 fn next(packed: &mut &[u8]) -> u64 {
-    // Most numbers are one byte, or two.
+    // Fast path for varints of one or two bytes.
     let (number, rest) = match packed {
         [only, rest @ ..] if *only < 0x80 => (u64::from(*only), rest),
         [first, second, rest @ ..] if *second < 0x80 => (u64::from(first & 0x7f) | u64::from(*second) << 7, rest),

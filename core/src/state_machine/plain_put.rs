@@ -8,12 +8,12 @@ use crate::fields::{BYTES, Head, Tag, bytes_if_next, delimited, key, number_if_n
 use crate::proto::etcdserverpb as pb;
 use crate::types::NodeId;
 
-/// Where an entry has who proposed it, its put, and the header with its id.
+/// The field numbers of an entry's proposer, put and request header.
 const PROPOSER_TAG: Tag = 1;
 const PUT_TAG: Tag = 4;
 const HEADER_TAG: Tag = 100;
 
-/// Whether a request is a put and nothing else.
+/// Returns whether a request contains a put and nothing else.
 fn is_plain(request: &pb::InternalRaftRequest) -> bool {
     let pb::InternalRaftRequest {
         header: _,
@@ -73,7 +73,7 @@ pub(super) fn encode(request: &pb::InternalRaftRequest) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// How long a field of these bytes is.
+/// Returns the encoded size of a length-delimited field with these bytes.
 fn field_bytes(bytes: &[u8]) -> usize {
     if bytes.is_empty() { 0 } else { 1 + encoded_len_varint(bytes.len() as u64) + bytes.len() }
 }
@@ -86,7 +86,7 @@ pub(super) fn decode(mut rest: &[u8]) -> Option<PlainPut<'_>> {
     let put = put(bytes_if_next(PUT_TAG, &mut rest).ok()??)?;
     let (mut request_id, mut user, mut auth_revision) = (0, "", 0);
     if !rest.is_empty() {
-        // A tag beyond 15, with a key of two bytes.
+        // The header's field number is above 15, so its key has two bytes and needs the general reader.
         let (HEADER_TAG, BYTES) = key(&mut rest).ok()? else { return None };
         (request_id, user, auth_revision) = header(delimited(&mut rest).ok()?)?;
     }
@@ -157,7 +157,7 @@ mod tests {
         )
     }
 
-    /// The put that a request is, if it is nothing else.
+    /// Returns the put of a request that contains nothing else.
     fn plain(request: &pb::InternalRaftRequest) -> Option<PlainPut<'_>> {
         let put = request.put.as_ref().filter(|_| is_plain(request)).map(Put::from)?;
         let header = request.header.as_ref();

@@ -125,7 +125,7 @@ pub(crate) fn cost(mvcc: &Mvcc, request: &pb::RangeRequest, keys_max: usize) -> 
     Ok(count_cost + cost + 1)
 }
 
-/// Returns how many keys it counts as to read the values of `keys`, or some number above `keys_max`.
+/// Returns the cost, in keys, of reading the values of `keys`, or some number above `keys_max`.
 pub(crate) fn value_cost(mvcc: &Mvcc, keys: &KeyRange, at: ReadAt, keys_max: usize) -> usize {
     let mut cost = 0;
     mvcc.visit(keys, at, |record| {
@@ -190,8 +190,8 @@ fn collect<'a>(
     (records, (!has_stopped).then_some(visited))
 }
 
-/// Whether the keys beyond the limit cannot change the result. A sort has to see all; but without an order and without
-/// filters the limit comes before the sort, as in etcd.
+/// Returns whether the scan may stop at the limit. A sort by anything but the key must see all keys, except that etcd
+/// applies the limit before the sort if there is neither a sort order nor a filter.
 fn stops_at_limit(request: &pb::RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key || is_key_order(request) && !has_filters(request)
 }

@@ -103,7 +103,7 @@ pub struct Record(Form);
 
 #[derive(Clone, Debug)]
 enum Form {
-    /// The head, the packed numbers, the key and the value.
+    /// The header, the packed metadata, the key and the value, in one allocation.
     Plain(Arc<[u8]>),
     Compressed(Arc<Compressed>),
 }
@@ -129,13 +129,13 @@ pub(crate) struct Frame<'a> {
     pub base: Option<&'a Record>,
 }
 
-/// What a record counts for in addition to its key and value.
+/// The fixed overhead in a record's logical size, on top of its key and value.
 const FLAT_BYTES: usize = 64;
 
-/// A record begins with its revision, with where its value begins, in four bytes, and where its key does, in one.
+/// The size of a record's header: its revision (8 bytes), the offset of its value (4) and the offset of its key (1).
 const HEAD_BYTES: usize = 8 + 4 + 1;
 
-/// A record that is no longer than this is put together beside the heap.
+/// A record of up to this size is assembled on the stack, and then copied into its allocation.
 const SHORT_BYTES_MAX: usize = 512;
 
 impl Frame<'_> {
@@ -364,7 +364,7 @@ impl Record {
     #[inline]
     fn to_stored_key_value(&self) -> mvccpb::KeyValue {
         let Numbers { create_revision, version, lease, .. } = self.visible_numbers();
-        // They keep the record, so that a long value is not copied.
+        // The key and value share the record's allocation, so that a long value is not copied.
         let data = Bytes::from_owner(self.data().clone());
         mvccpb::KeyValue {
             key: data.slice(self.key_start()..self.value_start()),

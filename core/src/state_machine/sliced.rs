@@ -132,7 +132,7 @@ impl SlicedEntry {
         }
     }
 
-    /// Executes the start of a write, and queues the rest again.
+    /// Executes as much of a write as the slice allows, and queues the rest again.
     fn write(&mut self, write: Write, keys_max: u64, cost_keys: &mut u64) {
         let store = &mut self.store;
         match write {
@@ -192,7 +192,7 @@ impl SlicedEntry {
 fn compare_next(store: &Store, compares: &mut Vec<pb::Compare>, keys_max: u64, slice: &mut Slice) -> bool {
     let Some(first) = compares.first_mut() else { return true };
     let range = KeyRange::new(&first.key, &first.range_end);
-    // Both parts of a split range have a key, so the rule for a range without keys applies to neither.
+    // Each part of a split range contains a key, so the special rule for comparing an empty range applies to neither.
     let part = match split(store, &range, |record| txn::scan_cost(first, record), keys_max, &mut slice.cost_keys) {
         Some(rest) => {
             pb::Compare { key: std::mem::replace(&mut first.key, rest.clone()), range_end: rest, ..first.clone() }

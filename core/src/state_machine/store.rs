@@ -69,8 +69,8 @@ impl Store {
 
     /// Completes the entry at `index`, after its command was executed.
     pub(super) fn end_entry(&mut self, index: LogIndex) {
-        // Every entry, whatever its kind and outcome, counts as applied and drives the sweep. Where some kinds do not
-        // (the bug entry-kind-skips-applied-index), they are applied again after a restart.
+        // Every entry advances the applied index and the sweep, whatever its kind and outcome. Otherwise it would be
+        // applied again after a restart (the planted bug entry-kind-skips-applied-index).
         self.applied = index;
         self.mvcc.sweep(SWEEP_RECORDS_PER_ENTRY);
     }
@@ -283,7 +283,7 @@ impl Store {
         bytes[12..20].copy_from_slice(&self.applied.0.to_le_bytes());
         bytes[20..28].copy_from_slice(&self.settled.version.to_le_bytes());
         bytes[28..36].copy_from_slice(&self.settled.founding.to_le_bytes());
-        // Members of the first version have no more than that, and the same digest.
+        // At cluster version 1, hash only the fields that such members have, so that the digests match.
         Digest::of(if self.settled.version == 1 { &bytes[..20] } else { &bytes })
     }
 }

@@ -19,13 +19,15 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::types::LeaseId;
 
-/// Which branch each transaction takes, this one first, nested ones in the order of the branches taken.
+/// The branch that each transaction takes (`true` for success): the outermost first, then the nested ones in execution
+/// order.
 pub(super) type Path = Vec<bool>;
 
 /// Comparing this many bytes takes about as long as visiting a key.
 pub(crate) const SCAN_BYTES_PER_KEY: u64 = 1024;
 
-/// Returns how many keys it counts as when a compare visits `record`. The index compares keys as it scans them.
+/// Returns the cost, in keys, of a compare's visit to `record`. It includes the key's length, because the index
+/// compares keys as it scans them.
 pub(super) fn scan_cost(compare: &pb::Compare, record: &Record) -> u64 {
     let value_bytes =
         if orders_values(compare) { record.value_len() } else { record.value_len().min(value_operand(compare).len()) };
@@ -177,7 +179,7 @@ pub(crate) fn check_put(store: &Store, put: &Put<'_>) -> Result<(), Status> {
     if exists { Ok(()) } else { Err(Status::KeyNotFound) }
 }
 
-/// What runs the operations of a transaction.
+/// Executes the operations of a transaction, on a mutable or a read-only store.
 trait Executor {
     fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse;
     fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse;

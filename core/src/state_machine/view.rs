@@ -108,7 +108,7 @@ impl StoreView {
     /// `next`.
     pub fn records_between(&self, first: Revision, last: Revision) -> Vec<&Record> {
         let revisions = (last.min(self.revision()) - first.max(self.compacted())).saturating_add(1);
-        // Most revisions have one.
+        // Most revisions have exactly one record.
         let mut records = Vec::with_capacity(usize::try_from(revisions).unwrap_or(0));
         self.store.mvcc.events(first, last).for_each(|record| records.push(record));
         records
@@ -117,7 +117,7 @@ impl StoreView {
     /// Returns false if `other` provably has a different history. A later state of the same history must contain this
     /// state's last revision, unless it has compacted it.
     pub(crate) fn may_lead_to(&self, other: &StoreView) -> bool {
-        /// A deletion can write millions of records in one revision.
+        /// Limits the comparison, because a deletion can write millions of records in one revision.
         const COMPARED_RECORDS_MAX: usize = 4096;
         let revision = self.revision();
         if other.applied() < self.applied() || revision <= other.compacted() {

@@ -29,24 +29,24 @@ pub(crate) struct EtcdsLog {
     pub(crate) owner: Option<(NodeId, ClusterId)>,
 }
 
-/// The log as far as it is read.
+/// The state of a pass over etcd's WAL.
 #[derive(Default)]
 struct Reader {
     /// The member and cluster IDs.
     owner: Option<(NodeId, ClusterId)>,
     /// The term of the last hard state.
     term: Term,
-    /// The last entry that the database has, and its term, 0 if that is not known.
+    /// The index and term of the last entry applied to the database. The term is 0 if it is unknown.
     after: (LogIndex, Term),
-    /// The running checksum, once a segment has said with which one it begins.
+    /// The running checksum, once the first segment's CRC record has initialized it.
     crc: Option<u32>,
     entries: Vec<Entry>,
     commit: LogIndex,
-    /// The last entry of the log, whether it is kept or not.
+    /// The index of the last entry in the WAL, even if it is not in `entries`.
     last: LogIndex,
-    /// The newest snapshot that it goes on from.
+    /// The index of the newest snapshot record.
     snapshot: LogIndex,
-    /// Of which term the last entry of the database is here.
+    /// The term that the WAL has for the database's last applied entry.
     term_here: Option<Term>,
 }
 
@@ -60,7 +60,8 @@ pub(crate) fn read_etcds_log(
     read: ReadFile<'_>,
 ) -> Result<EtcdsLog, HaltReason> {
     let segments = segments_of(listing);
-    // The segment in which that entry stands, to see whether it is the same. It may be gone, if all of it was applied.
+    // Start at the segment with the last applied entry, to compare its term. If etcd has purged that segment, start at
+    // the next entry.
     let begins_by = |last: LogIndex| segments.iter().rposition(|(name, _)| name.index <= last);
     let Some(first) = begins_by(after.0).or_else(|| begins_by(after.0.next())) else {
         let what = match segments.first() {
@@ -122,7 +123,8 @@ impl Reader {
                     "record checksum mismatch"
                 }
             };
-            // A file that etcd once cut has no zeros behind its records, so that a torn one may end with it.
+            // etcd truncates a segment when it repairs it, so a torn record may run past the end of the file instead of
+            // into zeros.
             let is_torn = is_last && detect_corruption(rest, at as u64, u64::MAX).is_none();
             return if is_torn { Ok(()) } else { Err(damaged(file, at as u64, what)) };
         }
@@ -179,7 +181,7 @@ impl Reader {
         }
         let next = LogIndex(after.0 + 1 + self.entries.len() as u64);
         if entry.index > next && self.snapshot >= next && entry.index > self.snapshot {
-            // It goes on from a snapshot that the database does not have, which is told in the end.
+            // The WAL continues from a snapshot that the database lacks. The caller reports that once all is read.
             self.entries.clear();
             self.commit = self.commit.max(self.snapshot);
             return Ok(());

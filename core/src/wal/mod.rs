@@ -110,13 +110,13 @@ pub const MARKS_FILE: &str = "member/wal/durable.marks";
 /// The marker of a member that may have been wiped, which the node keeps beside its WAL.
 pub(crate) const ABSTENTION_FILE: &str = "member/wal/abstains";
 
-/// How the links to [`MARKS_FILE`] begin. With what follows, they sort before all segments.
+/// The prefix of the hard links to [`MARKS_FILE`]. Their names sort before all segments.
 const LINK_PREFIX: &str = "member/wal/0000000000000000-0000000000000000.";
 
 /// The sector size assumed when detecting torn writes (contract, section 7).
 const SECTOR_BYTES: u64 = 512;
 
-/// No index, sequence number or offset that is read may be larger, so that counting on cannot overflow.
+/// The largest valid index, sequence number or offset on disk, so that incrementing one cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX as u64;
 
 /// The WAL's settings.
@@ -166,9 +166,11 @@ impl WalConfig {
         WalConfig { keyring: keyring.clone(), ..WalConfig::of(config) }
     }
 
-    /// How many bytes at the end of the log may be written and not yet durable: what may be in flight, and one record.
+    /// Returns how many bytes at the end of the log can be written but not yet durable: the writes in flight, plus one
+    /// record.
     ///
-    /// A damaged record with intact ones further behind it than this was durable once: no crash explains it.
+    /// If intact records follow a damaged one at a greater distance, the damaged one was durable, so it is corrupt and
+    /// not torn.
     fn in_flight_bytes_max(&self) -> u64 {
         self.writes_in_flight_max as u64 * self.write_bytes_max as u64 + self.record_bytes_max
     }

@@ -14,7 +14,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::NUMBER_MAX;
 use super::record::{RecordKind, framed_bytes_max, put_record};
 
-/// Three keys and varints, and the key and length of the data.
+/// The maximum encoded size of an entry before its data: three varint fields, and the data's key and length.
 const ENTRY_HEAD_BYTES_MAX: usize = 2 + 11 + 11 + 1 + 10;
 
 /// A value to be written to the WAL.
@@ -87,7 +87,7 @@ pub(super) fn header_bytes_max() -> u64 {
 
 fn put_message(out: &mut Vec<u8>, running_crc: &mut u32, kind: RecordKind, message: &impl Message) {
     put_record(out, running_crc, kind, message.encoded_len(), |out| {
-        // Growing a buffer in memory cannot fail, and that is the only error of `encode`.
+        // `encode` fails only if the buffer is too small, and a `Vec` grows.
         message.encode(out).unwrap_or_else(|_| unreachable!("a vector grows"));
     });
 }
@@ -132,7 +132,7 @@ pub(super) fn decode<M: Message + Default>(data: Bytes) -> Option<M> {
     (message.encoded_len() == data_bytes).then_some(message)
 }
 
-/// An index that can be counted on from without overflow.
+/// Converts a number from disk to an index, unless it is so large that incrementing it could overflow.
 fn log_index(number: u64) -> Option<LogIndex> {
     (number <= NUMBER_MAX).then_some(LogIndex(number))
 }

@@ -16,7 +16,8 @@ use crate::fields::Head;
 /// The size of the length field before each record.
 pub(super) const FRAME_BYTES: u64 = 8;
 
-/// Type and checksum with their field keys, the key of the data, and the longest varint for its length.
+/// The maximum encoded size of a record before its data: the type field, the checksum field, and the data's key and
+/// length.
 const FIELDS_BYTES_MAX: usize = 2 + 6 + 1 + 10;
 
 /// The type of a record, with etcd's numbers.
@@ -65,8 +66,9 @@ pub(super) fn put_record(
     put_data: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = out.len();
-    // The data is written first, and checksummed in one piece: for as much as an entry has, most of what a checksum
-    // costs is the call. What comes before it is as long as with a checksum of five bytes, as nearly all of them are.
+    // Write the data first and checksum it in one call, because for a typical entry the call overhead dominates.
+    // Reserve space for the preceding fields on the assumption that the checksum's varint has five bytes, as nearly all
+    // do.
     let expected_bytes = 2 + 6 + if data_bytes > 0 { 1 + encoded_len_varint(data_bytes as u64) } else { 0 };
     let data_start = start + FRAME_BYTES as usize + expected_bytes;
     out.extend_from_slice(&[0; FRAME_BYTES as usize + FIELDS_BYTES_MAX]);
@@ -94,7 +96,7 @@ pub(super) fn put_record(
     out.extend_from_slice(&[0; 7][..record_bytes.wrapping_neg() % 8]);
 }
 
-/// The length field of a record of this many bytes.
+/// Returns the length field for a record of this size. As in etcd, its top byte encodes the padding.
 fn length_field(record_bytes: u64) -> u64 {
     match record_bytes.wrapping_neg() % 8 {
         0 => record_bytes,
@@ -113,13 +115,13 @@ pub(super) enum Frame {
     Broken(&'static str),
     /// A well-formed record whose checksum is not yet compared.
     Record {
-        /// What it is.
+        /// The record's type.
         kind: RecordKind,
-        /// The running checksum that it claims.
+        /// The running checksum that is stored in the record.
         crc: u32,
-        /// Where its data lies, counted from the start of the frame.
+        /// The range of its data, relative to the start of the frame.
         data: std::ops::Range<usize>,
-        /// How long the frame is.
+        /// The size of the frame, with length field and padding.
         frame_bytes: usize,
     },
 }
@@ -141,7 +143,7 @@ pub(super) fn parse_frame(bytes: &[u8]) -> Frame {
     if (rest.len() as u64) < padded_bytes {
         return Frame::Needs(FRAME_BYTES + padded_bytes);
     }
-    // Both fit, as they are no longer than a slice.
+    // The casts are lossless: both numbers are at most the length of `rest`.
     let (record_bytes, padded_bytes) = (record_bytes as usize, padded_bytes as usize);
     if rest[record_bytes..padded_bytes].iter().any(|&byte| byte != 0) {
         return Frame::Broken("non-zero record padding");
@@ -154,12 +156,12 @@ pub(super) fn parse_frame(bytes: &[u8]) -> Frame {
     Frame::Record { kind, crc, data: start..end, frame_bytes: FRAME_BYTES as usize + padded_bytes }
 }
 
-/// Why bytes are no record, or do not show one.
+/// The reason why a record's fields cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unread {
-    /// They end before it is known.
+    /// The input ends within the fields.
     CutOff,
-    /// They are not what we would have written.
+    /// The bytes are not a canonical encoding.
     Malformed,
 }
 
@@ -182,9 +184,9 @@ fn parse_fields(head: &[u8], record_bytes: usize) -> Result<(RecordKind, u32, st
 /// Decides whether the invalid record at `offset` of a segment is torn or corrupt. Returns `None` if a crash can
 /// explain it, and otherwise a description of the corruption.
 ///
-/// `tail` holds the bytes from `offset` on; the rest of the file, `room_bytes` from `offset`, is zeros. A crash keeps
-/// or loses whole sectors, and the space was zeroed beforehand. So in a torn record, at least one sector's share is all
-/// zeros and the others are as written.
+/// `tail` holds the bytes from `offset` on; the rest of the file, which ends `available_bytes` after `offset`, is
+/// zeros. A crash keeps or loses whole sectors, and the space was zeroed beforehand. So in a torn record, at least one
+/// sector's share is all zeros and the others are as written.
 pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Option<&'static str> {
     let is_zero = |bytes: &[u8]| bytes.iter().all(|&byte| byte == 0);
     let first_piece_bytes = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
@@ -193,7 +195,8 @@ pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Op
     field[..known_bytes].copy_from_slice(&tail[..known_bytes]);
     let field = u64::from_le_bytes(field);
     if field == 0 {
-        // The shortest record takes sixteen bytes: those that its length shares a sector with are lost with it.
+        // A record has at least 16 bytes. If a crash lost the sector with its length, those of them in that sector are
+        // zero, too.
         let lost = &tail[..tail.len().min(first_piece_bytes).min(16)];
         return (!is_zero(lost)).then_some("record has data but a zero length field");
     }
@@ -205,7 +208,7 @@ pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Op
     if frame_bytes > room_bytes {
         return Some("record extends past the end of the file");
     }
-    // It fits into a file that was read, so into memory.
+    // The casts are lossless: the frame fits into a file that was read.
     let (frame_bytes, record_bytes) = (frame_bytes as usize, record_bytes as usize);
     let frame = &tail[..frame_bytes.min(tail.len())];
     let lost_piece = (first_piece_bytes..frame_bytes)
@@ -213,7 +216,8 @@ pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Op
         .find(|&at| is_zero(&frame[at.min(frame.len())..(at + SECTOR_BYTES as usize).min(frame.len())]));
     let Some(lost_at) = lost_piece else { return Some("checksum mismatch in a fully written record") };
     let record = frame.get(FRAME_BYTES as usize..).unwrap_or_default();
-    // What is before the lost piece is all known, also the zeros behind the last byte of the tail.
+    // The bytes before the lost sector are as written, including zeros beyond `tail`, so they must be a valid start of
+    // a record.
     let mut head = [0; FIELDS_BYTES_MAX];
     let head = &mut head[..FIELDS_BYTES_MAX.min(lost_at - FRAME_BYTES as usize)];
     head.iter_mut().zip(record).for_each(|(known, byte)| *known = *byte);
@@ -239,12 +243,12 @@ fn take_byte(bytes: &[u8], at: &mut usize) -> Result<u8, Unread> {
     Ok(byte)
 }
 
-/// Takes the key of a field, which has to be this one.
+/// Consumes a field key, which must be `key`.
 fn take_key(bytes: &[u8], at: &mut usize, key: u8) -> Result<(), Unread> {
     if take_byte(bytes, at)? == key { Ok(()) } else { Err(Unread::Malformed) }
 }
 
-/// Takes a varint in its shortest form.
+/// Consumes a varint, which must be in its shortest encoding.
 fn take_varint(bytes: &[u8], at: &mut usize) -> Result<u64, Unread> {
     let start = *at;
     let mut value = 0_u64;

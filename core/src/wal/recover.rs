@@ -54,7 +54,7 @@ pub struct Recovery {
     gap: Option<HaltReason>,
     log: LogBuilder,
     stage: RecoveryStage,
-    /// The read that was asked for and not yet answered.
+    /// The byte range of the outstanding read.
     asked: Option<Range<u64>>,
     read_bytes: u64,
     total_bytes: u64,
@@ -64,11 +64,11 @@ pub struct Recovery {
 enum RecoveryStage {
     /// The watermark file is being read.
     Watermarks,
-    /// The link to these watermarks is being read.
+    /// The watermark file is being read again through its hard link, to detect a copy of a running member.
     Link(WatermarksRead),
-    /// This one of the segments is read.
+    /// The segment at this index of `segments` is being read.
     Segment(usize, Box<SegmentReader>),
-    /// Nothing is left to read; if no crash can have left the end as it is, why.
+    /// Everything is read. Holds the tail, and a description of its corruption if a crash cannot explain it.
     Done(TailStart, Option<&'static str>),
 }
 
@@ -279,7 +279,8 @@ impl Recovery {
         let Some(watermarks) = read_watermarks(bytes) else {
             return Err(damaged(&watermark_file(), 0, "both durability watermark slots are corrupt"));
         };
-        // Before any segment is read: damage may hide its key record, and must not start a repair with a wrong key.
+        // Check the key before reading any segment. Corruption may hide a segment's key record, and a repair must not
+        // start with the wrong key.
         if let Some(Err(error)) = watermarks.newest.key.map(|key| self.config.keyring.get(key)) {
             return Err(HaltReason::Encryption { file: WAL_DIR.into(), offset: 0, error });
         }
@@ -350,13 +351,14 @@ impl Recovery {
     fn take_tail(&mut self, tail: TailStart, rot: Option<&'static str>) -> Result<(), HaltReason> {
         if self.watermarks.is_none() {
             self.check_unfinished(&tail)?;
-            // Its creation was not completed, so it counts as not begun.
+            // Without a watermark file, the WAL's creation never completed. Discard it and start over.
             self.leftovers.extend(self.segments.drain(..).map(|(name, _)| name.file()));
             self.log = LogBuilder::default();
         }
-        // Of a log that was never served from nothing can be lost.
+        // No node has served from such a WAL, so its corruption cannot have lost anything.
         let rot = rot.filter(|_| self.watermarks.is_some());
-        // No crash tears a slot, and the lost one may have proved that a seemingly torn record was durable.
+        // A crash cannot tear a watermark slot, so an invalid one is corrupt. It may have proved that this seemingly
+        // torn record was durable.
         let invalid = rot.or((!tail.torn.is_empty()).then_some("the last record is incomplete"));
         if let (Some(rot), Some(WatermarksRead { is_one_lost: true, .. })) = (invalid, self.watermarks) {
             let what = format!("{rot}, and one of the two slots of {} is corrupt", watermark_file());
@@ -413,7 +415,7 @@ impl Recovery {
         let start = WriterStart {
             boot: watermarks.next_boot,
             leftovers: self.leftovers,
-            // While the member may lack something, what they hold may be all that there is.
+            // During a repair, keep the released segments: they may hold the only copy of the lost entries.
             released: if lost_until.is_none() { self.released } else { Vec::new() },
             segments,
             first_segment: FIRST_SEGMENT,

@@ -12,7 +12,7 @@ use super::{NUMBER_MAX, WAL_DIR};
 /// The name of a segment: its sequence number and the first entry index that it may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentName {
-    /// Counted up by one from 0.
+    /// The sequence number, which counts up from 0.
     pub(super) seq: u64,
     /// The log's last index plus one when the segment was started; 0 for the very first segment. Every live entry from
     /// this index on is in this segment or a later one. It can be lower than the previous segment's if entries were

@@ -23,11 +23,11 @@ use super::{LINK_PREFIX, MARKS_FILE, NUMBER_MAX};
 
 /// The offset of the second slot. It is on its own page, so that a torn write cannot affect both slots.
 const SLOT_STRIDE_BYTES: u64 = 4096;
-/// How long the file is.
+/// The size of the watermark file.
 pub(super) const WATERMARK_FILE_BYTES: u64 = 2 * SLOT_STRIDE_BYTES;
-/// Twelve numbers.
+/// The size of a slot: twelve `u64`s.
 const SLOT_BYTES: usize = 12 * 8;
-/// Three numbers and their checksum.
+/// The size of an encoded [`Membership`]: three `u64`s and their checksum.
 const MEMBERSHIP_BYTES: usize = 4 * 8;
 /// "detcdwal", the first number of a slot, little endian.
 const MAGIC: u64 = u64::from_le_bytes(*b"detcdwal");
@@ -167,7 +167,7 @@ impl Watermark {
         }
         let (numbers, _) = numbers.as_chunks::<8>();
         let number = |at: usize| u64::from_le_bytes(numbers[at]);
-        // Larger numbers are none of ours, and counting on from them could overflow.
+        // No writer produces larger numbers, and incrementing them could overflow.
         let is_ours =
             [MAGIC, MAGIC_FENCED, MAGIC_ENCRYPTED].contains(&number(0)) && (1..11).all(|at| number(at) <= NUMBER_MAX);
         let key = if number(0) == MAGIC_ENCRYPTED { Some(decode_key(slot)?) } else { None };
@@ -216,8 +216,8 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     let newest = watermarks.into_iter().flatten().max_by_key(|watermark| watermark.sequence)?;
     let membership = slots.into_iter().filter_map(Membership::decode).max_by_key(|membership| membership.index);
     let newest = Watermark { membership, ..newest };
-    // A slot that is neither whole nor unwritten may have counted one boot more.
-    // Only the file's first watermark, which covers no entry, can be alone in it.
+    // A corrupt slot may have held a newer watermark with the next boot number, so skip that number. A zeroed slot is
+    // legitimate only beside the file's first watermark, which covers no entry.
     let may_be_first = newest.durable.last_index == LogIndex(0);
     let is_unwritten = |slot: &[u8]| may_be_first && slot.iter().take(SLOT_BYTES).all(|&byte| byte == 0);
     let lost = slots.iter().zip(&watermarks).any(|(slot, watermark)| watermark.is_none() && !is_unwritten(slot));

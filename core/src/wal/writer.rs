@@ -67,7 +67,7 @@ pub struct Writer {
     ops: BTreeMap<DiskOp, Op>,
     stage: Stage,
     stopping: bool,
-    /// What nobody waits for is written, too.
+    /// Whether the next flush also writes records that need no fsync, such as a changed commit index.
     rest_is_due: bool,
 
     pending: VecDeque<Pending>,
@@ -75,28 +75,28 @@ pub struct Writer {
     last_id: WriteId,
     issued_id: WriteId,
     durable_id: WriteId,
-    /// What opening itself wrote.
+    /// The last write that opening the WAL queued. The WAL is open when it is durable.
     open_id: WriteId,
     writes: VecDeque<Write>,
-    /// What was written since the last sync was issued, in bytes: what nobody waits for goes without one.
+    /// The bytes written since the last fsync was issued. Writes that nobody waits for are not followed by one.
     unsynced_bytes: u64,
-    /// The newest sync of the log that is complete.
+    /// The newest completed fsync of the log.
     synced: DiskOp,
 
     segments: Segments,
-    /// The first one of a log that is being created.
+    /// The name of the first segment, if the WAL is being created.
     first_segment: SegmentName,
     current: Current,
     next: NextSegment,
-    /// The next segment asks for no room: somebody else needs it more.
+    /// Whether the next segment's allocation is suspended, to leave the free disk space to another writer.
     yields: bool,
     watermarks: Watermarks,
     sealing: Sealing,
-    /// While it opens: what has to be zeroed in the current segment.
+    /// While opening: the range of the current segment that must be zeroed.
     torn: Range<u64>,
-    /// While it opens: the records at its end that have to be written again.
+    /// While opening: the records after the watermark, which must be written again.
     unproven: Bytes,
-    /// While it opens: files to remove.
+    /// While opening: the files to remove.
     leftovers: Vec<FileName>,
 
     /// The newest hard state that was appended, written or not.
@@ -116,14 +116,14 @@ pub struct Writer {
     denied: Vec<(FileName, u64)>,
 }
 
-/// A value that waits for a write.
+/// A record that is queued for writing.
 #[derive(Debug)]
 struct Pending {
     id: WriteId,
     payload: Payload,
-    /// How long its record is, at most.
+    /// An upper bound on its framed size.
     bytes_max: u64,
-    /// Whether it may not wait for a later write: all but a changed commit index.
+    /// Whether it must be written and fsynced promptly. Only a changed commit index may wait for a later write.
     must_sync: bool,
 }
 
@@ -131,7 +131,7 @@ struct Pending {
 #[derive(Debug)]
 struct Write {
     sync: DiskOp,
-    /// Everything up to this is durable with it.
+    /// The newest append that becomes durable with this write.
     id: WriteId,
     bytes: u64,
     end: Position,
@@ -139,7 +139,7 @@ struct Write {
     ends_with_entry: bool,
 }
 
-/// The segment that is written.
+/// The segment that records are appended to.
 #[derive(Clone, Copy, Debug, Default)]
 struct Current {
     size_bytes: u64,
@@ -147,7 +147,7 @@ struct Current {
     crc: u32,
 }
 
-/// A disk operation under way.
+/// An outstanding disk operation.
 #[derive(Debug)]
 struct Op {
     kind: OpKind,
@@ -155,17 +155,17 @@ struct Op {
     file: FileName,
 }
 
-/// Why an operation was asked for.
+/// The purpose of a disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OpKind {
-    /// One of those that the current stage of opening waits for; if it allocates, this many bytes.
+    /// An operation that the current stage of opening waits for. `allocate_bytes` is its size if it is an allocation.
     Stage {
         allocate_bytes: u64,
     },
     LogAppend,
     LogSync,
     AllocateNext,
-    /// The next segment's header is written and synced, two operations.
+    /// The write or the fsync of the next segment's header.
     NextHeader,
     NextRename,
     NextSyncDir,
@@ -364,7 +364,7 @@ impl Writer {
             .min(self.config.in_flight_bytes_max().saturating_sub(in_flight_bytes))
     }
 
-    /// Writes pending values until the next one might go beyond the limit.
+    /// Issues one write of the pending records that are sure to fit into `limit_bytes`.
     fn write(&mut self, limit_bytes: u64, disk: &mut DiskQueue) {
         self.rest_is_due = false;
         let is_waited_for = self.issued_id < self.last_id || self.stopping;
@@ -458,7 +458,7 @@ impl Writer {
             (Ok(_), kind) => self.on_done(op, kind, disk),
             (Err(DiskError::NoSpace), OpKind::AllocateNext) => self.next.deny(),
             (Err(DiskError::NoSpace), OpKind::Stage { allocate_bytes: 1.. }) => self.deny_stage(done),
-            // A released segment that stays is removed when the node is opened again.
+            // A failed removal is harmless: the next start removes the segment.
             (Err(_), OpKind::Release) => {
                 self.sealing.has_leftover = true;
                 self.on_stage_done(disk);
@@ -484,7 +484,7 @@ impl Writer {
             OpKind::NextSyncDir => self.on_next_durable(),
             OpKind::Watermark => self.on_watermark_done(disk),
             OpKind::UnsyncedWatermark => self.watermarks.on_unsynced(),
-            // The cut goes on when both of them are done.
+            // `advance_cut` continues the rotation once both the write and the fsync have completed.
             OpKind::NextHeader => {}
             OpKind::Release => self.on_stage_done(disk),
         }
@@ -569,7 +569,7 @@ impl Writer {
             self.pending.clear();
             self.pending_bytes = 0;
         }
-        // A watermark in flight is compared with the WAL only once it is durable.
+        // Wait for a watermark in flight to become durable before deciding whether a final one is needed.
         if self.is_idle() && !self.watermarks.is_writing() {
             self.watermarks.is_due |= !self.watermarks.is_current();
         }

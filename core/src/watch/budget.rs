@@ -1,6 +1,6 @@
 //! Limits how much work the watch hub does in one slice.
 
-/// How many bytes of responses are made in one slice, about.
+/// The approximate size of the responses that one slice of work produces.
 const SLICE_BYTES: usize = 256 << 10;
 
 /// The events and bytes that the current slice of work may still process.

@@ -15,7 +15,7 @@ use crate::types::{Revision, StreamId};
 
 /// A watcher follows the versions of its keys only if its range has at most this many.
 const NARROW_KEYS_MAX: usize = 64;
-/// Finding the first version of a key to send counts as this many events.
+/// The cost, in events, of finding the first version of a key to send.
 const SEEK_EVENTS: usize = 4;
 /// A watcher of a range scans the shared history as long as it wants at least one in this many events.
 const SPARSE_RATIO: usize = 8;
@@ -26,7 +26,7 @@ pub(super) struct Gathered {
     pub events: Vec<SharedEvent>,
     /// Their encoded size.
     bytes: usize,
-    /// The watcher has everything up to here, with these events.
+    /// With these events, the watcher has everything up to this revision.
     through: Revision,
 }
 
@@ -191,7 +191,7 @@ impl WatchHub {
             }
             &self.history
         };
-        // Beyond its credit a stream gets the rest of a revision, and no other.
+        // A stream may exceed its credit only to finish the current revision.
         let bytes_max = self.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(0));
         let before = gathered.events.len();
         gathered.through = window.last().clamp(from.revision, self.cursor);

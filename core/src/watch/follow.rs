@@ -9,7 +9,7 @@ use crate::mark::Mark;
 use crate::state_machine::{Position, StoreView};
 use crate::types::Revision;
 
-/// Room for so many listed watchers is kept for the next event.
+/// The `announced` queue keeps its allocation up to this capacity. A larger one is freed when it is empty.
 const ANNOUNCED_KEPT: usize = 4096;
 
 /// A watcher that matches an event at the cursor, and has yet to be marked as lagging.

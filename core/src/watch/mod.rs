@@ -65,17 +65,17 @@ pub use crate::watch_message::{SharedEvent, WatchMessage};
 pub const CONTROL_REPLIES_MAX: usize = 1024;
 /// The minimum interval between progress notifications (contract, section 1.2).
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The id of responses that are about no watcher, or about all of a stream.
+/// The watch ID of a response that concerns no single watcher: a rejected create request, or the progress of a stream.
 const NO_WATCHER: WatchId = -1;
-/// A message that may be cut in pieces is, from this length on: etcd's request limit and 512 KiB.
+/// The default size from which a response is fragmented, if the watcher allows it: etcd's request limit plus 512 KiB.
 const FRAGMENT_BYTES: usize = 1_572_864 + (512 << 10);
-/// How many streams get their progress tick in one call.
+/// The maximum number of streams whose progress timers are handled in one call.
 const TICKS_MAX: usize = 1000;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// Names a watcher on this node.
+/// Identifies a watcher on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WatcherKey {
     stream: StreamId,
@@ -93,16 +93,17 @@ pub struct WatchHub {
     fragment_bytes: usize,
     slice_events: usize,
     progress_interval: Duration,
-    /// The store's revision, as the hub knows it.
+    /// The store's revision when the hub last looked.
     head: Revision,
-    /// The cursor: every synced watcher has everything up to here, and every event up to here found its watchers.
+    /// The revision up to which events have been matched against watchers. Every synced watcher has all its events up
+    /// to here.
     cursor: Revision,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherKey, Watcher>,
     interests: Interests,
-    /// Watchers that the cursor's last revision concerns, and that do not know yet.
+    /// The watchers that match an event at the cursor, and are not marked as lagging yet.
     announced: VecDeque<Announced>,
-    /// The events of the cursor's revision whose watchers are not listed yet, by their places in `live`.
+    /// The events of the cursor's revision that are not matched against watchers yet, as indexes into `live`.
     meeting: Range<usize>,
     /// Where the cursor's revision continues, if `live` ends within it.
     unmet: Option<Position>,
@@ -110,9 +111,9 @@ pub struct WatchHub {
     ready: RoundRobin<StreamId>,
     /// The next progress tick of each stream that has one.
     ticks: BTreeSet<(Instant, StreamId)>,
-    /// What the cursor read last.
+    /// The cached events that the cursor read last.
     live: Window,
-    /// What a watcher far behind the cursor read last.
+    /// The cached events that a watcher far behind the cursor read last.
     history: Window,
     /// The events of `narrow_range` alone, which a lagging watcher of a few keys read last.
     narrow: Window,
@@ -275,7 +276,7 @@ impl WatchHub {
     /// ready.
     pub fn pump(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) -> bool {
         self.look(view);
-        // This is asked at every step of the node; most of the time nothing is to be done.
+        // This runs in every step of the node, and usually there is nothing to do.
         if self.has_work() || self.next_wakeup().is_some_and(|at| at <= now) {
             self.work(view, header, now, out);
         }
@@ -487,7 +488,7 @@ impl WatchHub {
         self.refresh(stream);
     }
 
-    /// Forgets a watcher.
+    /// Removes a watcher from the hub and from its stream.
     fn forget(&mut self, key: WatcherKey) {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");
         self.interests.remove(&watcher.range, key);

@@ -4,21 +4,21 @@ use bytes::Bytes;
 
 use crate::key_range::KeyRange;
 
-/// The keys from `start` on and before the end, in byte order.
+/// A half-open range of keys, in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Span {
     /// The first key.
     pub start: Bytes,
-    /// Where it ends.
+    /// The exclusive end.
     pub end: SpanEnd,
 }
 
-/// The end of a span. Ordered: one that reaches further is greater.
+/// The end of a span. A later end compares as greater.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SpanEnd {
-    /// This key and all behind it are outside.
+    /// The span ends just before this key.
     Before(Bytes),
-    /// There is none.
+    /// The span has no upper bound.
     Unbounded,
 }
 

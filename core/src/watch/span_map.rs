@@ -29,7 +29,7 @@ impl<T> Default for SpanMap<T> {
 }
 
 impl<T: Default> SpanMap<T> {
-    /// The value of a span, which is put in if it is not there yet. O(log n).
+    /// Returns the value of a span, inserting the default if there is none. O(log n).
     pub fn get_or_insert(&mut self, span: Span) -> &mut T {
         if self.get_mut(&span).is_none() {
             let root = self.root.take();
@@ -53,7 +53,7 @@ impl<T> SpanMap<T> {
         None
     }
 
-    /// Takes a span out, if it is there. O(log n).
+    /// Removes a span, if it is present. O(log n).
     pub fn remove(&mut self, span: &Span) {
         let root = self.root.take();
         self.root = remove(root, span);
@@ -73,7 +73,7 @@ impl<T> SpanMap<T> {
 }
 
 impl<T> Node<T> {
-    /// Brings height and reach up to date with the children.
+    /// Recomputes `height` and `reach` from the children.
     fn update(&mut self) {
         self.height = 1 + height(&self.left).max(height(&self.right));
         let mut reach = &self.span.end;

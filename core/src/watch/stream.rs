@@ -11,38 +11,38 @@ use crate::proto::etcdserverpb::WatchResponse;
 use crate::time::Instant;
 use crate::types::Revision;
 
-/// The number of a watcher within its stream.
+/// The ID of a watcher within its stream.
 pub(super) type WatchId = i64;
 
-/// How many watchers of a stream are remembered that a compaction has ended.
+/// How many watchers that a compaction canceled are remembered per stream.
 const COMPACTED_MAX: usize = 1_024;
 
 /// A client's watch stream.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// Bytes of responses that the driver can take. Negative after the batch that overdrew it.
+    /// How many more bytes of responses the driver accepts. It is negative after a batch that exceeded it.
     pub credit: i64,
-    /// Created and canceled replies, which go before all events that are still to come.
+    /// The queued `created` and `canceled` responses. They are sent before any further events.
     pub control: VecDeque<WatchResponse>,
-    /// The first id that the next watcher without an id of its own may get.
+    /// The lowest ID to try for the next watcher whose client chooses none.
     pub next_id: WatchId,
     /// How many watchers it has.
     pub watchers: u64,
-    /// Watchers whose next event exists already.
+    /// The watchers that have unsent events in the store.
     pub lagging: RoundRobin<WatchId>,
     /// The response for a large revision that is partly collected. The other watchers wait for it.
     pub unfinished: Option<Unfinished>,
-    /// Watchers that start at a revision that was in the future when they were created; pruned when looked at.
+    /// The watchers whose start revision was in the future when they were created. Pruned lazily.
     pub future: BTreeSet<(Revision, WatchId)>,
     /// The client asked for the progress of the whole stream.
     pub progress_asked: bool,
     /// Watchers that asked for progress notifications.
     pub notified: BTreeSet<WatchId>,
-    /// Those of them that are owed one.
+    /// Those of them for which a notification is due.
     pub progress_due: BTreeSet<WatchId>,
-    /// Watchers that a compaction has ended, and that the client has not canceled: the last of them.
+    /// The most recent watchers that a compaction canceled, and that the client has not canceled yet.
     pub compacted: BTreeSet<WatchId>,
-    /// When progress notifications are due next; nothing without `notified`.
+    /// When progress notifications are due next; `None` if `notified` is empty.
     pub tick: Option<Instant>,
 }
 
@@ -91,24 +91,24 @@ impl Stream {
 /// A watcher's range, options and position. It never buffers events.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    /// What it watches.
+    /// The watched keys.
     pub range: KeyRange,
     /// The `start_revision` of its creation; 0 for "from now on".
     pub start: Revision,
     /// The store's revision when the watcher was created.
     pub created_at: Revision,
-    /// If it lags: everything of its range before this revision was sent, from its start on, and nothing else. If it is
-    /// synced: the same holds for the hub's cursor, and nothing before `next` is its business.
+    /// For a lagging watcher, the first revision that is not sent yet. A synced watcher has everything up to the hub's
+    /// cursor, and ignores events before `next`.
     pub next: Revision,
-    /// Whether an event that it has to get may be behind the cursor already.
+    /// Whether it may have unsent events at or before the cursor. Otherwise it is synced.
     pub lagging: bool,
-    /// No puts.
+    /// Whether puts are filtered out.
     pub no_put: bool,
-    /// No deletions.
+    /// Whether deletions are filtered out.
     pub no_delete: bool,
-    /// With previous values.
+    /// Whether events include the previous value.
     pub prev_kv: bool,
-    /// Long responses may be cut in pieces.
+    /// Whether long responses may be fragmented.
     pub fragment: bool,
     /// Whether it got no events since the last progress tick.
     pub quiet: bool,

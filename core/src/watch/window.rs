@@ -7,12 +7,13 @@ use crate::state_machine::{Position, Record, StoreView};
 use crate::types::Revision;
 use crate::watch_message::SharedEvent;
 
-/// A window has at most this many revisions, and so has a response: etcd's batch in a catch-up (contract, section 1.2).
+/// The maximum number of revisions in a window, and so in a response. It is etcd's catch-up batch (contract, section
+/// 1.2).
 const WINDOW_REVISIONS_MAX: usize = 1000;
-/// A window ends with the revision that makes it this long, in bytes of events.
+/// A window ends with the revision at which its events reach this size.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// Events with previous values are kept for all their watchers as long as they are not longer than this together.
+/// The maximum total size of the cached events with previous values.
 const PREVIOUS_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 
 /// The events at a range of positions, which may start and end within a large revision. The cache never goes stale,
@@ -21,7 +22,7 @@ const PREVIOUS_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 pub(super) struct Window {
     positions: Range<Position>,
     events: Vec<WindowEvent>,
-    /// How many bytes of events with previous values are kept.
+    /// The total size of the cached events with previous values.
     previous_bytes: Cell<usize>,
 }
 
@@ -32,7 +33,7 @@ pub(super) struct WindowEvent {
     pub at: Position,
     pub is_delete: bool,
     bare: SharedEvent,
-    /// With the previous value; made when the first watcher wants it.
+    /// The event with its previous value, built when the first watcher needs it.
     with_previous: OnceCell<SharedEvent>,
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     key: Option<PublicKey>,
     bytes_max: u64,
-    /// Held as long as this one writes.
+    /// The lock on the directory, held while this recorder writes.
     lock: File,
     /// The sizes of the segments before the current one, by sequence number.
     older: BTreeMap<u64, u64>,

@@ -7,12 +7,13 @@ use detcd_core::{DiskError, DiskReply, Input, Instant, MemoryUse, StreamOp};
 
 use crate::codec::{Put, Take};
 
-/// So many zeros at the end of what was read are only counted: a log has its room from the start.
+/// Up to this many trailing zeros of a disk read are stored as a count. WAL segments are preallocated, so they end in
+/// many.
 const ZEROS_MAX: usize = 16 << 20;
 
 pub(crate) fn put(to: &mut Vec<u8>, input: &Input) {
     match input {
-        // A member with keys is replayed from its store alone, which does not depend on them.
+        // Keys are never recorded. An encrypted member is replayed from its store alone, which does not depend on them.
         Input::Wakeup | Input::ActiveKey(_) => to.numbers([0]),
         Input::Peer { from, frame } => {
             to.numbers([1, from.0]);

@@ -11,7 +11,7 @@ use hpke::kem::X25519HkdfSha256 as X25519;
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable as _};
 
 const INFO: &[u8] = b"detcd-recording";
-/// What stands before the 32 bytes of a key (RFC 8410, sections 4 and 7).
+/// The DER prefix of the 32 bytes of a key (RFC 8410, sections 4 and 7).
 const PUBLIC: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x6e\x03\x21\x00";
 const PRIVATE: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x6e\x04\x22\x04\x20";
 

@@ -191,7 +191,7 @@ impl Player {
     }
 
     fn play(&mut self, now: Instant, what: Happening) -> Result<Step, Stop> {
-        // An input and its outcome are in one block.
+        // An input and its outcome are always in the same block.
         let then = match (!self.block.is_empty()).then(|| self.record()).transpose()? {
             Some(Record::Outcome(bytes)) => Some(bytes),
             Some(_) => return Err(self.disorder()),

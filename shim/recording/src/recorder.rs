@@ -20,10 +20,10 @@ use crate::record::{self, Beginning};
 use crate::watchers::Watchers;
 
 const BLOCK_BYTES: usize = 128 << 10;
-/// A block goes with the first step after this time, so that a kill takes little.
+/// A block is written at the first step after it reaches this age, so that killing the process loses few steps.
 const BLOCK_TIME: Duration = Duration::from_millis(50);
 const WAITING_BYTES_MAX: usize = 128 << 20;
-/// How long the disk is waited for by a member that loads its data, or that has ended.
+/// How long a member that is loading or exiting waits for the recording to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The configuration of a [`Recorder`].
@@ -44,10 +44,11 @@ enum Work {
     Serves,
     Release,
     Block(Vec<u8>),
-    /// The one with which a segment ends. A step may be of any size: if it does not fit, the second replaces it.
+    /// The last block of a segment. A step may be of any size, so there may be a small fallback for when the block does
+    /// not fit.
     LastBlock(Vec<u8>, Option<Vec<u8>>),
     Checkpoint(StoreView, Term),
-    /// It is dropped when all that came before is written.
+    /// The writer drops this sender once all earlier work is written.
     Flush(mpsc::Sender<()>),
 }
 
@@ -241,7 +242,7 @@ impl Recorder {
         }
     }
 
-    /// A writer that has ended never catches up.
+    /// Queues work for the writer thread. If that has exited, the recorder stays behind for good.
     fn send(&mut self, work: Work) {
         self.is_behind |= self.work.send(work).is_err();
     }

@@ -35,10 +35,10 @@ impl Store {
             Input::Cancel { call } => drop(self.reads.remove(call)),
             _ => {}
         }
-        // A snapshot comes as the checkpoint of the next segment.
+        // An installed snapshot is recorded as the checkpoint of the next segment.
         let is_replaced = was.done.contains(&Done::Installed);
         let (mut out, mut views) = (Outputs::default(), vec![self.state.view()]);
-        // The revision of each event in the fragments so far; those of a response follow each other.
+        // The revisions of the events in the fragments so far. The fragments of a response are consecutive.
         let mut sent: Vec<Revision> = Vec::new();
         for done in &was.done {
             match done {
@@ -103,7 +103,7 @@ impl Store {
     }
 }
 
-/// What is read for a request, if the store alone says that. Leases are listed by their ids.
+/// Returns the read for a request that depends only on the store. Without the leader's clock, leases are listed by ID.
 fn read_of(caller: &Caller, request: &Request) -> Option<ReadRequest> {
     Some(match request.clone() {
         Request::Range(it) => ReadRequest::Range(it),
@@ -124,12 +124,13 @@ fn read_of(caller: &Caller, request: &Request) -> Option<ReadRequest> {
     })
 }
 
-/// What a watcher gets of some revisions. A later state of the same step may have compacted them.
+/// Returns a watcher's events in the revisions `first..=last`. They are read from the earliest view that has them,
+/// because a later one of the same step may have compacted them.
 fn events(request: &WatchCreateRequest, [first, last]: [Revision; 2], views: &[StoreView]) -> Vec<Event> {
     let Some(view) = views.iter().find(|view| view.revision() >= last) else { return Vec::new() };
     let start = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
     let range = KeyRange::new(&start, &request.range_end);
-    // Filters have the numbers of the types of events that they leave out.
+    // A filter has the same number as the event type that it excludes.
     let wanted =
         |event: &Event| !request.filters.contains(&event.r#type) && event.kv.iter().any(|kv| range.contains(&kv.key));
     let with_prev_kv = |event: Event| {

@@ -62,7 +62,7 @@ fn lock_database(dir: &DataDir, path: &Path) -> Result<Option<File>, DataDirErro
     let Ok(database) = fs().open(&dir.path_of(DATABASE), OpenMode::Read) else { return Ok(None) };
     match database.try_lock(LockMode::Shared) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(DataDirError::InUse(path.to_path_buf())),
-        // The data directory's own lock has shown that the file system has locks.
+        // Ignore other errors: the lock on the data directory has shown that the file system supports locks.
         Ok(()) | Err(_) => Ok(Some(database)),
     }
 }

@@ -101,7 +101,7 @@ pub async fn begin(
     Ok(())
 }
 
-/// Makes the member the only one, if it is not; gives who were the others.
+/// Makes the member the only one of its cluster, unless it already is. Returns the former other members.
 async fn force(
     node: &NodeConfig,
     encryption: Option<Encryption>,

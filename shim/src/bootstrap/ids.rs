@@ -39,7 +39,7 @@ fn first_eight(sha: Sha1) -> u64 {
 mod tests {
     use super::*;
 
-    // The expected ids of the first three are those of etcd's own test of its member ids (membership, member_test.go).
+    // The first three expected IDs are from etcd's own test (membership, member_test.go).
 
     #[test]
     fn member_ids_are_etcds() {

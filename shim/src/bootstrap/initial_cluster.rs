@@ -79,7 +79,7 @@ async fn discover(config: &mut Config, discovery: &SrvDiscovery, host: &Host) ->
         match resolved {
             Ok(found) if is_own(&found) => own.push(url.clone()),
             Ok(_) => members.push((name_of(url), vec![url.clone()])),
-            // etcd leaves it out. Members whose lookups differ could then bootstrap two clusters.
+            // etcd omits such a member. Then members whose lookups differ could bootstrap two clusters, so keep it.
             Err(error) => {
                 let hint = "it counts as a member that is down";
                 tracing::warn!(%url, %error, hint, "failed to resolve during SRV discovery");

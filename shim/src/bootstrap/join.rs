@@ -19,7 +19,7 @@ use crate::runtime::host::Host;
 
 /// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two rounds of questions.
+/// The pause between two rounds of requests to the peers.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a bootstrapping member waits to learn whether it has been started before. When all members start together,
 /// none answers this early.
@@ -97,7 +97,7 @@ impl Joining {
         let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
         let others: Vec<&Url> = others.flat_map(|(_, urls)| urls).collect();
         if !config.joins {
-            // Whoever does not answer in time finds out later.
+            // This check is best effort. If no peer answers in time, the peers reject a wiped member later.
             let met =
                 dialer.host.within(BOOTSTRAP_CHECK_TIMEOUT, check_not_bootstrapped(config, dialer, &others)).await;
             return met.unwrap_or(Ok(())).map(|()| None);
@@ -123,7 +123,8 @@ impl Joining {
         }
     }
 
-    /// What a member was told when it joined. It may listen elsewhere by now, but its id stays.
+    /// Loads the member list that was saved at the join. If no member has the advertised peer URLs any more, the saved
+    /// member ID applies.
     fn from_saved(member_list: &[u8], config: &Config) -> Result<Joining, JoinError> {
         let list =
             pb::MemberListResponse::decode(member_list).map_err(|error| JoinError::Damaged(error.to_string()))?;
@@ -136,7 +137,7 @@ impl Joining {
         Ok(Joining::of(list, NodeId(own), &config.name))
     }
 
-    /// What the member `own` makes of the list. It keeps it as if it had told it itself.
+    /// Builds the state of member `own` from a peer's member list. The list is saved with `own` in its header.
     fn of(mut list: pb::MemberListResponse, own: NodeId, name: &str) -> Joining {
         let header = list.header.get_or_insert_default();
         header.member_id = own.0;
@@ -219,8 +220,8 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
     Err(unknown.or(bootstrapped).or(late).unwrap_or(JoinError::NoAnswer(silent.join("; "))))
 }
 
-/// Asks the other founders whether this one, which has no data, was there before. It may have lost its data; or it runs
-/// elsewhere, and then nothing that the others tell this one would reach it.
+/// Asks the other initial members whether this one, which has no data, has started before. If so, it has lost its data
+/// or is a duplicate of a running member. A duplicate would never receive the peers' rejection.
 async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
     let (cluster, founders) = config.members();
     let Some(own) = founders.iter().find(|founder| founder.name == config.name) else { return Ok(()) };
@@ -231,7 +232,7 @@ async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url
     while let Some(answer) = answers.next().await {
         let Ok(list) = answer else { continue };
         let is_ours = list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
-        // Founders have names from the beginning, and URLs for clients when they have started.
+        // An initial member has a name from the start, but client URLs only once it has started.
         let has_started = |member: &pb::Member| member.id == own.id.0 && !member.client_ur_ls.is_empty();
         if is_ours && list.members.iter().any(has_started) {
             return Err(JoinError::Bootstrapped(own.id));

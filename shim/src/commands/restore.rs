@@ -24,7 +24,8 @@ use crate::encryption::{self, KeySource, Keys};
 use crate::runtime::host::Host;
 use crate::users::hash_imported_password;
 
-/// A backup ends with the SHA-256 of all before, which makes its length odd.
+/// The size of the SHA-256 at the end of a backup. Its presence shows in the file size, which is then no multiple of a
+/// page.
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
 const READ_BYTES: usize = 64 << 10;
@@ -53,7 +54,7 @@ struct Loaded {
     restored: Restored,
     /// The members of the source's cluster.
     members: Vec<pb::Member>,
-    /// The end of the summary.
+    /// The text that is appended to the summary line.
     remark: String,
     /// The reasons why the source may lack acknowledged writes.
     warnings: Vec<String>,
@@ -131,7 +132,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     let mut perform = performer(Arc::new(opened));
     let view = state.view();
     backup::write_member(&node, encryption, &view, &mut perform).map_err(|reason| {
-        // The directory was empty, and is so when it is tried again.
+        // Leave the directory empty, as it was, so that the restore can be retried.
         drop(fs().remove_dir_all(&config.data_dir.join("member")));
         config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
         reason.to_string()
@@ -142,7 +143,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
 }
 
-/// Tells the operator of a member that refuses its damaged data directory how to get the data back.
+/// Returns the recovery instructions for the operator of a member that refuses its damaged data directory.
 pub(crate) fn advice_for_damage(config: &Config) -> String {
     let quoted = |word: &str| shlex::try_quote(word).map_or_else(|_| word.to_owned(), String::from);
     let dir = config.data_dir.components().as_path().display().to_string();
@@ -252,7 +253,7 @@ fn with_etcd<T>(dir: &ReadOnlyDir, work: impl FnOnce(&StoppedEtcd<'_>) -> T) -> 
     }))
 }
 
-/// Compares the checksum at the end with the file.
+/// Verifies the SHA-256 at the end of a backup file, unless `is_skipped`.
 fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
     if is_skipped {
         return Ok(());

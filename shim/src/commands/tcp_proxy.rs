@@ -51,14 +51,14 @@ impl Default for Gateway {
     }
 }
 
-/// The members, and which of them could not be reached lately.
+/// The proxy's endpoints and their recent connection failures.
 struct Members {
     host: Host,
     args: Gateway,
     /// The SRV priority of each endpoint. Lower values are preferred.
     priorities: Vec<u16>,
     turn: AtomicUsize,
-    /// By the places of the endpoints.
+    /// When connecting to each endpoint last failed, by endpoint index.
     unreached: Mutex<Vec<Option<Instant>>>,
     log_limiter: LogRateLimiter,
 }
@@ -74,7 +74,7 @@ impl Gateway {
         let listener = listener.map_err(|error| io::Error::new(error.kind(), format!("--listen-addr: {error}")))?;
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
         tracing::info!(endpoints = endpoints.join(","), listen = %self.listen, "ready to proxy client requests");
-        // Each takes two files.
+        // Each proxied connection needs two file descriptors.
         let (free, _) = client_port::connections(host.files_max() / 2);
         let unreached = Mutex::new(vec![None; self.endpoints.len()]);
         let members = Arc::new(Members {
@@ -98,7 +98,7 @@ impl Gateway {
             let members = Arc::clone(&members);
             host.spawn_detached(async move {
                 match members.connect().await {
-                    // However it ends, both sides see the end.
+                    // On EOF or an error, both connections are closed.
                     Some(mut member) => drop(copy_bidirectional(&mut client, &mut member).await),
                     None => tracing::debug!(?from, "no member can be reached"),
                 }
@@ -134,7 +134,8 @@ impl Gateway {
 }
 
 impl Members {
-    /// A connection to the next member that can be reached. Those that could not be a while ago come last.
+    /// Connects to the next reachable endpoint, round-robin within the best priority. Those that failed within
+    /// `retry_delay` are tried last.
     async fn connect(&self) -> Option<Stream> {
         let mut indexes: Vec<usize> = (0..self.args.endpoints.len()).collect();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);

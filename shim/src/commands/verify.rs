@@ -18,7 +18,7 @@ use crate::disk::{ReadOnlyDir, durable};
 use crate::encryption::KeySource;
 use report::{Problem, Report, line};
 
-/// How much of a backup is made at once.
+/// The size of the chunks in which a backup is written.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// The arguments of `detcd verify`.
@@ -187,7 +187,7 @@ fn save(file: &Path, newest: &Newest) -> io::Result<()> {
         written.write_all_at(&checksum.finalize(), offset)?;
         written.sync_all()
     };
-    // Half a backup would only be taken for one.
+    // Remove a partial file, so that it cannot be mistaken for a backup.
     write().inspect_err(|_| drop(fs().remove_file(file)))?;
     durable::sync_ancestors(file)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The units, and how many nanoseconds each has.
+/// The units of a Go duration, in nanoseconds.
 const UNITS: [(&str, u128); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -37,7 +37,7 @@ pub fn parse(text: &str) -> Option<Duration> {
     i64::try_from(nanos).ok().map(|nanos| Duration::from_nanos(nanos.unsigned_abs()))
 }
 
-/// A decimal number of so many nanoseconds; what is less than one is cut off.
+/// Multiplies a decimal `number` by `unit_nanos`, truncating fractions of a nanosecond.
 fn times(number: &str, unit_nanos: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {

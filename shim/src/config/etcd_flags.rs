@@ -14,10 +14,10 @@ struct Group {
     why: &'static str,
 }
 
-/// A switch that is off, and one that is on.
+/// The neutral values of boolean flags that default to false, and to true.
 const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
-/// A flag with a value, which asks for nothing without one.
+/// The neutral value of a flag that takes a string.
 const EMPTY: &[&str] = &[""];
 
 /// The flags that etcd accepts and ignores. They may be given without a value, or with any value after `=`.

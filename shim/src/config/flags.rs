@@ -424,7 +424,7 @@ pub fn parse(
         return top(arguments, environment);
     }
     if arguments.next_if(|first| first == "gateway").is_some() {
-        // As with etcd, it may stand among the flags; no flag takes it as its value.
+        // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
         return gateway(arguments.filter(|argument| argument != "start"));
     }
     if arguments.next_if(|first| first == "restore").is_some() {
@@ -510,7 +510,7 @@ pub(super) fn integer(text: &str) -> Option<i128> {
     Some(if text.starts_with('-') { -i128::from(unsigned) } else { i128::from(unsigned) })
 }
 
-/// The name of a flag, and its value if that stands in the same argument.
+/// Splits `--name` or `--name=value` into the name and the value, if there is one.
 fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
     let stripped = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
     let Some(text) = stripped.filter(|text| !text.is_empty()) else {
@@ -631,7 +631,7 @@ fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
 }
 
 impl Restore {
-    /// Takes a flag that only `detcd restore` has; false for any other.
+    /// Parses a flag that only `detcd restore` has. Returns false for any other flag.
     fn takes(
         &mut self,
         name: &str,

@@ -114,7 +114,7 @@ fn derive_urls(given: &mut FlagValues, default_host: fn() -> Option<Ipv4Addr>) {
     if text(given, "name") != "default" && given.get("initial-cluster") == Some("default=http://localhost:2380") {
         given.set("initial-cluster", "");
     }
-    // On the command line, etcd insists on the flag.
+    // Only a configuration file may omit this flag. On the command line, etcd requires it.
     if given.is_from_file && given.get(ADVERTISE).is_none() {
         let listen = Url::parse_list(text(given, "listen-client-urls")).unwrap_or_default();
         let everywhere = listen.iter().find(|url| url.host() == "0.0.0.0");

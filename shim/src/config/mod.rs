@@ -37,10 +37,11 @@ use crate::users::UsersConfig;
 
 pub use implied::Adjustment;
 
-/// No request may be longer: it travels to the other members in one frame, with what the log and Raft add to it.
+/// The upper limit of `--max-request-bytes`. A request must fit into one peer frame, with the overhead of the log and
+/// Raft.
 const REQUEST_BYTES_MAX: u64 = 32 << 20;
 const _: () = assert!(REQUEST_BYTES_MAX as usize <= FRAME_BYTES_MAX / 2, "a request and what is added fit in a frame");
-/// Automatic compaction takes ten samples in its period; more often is no use.
+/// The shortest period of automatic compaction, which samples the revision ten times per period.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// What etcd adds to the request limit for gRPC's own bytes (contract, section 1).
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
@@ -328,12 +329,12 @@ fn text<'a>(given: &'a FlagValues, name: &str) -> &'a str {
     given.get(name).unwrap_or(flag.default)
 }
 
-/// A list with commas between.
+/// Parses a flag's value as a comma-separated list.
 fn names(given: &FlagValues, name: &str) -> Vec<String> {
     text(given, name).split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_string).collect()
 }
 
-/// Whether a flag that takes one of two words has the second.
+/// Parses a flag that must be `first` or `second`, and returns whether it is `second`.
 fn either(given: &FlagValues, name: &'static str, [first, second]: [&str; 2]) -> Result<bool, ConfigError> {
     match text(given, name) {
         value if value == first => Ok(false),
@@ -356,7 +357,7 @@ fn number(given: &FlagValues, name: &'static str, min: u64, max: u64) -> Result<
     }
 }
 
-/// As in etcd, 0 stands for the default.
+/// Parses the threshold for logging slow requests. As in etcd, 0 selects the default.
 fn slow_after(given: &FlagValues) -> Result<Duration, ConfigError> {
     const FLAG: &str = "warning-unary-request-duration";
     duration(given, FLAG)
@@ -397,10 +398,10 @@ const GATES: [&str; 11] = [
 const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 
-/// Whether a feature is on.
+/// Returns whether `--feature-gates` enables the gate `name`.
 fn gate(given: &FlagValues, name: &str) -> Result<bool, ConfigError> {
     const FLAG: &str = "feature-gates";
-    // All of ours are among etcd's alphas.
+    // Every gate that detcd implements is an alpha gate in etcd, so `AllAlpha` sets its default.
     let (mut is_on, mut all_are) = (None, false);
     for setting in text(given, FLAG).split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
         let known = setting.split_once('=').map(|(gate, value)| (gate.trim(), value.trim()));
@@ -417,7 +418,8 @@ fn gate(given: &FlagValues, name: &str) -> Result<bool, ConfigError> {
     Ok(is_on.unwrap_or(all_are))
 }
 
-/// How often to compare what compactions left behind. The gate decides whether; the time has to make sense in any case.
+/// Returns the interval of the compaction hash check, or `None` if it is disabled. The interval is validated either
+/// way.
 fn compaction_check(given: &FlagValues) -> Result<Option<Duration>, ConfigError> {
     const FLAG: &str = "compact-hash-check-time";
     let time = duration(given, FLAG)?;

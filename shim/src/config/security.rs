@@ -12,7 +12,7 @@ use crate::users::{JwtConfig, UsersConfig};
 
 /// The flags for one kind of port.
 struct Side {
-    /// Where its own certificate is kept, in the data directory.
+    /// The subdirectory of the data directory for the certificate that auto-TLS generates.
     folder: &'static str,
     pair: [&'static str; 2],
     auto: &'static str,

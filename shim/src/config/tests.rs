@@ -165,7 +165,7 @@ fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
     }
 }
 
-/// What `kubeadm` writes into its manifest, with plain URLs and without its files of keys.
+/// The flags of `kubeadm`'s manifest, with plain URLs and without the certificate files.
 #[test]
 fn the_flags_of_kubeadm_make_a_member() {
     let line = "--advertise-client-urls=http://10.0.0.1:2379 --client-cert-auth=false --data-dir=/var/lib/etcd \

@@ -8,13 +8,13 @@ use std::path::Path;
 /// A client or peer URL: a scheme with either a host and port or a Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// A path, if it is that of a socket.
+    /// The host, or the path of a Unix socket.
     host: String,
     port: u16,
     scheme: Scheme,
 }
 
-/// How one talks there.
+/// The transport of a URL: TCP or a Unix socket, with or without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Scheme {
     Http,

@@ -14,9 +14,9 @@ use super::fs::{File, FileKind, LockMode, OpenMode, fs};
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];
 /// The file of etcd's store, which detcd does not have.
 pub(super) const ETCDS_STORE: &str = "member/snap/db";
-/// What a member that joins was told of its cluster, until it has the data itself.
+/// The member list that a joining member fetched from its peers. It is needed until the member has a snapshot.
 const INTRODUCTION: &str = "member/introduction";
-/// Empty, and there if `--force-new-cluster` has done its work and was not taken away since.
+/// An empty marker file: `--force-new-cluster` has been applied, and has been set on every start since.
 const FORCED: &str = "member/forced";
 
 /// A data directory that this process has locked exclusively.
@@ -195,7 +195,7 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
         };
         for entry in entries {
             let entry = entry.map_err(refused("list", &folder))?;
-            // What has no UTF-8 name is not a file of ours.
+            // detcd creates no file whose name is not UTF-8.
             let Ok(file) = entry.into_string() else { continue };
             if name == "member" && file == "wal" {
                 // The symlink may lead nowhere. `DataDir::open` refuses that, but `verify` reads the checkpoints.

@@ -12,7 +12,7 @@ use detcd_core::wal::MARKS_FILE;
 use super::data_dir::{DataDirError, ETCDS_STORE, refused};
 use super::fs::{File, LockMode, OpenMode, fs};
 
-/// Returns a function that reads exactly so many bytes at an offset of `file`, if it has them.
+/// Returns a function that reads a byte range of `file`, or returns `None` if the file lacks part of it.
 pub(crate) fn reader(file: &File) -> impl Fn(u64, usize) -> Option<Vec<u8>> {
     let length = file.metadata().map_or(0, |metadata| metadata.len);
     move |offset, bytes| {

@@ -28,7 +28,7 @@ impl MarksLink {
 
 impl Drop for MarksLink {
     fn drop(&mut self) {
-        // One that stays is removed at the next start.
+        // If this fails, the next start removes the link.
         drop(fs().remove_file(&self.0));
     }
 }

@@ -159,7 +159,7 @@ fn worker_key(action: &DiskAction) -> &str {
     file.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-/// What the action syncs, if that is measured.
+/// Returns the latency metric that the action counts towards, if any.
 fn syncs(action: &DiskAction) -> Option<Synced> {
     match action {
         DiskAction::Sync { file } if file.ends_with(".wal") => Some(Synced::Log),

@@ -89,15 +89,15 @@ impl ReadOnlyDir {
     }
 }
 
-/// Opens a file or folder for reading. Whoever writes there holds its lock alone: detcd that of the data directory,
-/// etcd that of its database.
+/// Opens a file or directory with a shared lock. That fails while a member runs: detcd locks its data directory
+/// exclusively, and etcd its database.
 fn opened_and_locked(path: &Path) -> Result<File, String> {
     let opened = fs().open(path, OpenMode::Read).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
     match opened.try_lock(LockMode::Shared) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(format!("{} is in use by another process; stop that member first", path.display()))
         }
-        // Where there are no locks, nobody holds one.
+        // If the file system does not support locks, no process can hold one.
         Ok(()) | Err(_) => Ok(opened),
     }
 }

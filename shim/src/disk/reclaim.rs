@@ -10,9 +10,9 @@ use tokio::sync::Mutex;
 use super::fs::File;
 use crate::runtime::host::Host;
 
-/// So much goes at once.
+/// How much of a file is freed by one truncation.
 const PIECE_BYTES: u64 = 8 << 20;
-/// So long the file system is left to others between two pieces.
+/// The pause between two truncations, in which other fsyncs can proceed.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Truncates deleted files step by step in the background.
@@ -24,10 +24,10 @@ pub struct SpaceReclaimer {
 
 #[derive(Default)]
 struct Shared {
-    /// Held by whoever gives room back: one file at a time.
+    /// Held while a file is being truncated, so that only one is at a time.
     turn: Mutex<()>,
     files: AtomicUsize,
-    /// How many wait for the room.
+    /// How many callers are waiting for the space. While there are any, the pauses are skipped.
     waiting: AtomicUsize,
 }
 
@@ -63,7 +63,7 @@ impl SpaceReclaimer {
             shared.files.fetch_sub(1, Ordering::SeqCst);
         });
         if thread.is_err() {
-            // It went with the function that nobody will call: all at once, then.
+            // The thread did not start. Dropping its closure has closed the file, which freed all of it at once.
             self.shared.files.fetch_sub(1, Ordering::SeqCst);
         }
     }

@@ -88,7 +88,7 @@ fn allocation_keeps_what_is_there_and_says_no_space_only_when_nothing_happened()
     assert_eq!(bench.perform(DiskAction::Append { file: file.clone(), offset: 0, bytes }), DONE);
     assert_eq!(bench.perform(DiskAction::Allocate { file: file.clone(), size_bytes: 5 }), DONE);
     assert_eq!(bench.read(&file, 0, 9), Bytes::from_static(b"abc\0\0"));
-    // More than any disk has, and less than a file may be long.
+    // Larger than any disk, but below the file size limit.
     let huge = bench.perform(DiskAction::Allocate { file: file.clone(), size_bytes: 15 << 40 });
     assert!(matches!(huge, Err(DiskError::NoSpace | DiskError::Io(_))), "{huge:?}");
     assert_eq!(bench.read(&file, 0, 9), Bytes::from_static(b"abc\0\0"));
@@ -113,7 +113,7 @@ fn neither_marks_nor_checkpoints_hold_up_the_log() {
     let (sender, done) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let released = std::sync::Mutex::new(released);
-    // What is done first stays on its thread until everything else is done.
+    // Block the first action's worker in its callback until all other actions are done.
     let report: Done = Arc::new(move |op, result| {
         if op == DiskOp(1) {
             released.lock().expect("nobody panics").recv().expect("the test releases it");

@@ -14,29 +14,30 @@ use super::reclaim::SpaceReclaimer;
 use super::{DataDir, durable, wal_reserve};
 use crate::runtime::host::Host;
 
-/// How many files a worker keeps open, apart from those with writes that are not synced.
+/// How many files a worker keeps open. Files with unsynced writes stay open beyond that.
 const OPEN_FILES_MAX: usize = 16;
-/// What is written goes to the disk whenever it has become so much, at the least and at the most: one sync of a large
-/// file would hold up those of all others.
+/// The range of the threshold at which a file's unsynced writes are fsynced early. One fsync of a large file would
+/// stall the fsyncs of all others.
 const UNSYNCED_BYTES: (u64, u64) = (256 << 10, 4 << 20);
-/// A disk that takes longer than this for what was written gets more at once: one that is slow whatever it gets.
+/// If an early fsync takes longer than this, the threshold grows: on a disk with slow fsyncs, frequent ones cost
+/// throughput.
 const SYNC_IS_SLOW: Duration = Duration::from_millis(20);
 
 struct Opened {
     file: File,
     contents: Contents,
-    /// How much was written that did not go to the disk yet.
+    /// The bytes written since the last fsync.
     unsynced_bytes: u64,
 }
 
-/// Where the contents of a file are.
+/// Whether an open file has unsynced writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Contents {
-    /// It was just opened: others may have written to it.
+    /// It was just opened, so it may have unsynced writes from before.
     Unknown,
-    /// Some were written since the last sync.
+    /// It was written since the last fsync.
     Written,
-    /// All of them are on the disk.
+    /// It has no unsynced writes.
     Synced,
 }
 
@@ -45,10 +46,10 @@ pub struct Worker {
     host: Host,
     dir: Arc<DataDir>,
     reclaimer: SpaceReclaimer,
-    /// So much is written to a file before it goes to the disk.
+    /// The current threshold of unsynced bytes at which a file is fsynced early.
     unsynced_bytes_max: u64,
     opened: BTreeMap<FileName, Opened>,
-    /// The disk had no room for so many bytes, and has not had it since.
+    /// The size of the allocation that found the disk full, until one at least as large succeeds.
     lacked_bytes: Option<u64>,
 }
 
@@ -96,7 +97,7 @@ impl Worker {
         let opened = self.open(name).map_err(failed)?;
         let old_bytes = opened.file.metadata().map_err(failed)?.len;
         if let Err(error) = opened.file.grow(old_bytes, size_bytes) {
-            // Nothing must have happened: take back what was done.
+            // A failed allocation must have no effect, so undo any partial growth.
             opened.file.set_len(old_bytes).map_err(failed)?;
             if created {
                 self.opened.remove(name);
@@ -108,7 +109,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes a file, unless there is one. Whether there was none.
+    /// Creates a file unless it exists, and returns whether it did.
     fn create(&mut self, name: &FileName) -> io::Result<bool> {
         if self.opened.contains_key(name) {
             return Ok(false);
@@ -212,7 +213,7 @@ impl Worker {
 
     fn keep(&mut self, name: FileName, file: File) {
         if self.opened.len() >= OPEN_FILES_MAX {
-            // An error of writing back reaches those who have the file open: what is not synced stays open.
+            // Keep files with unsynced writes open: after a close, a writeback error might never be reported.
             self.opened.retain(|_, opened| opened.contents == Contents::Written);
         }
         self.opened.insert(name, Opened { file, contents: Contents::Unknown, unsynced_bytes: 0 });

@@ -46,9 +46,9 @@ enum Occasion<'a> {
 }
 
 impl EncryptionConfig {
-    /// Reads the keys, blocking. Data would be lost under a key that cannot be had again, so new keys are read twice,
-    /// which rules out a half-written file and a command that generates a key each time. Nor may they be the error
-    /// message of a key service that happens to have 32 bytes.
+    /// Reads the keys, blocking. Data encrypted under a key that cannot be obtained again is lost, so new keys are read
+    /// twice, which rules out a half-written file and a command that generates a key each time. Keys that look like a
+    /// 32-byte error message of a key service are rejected, too.
     fn load(&self, occasion: Occasion<'_>) -> Result<Keyring, String> {
         let read = || {
             let (keyring, appearance) = self.source.read()?;
@@ -57,7 +57,7 @@ impl EncryptionConfig {
         let (keyring, appearance) = read()?;
         let is_suspect = match occasion {
             Occasion::Reload(known) => appearance != Appearance::Key && keyring.active != known.active,
-            // A file still has its passphrase at the next start.
+            // Only a command is suspect: a file that holds a passphrase still holds it at the next start.
             Occasion::Start { is_encrypted } => {
                 appearance == Appearance::Message && !is_encrypted && matches!(self.source, KeySource::Command(_))
             }

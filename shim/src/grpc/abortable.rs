@@ -9,7 +9,7 @@ use tokio_stream::Stream;
 /// A stream that ends after its first error, or with the status of an abort future, whichever comes first.
 pub struct Abortable<S, F> {
     answers: Pin<Box<S>>,
-    /// `None` when it has ended.
+    /// The abort future, or `None` once the stream has ended.
     why: Option<Pin<Box<F>>>,
 }
 

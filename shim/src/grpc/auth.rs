@@ -16,13 +16,14 @@ use crate::runtime::calls::Outcome;
 use crate::users::Password;
 use crate::users::audit::{self, AuditEvent};
 
-/// How often something is tried that changes of users and roles keep overtaking.
+/// The maximum number of attempts of a request that fails because of concurrent auth changes.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A change that is written down however it ends, also if its client does not wait for that.
+/// Writes the audit log line of a change when it is dropped, so that the line appears even if the client cancels.
 struct Change<'a> {
     event: AuditEvent<'a>,
-    /// Its caller may change anything. Others who are no users are told "user name not found".
+    /// Whether the caller has root access. If not, "user name not found" is about the caller, and is logged as a
+    /// denial.
     is_root: bool,
     outcome: Option<Result<(), Status>>,
 }
@@ -54,7 +55,8 @@ impl Services {
         self.call_for(metadata, request)
     }
 
-    /// Like [`Services::call`], for any outcome. A simulator's interceptor needs the whole response.
+    /// Like [`Services::call`], but generic over the [`Outcome`], so that the caller can execute a large read itself.
+    /// Under a simulator's interceptor, the response is always built in full.
     pub(super) fn call_for<T: Outcome>(
         &self,
         metadata: &CallMetadata,
@@ -79,7 +81,7 @@ impl Services {
         let caller = self.users.caller(&metadata.credentials);
         let change = audit::change(&request);
         if change.is_some() || self.calls.published().auth_enabled() || matches!(caller, Caller::Token(_)) {
-            // In a box, or each call of a cluster without users would carry its room.
+            // Boxed, so that this larger future does not enlarge the future of every call when auth is disabled.
             return Either::Right(Box::pin(async move {
                 match change {
                     Some(what) => self.change(metadata, &what, request).await.map(T::from),
@@ -92,7 +94,8 @@ impl Services {
                 }
             }));
         }
-        // Only in the moment in which users are switched on is it refused, and that is not worth a copy of each.
+        // Auth is disabled, so the request is denied only if auth is being enabled right now. That rare audit line
+        // omits the keys, which saves a copy of every request.
         let call = request.name();
         Either::Left(
             self.calls
@@ -103,7 +106,7 @@ impl Services {
 
     async fn change(&self, metadata: &CallMetadata, what: &str, request: Request) -> Result<Response, Status> {
         let caller = self.known_caller(metadata).await;
-        // Now, as the change may end the caller's own token.
+        // Resolve the user first, because the change may invalidate the caller's own token.
         let user = self.calls.view().auth().identify(&caller);
         let event = AuditEvent { caller: &user, from: metadata.credentials.address(), call: request.name(), what };
         let mut change = Change { event, is_root: has_root_access(&self.calls.view(), &user), outcome: None };
@@ -134,7 +137,7 @@ impl Services {
         what: impl FnOnce() -> String,
         why: Status,
     ) {
-        // What is for root alone tells who is no user so.
+        // A root-only request from an unknown user fails with `UserNotFound`, which is then a denial, too.
         if why.refuses_caller() || why == Status::UserNotFound {
             let view = self.calls.view();
             let caller = view.auth().identify(&self.users.caller(&metadata.credentials));
@@ -180,7 +183,8 @@ impl Services {
         result.map_err(to_grpc)
     }
 
-    /// Checks the password against the newest state. [`Status::AuthOldRevision`] if it has changed meanwhile.
+    /// Verifies the password against the latest auth state, and issues a token. Fails with [`Status::AuthOldRevision`]
+    /// if that state changes meanwhile.
     async fn log_in(
         &self,
         metadata: &CallMetadata,
@@ -194,7 +198,7 @@ impl Services {
         }
         let hash = auth.user(name).map(|user| user.password_hash.clone().ok_or(Status::NoPasswordUser)).transpose()?;
         if hash.is_none() {
-            // It may wait for long, and be a megabyte.
+            // An unknown name can be a megabyte long. Truncate it before waiting in the queue for bcrypt.
             *name = audit::short(name).to_string();
         }
         let from = metadata.credentials.address().map(|address| address.ip());

@@ -16,7 +16,7 @@ use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
 pub const BACKUPS_MAX: usize = 4;
-/// How much is made at once, and how much one message has.
+/// The size of the chunks in which the backup is generated and sent.
 const PIECE_BYTES: usize = 1 << 20;
 const BLOB_BYTES: usize = 32 << 10;
 
@@ -30,7 +30,7 @@ impl Services {
         _: pb::SnapshotRequest,
     ) -> Result<Produced<pb::SnapshotResponse>, Status> {
         self.admit(&metadata).await?;
-        // What the member had shown before it was started belongs to it.
+        // After a restart, wait for the member to catch up, so that the backup includes all that it served before.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
         is_whole.ok_or_else(|| status::to_grpc(api::Status::Timeout))?;
         let caller = self.users.caller(&metadata.credentials);
@@ -58,7 +58,7 @@ impl Services {
         }))
     }
 
-    /// Sends piece after piece as they are taken, and the checksum of all.
+    /// Generates and sends the backup chunk by chunk as the client reads, followed by its SHA-256 checksum.
     async fn send_backup(&self, view: StoreView, blobs: &Blobs) -> Result<(), Status> {
         let (term, revision) = (self.calls.status().term, view.revision());
         let mut backup = self.calls.spawn_blocking(move || BackupWriter::new(view, term), ()).await;

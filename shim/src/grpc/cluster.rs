@@ -29,7 +29,7 @@ impl Services {
     }
 }
 
-/// The URLs of a member, which its peers have to be able to dial.
+/// Validates a member's peer URLs, and returns them sorted.
 fn sorted(urls: &[String]) -> Result<Vec<String>, Status> {
     let parsed: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url)).collect();
     let mut parsed = parsed.map_err(|_| status::to_grpc(Error::MemberBadUrls))?;

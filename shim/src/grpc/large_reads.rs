@@ -24,17 +24,17 @@ use crate::runtime::calls::{Calls, Unread};
 use crate::runtime::environment::Limit;
 use crate::runtime::lanes::{Lanes, Turn};
 
-/// A connection's task visits one key of a read for this many bytes of the piece size: 1,024 keys.
+/// Divides the piece size to give the number of keys that a read may visit on its connection's task: 1,024.
 const BYTES_PER_INLINE_KEY: usize = 256;
-/// The same for a slice: 16,384 keys, which is more than Kubernetes' largest page.
+/// Divides the piece size to give the keys per slice of background work: 16,384, more than Kubernetes' largest page.
 const BYTES_PER_SLICE_KEY: usize = 16;
-/// What a waiting read holds beside its plan: its task, and its request.
+/// The memory that a waiting read is charged for its task and request, on top of its plan.
 const TICKET_BYTES: usize = 4 << 10;
-/// A waiting scan reserves one of this many parts of the budget, which limits the length of the queue.
+/// A waiting scan reserves 1/N of the budget, which limits the length of the queue.
 const SCAN_PARTS: usize = 256;
-/// A connection that holds no more than one of this many parts of the budget may use its last quarter.
+/// A connection that holds at most 1/N of the budget may use the budget's last quarter.
 const MODEST_PARTS: usize = 256;
-/// About what it costs a connection's task to encrypt and send a byte.
+/// The approximate CPU time that a connection's task needs to encrypt and send a byte.
 const SEND_NANOS_PER_BYTE: u64 = 1;
 
 /// The large reads of a member.
@@ -44,9 +44,9 @@ pub struct LargeReads {
     metrics: LargeReadMetrics,
     /// The size of the pieces in which long messages are encoded.
     pub(super) piece_bytes: usize,
-    /// For jobs of about a millisecond at most.
+    /// Runs jobs that take about a millisecond at most.
     slices: Lanes,
-    /// For steps that cannot be divided, so that no slice waits for one.
+    /// Runs long jobs that cannot be divided, separately, so that they do not delay the short ones.
     scans: Lanes,
     stalled: Stalled,
     ledger: Mutex<Ledger>,
@@ -55,7 +55,8 @@ pub struct LargeReads {
 #[derive(Default)]
 struct Ledger {
     bytes: usize,
-    /// By the address of the connection's [`Peer`], which its tickets keep alive. The order is never used.
+    /// The accounts, keyed by the address of the connection's [`Peer`], which its tickets keep alive. The order is
+    /// never used.
     connections: BTreeMap<usize, Account>,
 }
 
@@ -67,7 +68,7 @@ struct Account {
     scan_turn: Turn,
 }
 
-/// Whose read it is, and of what.
+/// The connection and the revision of a large read.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub connection: Arc<Peer>,
@@ -99,7 +100,8 @@ impl Reply for Short {
     }
 }
 
-/// A piece that waits for the client. A response that fails takes it back, because its memory is no longer reserved.
+/// An encoded piece that the connection has not taken yet. It is shared so that a failing response can free it together
+/// with its memory reservation.
 type Offered = Arc<Mutex<Bytes>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,7 +142,7 @@ impl LargeReads {
         let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
         let _task = self.calls.host().spawn(async move {
             let result = ticket.plan(planner).await;
-            // The ticket of a short response stays until the connection takes that.
+            // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
             drop(done.send(result.and_then(|(encoder, totals)| {
                 ticket.reader = ticket.reader.clone().planned(&totals);
                 Ok((ticket.reply(encoder)?, totals))
@@ -174,7 +176,7 @@ impl LargeReads {
 }
 
 impl Reader {
-    /// Accounts for the revisions that the ranges of a planned response name.
+    /// Lowers `revision` to the oldest one that the planned response reads.
     fn planned(self, totals: &Totals) -> Reader {
         Reader { revision: self.revision.min(totals.oldest_revision.unwrap_or(Revision::MAX)), ..self }
     }
@@ -205,7 +207,7 @@ impl Ticket {
                 reads.stalled.evict();
             }
             reads.metrics.refused.inc();
-            // "Too many requests" would say that nothing was written.
+            // "Too many requests" would imply that the write was not applied.
             return Err(if self.reader.has_written { Status::Timeout } else { Status::TooManyRequests });
         }
         reads.memory.adjust(self.bytes, bytes);
@@ -237,7 +239,7 @@ impl Ticket {
             self.hold(encoder.held_bytes())?;
             return Ok((Box::new(Short(encoder)), Some(self)));
         }
-        // The connection is charged for the pieces that it has taken.
+        // Reserve only one piece: those already handed to the connection are charged to the connection.
         self.hold(TICKET_BYTES + encoder.held_bytes() + piece_bytes.max(encoder.indivisible_bytes()))?;
         let host = self.reads.calls.host().clone();
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));

@@ -13,8 +13,8 @@ use tokio_stream::Stream;
 use super::abortable::Abortable;
 use super::{CallMetadata, Services, status};
 
-/// So many requests of one stream are answered together: they share the round in which a leader makes sure that it is
-/// one. A client with thousands of leases sends as many requests at once.
+/// The maximum number of concurrent keepalives per stream. They share one round of leadership confirmation, which
+/// matters for a client that renews thousands of leases at once.
 const TOGETHER_MAX: usize = 256;
 
 impl Services {

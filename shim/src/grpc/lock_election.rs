@@ -15,10 +15,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
 
-/// For how long it is tried to undo what a client left behind who went away. A lease that the member made for it, and
-/// that nobody keeps alive, has ended by then.
+/// How long to retry the cleanup after a client has disconnected. By then, a lease that the member granted for the call
+/// has expired.
 const UNDO_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long to wait before it is tried again.
+/// The pause between attempts of that cleanup.
 const UNDO_PAUSE: Duration = Duration::from_millis(200);
 
 type Leaders = mpsc::Sender<Result<pb::LeaderResponse, grpc::Status>>;
@@ -37,19 +37,19 @@ impl Services {
     {
         self.admit(&metadata).await?;
         let (caller, answer) = oneshot::channel();
-        // It outlives this call, so that it can clean up.
+        // The task is detached, so that it can clean up after this call is canceled.
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move { hold(&services, &metadata, conversation, caller).await });
         tokio::select! {
             biased;
-            // Without a word it is gone with the runtime.
+            // The sender is dropped without a result only when the runtime shuts down.
             answer = answer => answer.unwrap_or(Err(Status::Stopped)).map_err(to_grpc),
-            // As if the client had gone away: there is time to take back what it would leave behind.
+            // Returning drops the receiver, so the task cleans up as after a disconnect, while the node still runs.
             () = self.stops() => Err(status::to_grpc(Status::Stopped)),
         }
     }
 
-    /// Opens the watchers of a conversation, in the name of its client.
+    /// Opens the watchers of a conversation, with its client's credentials.
     fn watching(&self, metadata: &CallMetadata, watchers: Vec<WatchCreateRequest>) -> Result<WatchResponses, Status> {
         WatchResponses::watching(&self.calls, &self.users.caller(&metadata.credentials), watchers)
     }
@@ -62,7 +62,7 @@ impl Services {
     ) -> Result<ReceiverStream<Result<pb::LeaderResponse, grpc::Status>>, grpc::Status> {
         self.admit(&metadata).await?;
         let observe = Observe::new(&request);
-        // One response may wait; more is watched when it has been taken.
+        // Buffer one response. The watch advances only when the client has read it.
         let (leaders, stream) = mpsc::channel(1);
         let services = Arc::clone(&self);
         self.calls.host().spawn_detached(async move {
@@ -72,14 +72,14 @@ impl Services {
                 () = leaders.closed() => return,
                 why = follow(&services, &metadata, observe, &leaders) => to_grpc(why),
             };
-            // A client that is gone needs no reason.
+            // This fails only if the client has disconnected.
             let _ = leaders.send(Err(why)).await;
         });
         Ok(ReceiverStream::new(stream))
     }
 }
 
-/// Holds a conversation until it is over or its caller has gone.
+/// Drives a conversation until it completes or its caller disconnects, and cleans up in the latter case.
 async fn hold<C: Conversation>(
     services: &Services,
     metadata: &CallMetadata,
@@ -87,7 +87,8 @@ async fn hold<C: Conversation>(
     mut caller: oneshot::Sender<Result<C::Answer, Status>>,
 ) {
     let mut ask = conversation.begin();
-    // Who has entered was allowed its key, and its token may have ended since: the member takes the key back itself.
+    // Once the caller's transaction has succeeded, cleanup runs with the member's own identity: the caller was
+    // authorized for the key, but its token may expire while it waits.
     let mut has_entered = false;
     loop {
         ask = match ask {
@@ -138,7 +139,8 @@ async fn hold<C: Conversation>(
     }
 }
 
-/// Undoes what a caller left behind, in its name or the member's; `call` is the call under way.
+/// Undoes the effects of an abandoned conversation, such as its lock key. `call` is its request in flight. With
+/// `as_member`, the undo uses the member's identity instead of the caller's.
 async fn clean_up(
     services: &Services,
     metadata: &CallMetadata,
@@ -173,12 +175,12 @@ async fn clean_up(
     }
 }
 
-/// What is under way when a conversation does not wait for an answer.
+/// The `call` argument of [`clean_up`] when no request is in flight. It is never awaited.
 async fn no_call() -> Result<Response, Status> {
     unreachable!("a conversation awaits the answer only of a call that it asked for")
 }
 
-/// Tells who leads, until that is impossible: the reason is returned.
+/// Sends each new leader of the election to `leaders`. Returns only on an error.
 async fn follow(services: &Services, metadata: &CallMetadata, mut observe: Observe, leaders: &Leaders) -> Status {
     let mut ask = observe.begin();
     loop {
@@ -203,13 +205,13 @@ async fn follow(services: &Services, metadata: &CallMetadata, mut observe: Obser
 
 async fn send_leaders(observe: &mut Observe, leaders: &Leaders) {
     for leader in observe.take() {
-        // Whoever calls this ends it when the client has gone.
+        // If the client has disconnected, `Services::observe` notices and cancels this future.
         let _ = leaders.send(Ok(leader)).await;
     }
 }
 
-/// The gRPC status of a failed conversation. etcd lets these services' errors pass as they come from its own client
-/// library, and so they have no code; only that the member stops is said with one, so that clients go elsewhere.
+/// Returns the gRPC status of a failed conversation. As in etcd, whose Lock and Election services pass on the errors of
+/// an internal client, the code is `Unknown`. Only `Stopped` keeps its code, so that clients fail over.
 fn to_grpc(why: Status) -> grpc::Status {
     match why {
         Status::Stopped => status::to_grpc(why),

@@ -1,5 +1,8 @@
 //! etcd's gRPC services. They decode each request, pass it to the node and encode the response. [`routes`] maps each
 //! method to its implementation.
+//!
+//! A put enters at the `node!` macro in [`routes`]. `Services::call` in [`auth`] adds the caller's identity, and
+//! [`Calls`] queues the request for the node and waits for the response.
 
 mod abortable;
 mod auth;
@@ -42,12 +45,13 @@ use crate::runtime::environment::Interceptor;
 use crate::runtime::require_leader::Leadership;
 use crate::users::{Credentials, Users};
 
-/// The metadata with which a client asks for a member that knows a leader (contract, section 1).
+/// The metadata key with which a client requires that the member has a leader (contract, section 1).
 const HAS_LEADER: &str = "hasleader";
-/// How many election timeouts without a leader are too long for who asked for one (contract, section 1).
+/// After this many election timeouts without a leader, calls that require one fail (contract, section 1).
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
-/// What is longer is not translated among the tasks, which it could hold up.
+/// Larger messages are decoded on a blocking thread, so that they do not stall other tasks. It is also the size of the
+/// pieces in which large responses are encoded.
 const SHORT_BYTES_MAX: usize = 256 << 10;
 
 /// The state that all gRPC services share.
@@ -57,7 +61,7 @@ pub struct Services {
     users: Users,
     leadership: Leadership,
     stopping: Receiver<bool>,
-    /// How large the chunks of a range become, in bytes.
+    /// The target size of a `RangeStream` response, in bytes.
     chunk_bytes: usize,
     stalled_ranges: producer::Stalled,
     stalled_backups: producer::Stalled,
@@ -76,7 +80,7 @@ struct CallMetadata {
     wants_leader: bool,
     /// The client's token and TLS identity.
     credentials: Credentials,
-    /// The connection of a gateway call, whose credentials have only a copy without the certificate.
+    /// The connection of a gateway call. Its credentials may hold a different `Peer`, without the certificate.
     gateway_peer: Option<Arc<Peer>>,
 }
 
@@ -91,7 +95,7 @@ impl CallMetadata {
         }
     }
 
-    /// Returns the allocation that all calls of the connection share.
+    /// Returns the client's connection. All calls of a connection share this `Arc`, so its address identifies it.
     fn connection(&self) -> &Arc<Peer> {
         self.gateway_peer.as_ref().unwrap_or(self.credentials.peer())
     }
@@ -134,7 +138,7 @@ impl Services {
         })
     }
 
-    /// Reads a message. A large one may have a hundred thousand operations, and is not read among the tasks.
+    /// Decodes a request. A large one, which may have 100,000 operations, is decoded on a blocking thread.
     async fn read<M: Message + Default + 'static>(&self, message: Bytes) -> Result<M, Status> {
         match message.len() <= SHORT_BYTES_MAX {
             true => decode(message),
@@ -147,7 +151,7 @@ impl Services {
         self.calls.host().simulated()?.interceptor(metadata.credentials.address()?)
     }
 
-    /// Refuses a client that asks for a leader when there has been none for too long.
+    /// Rejects a call that requires a leader if the member has had none for too long.
     async fn admit(&self, metadata: &CallMetadata) -> Result<(), Status> {
         if metadata.wants_leader && !self.leadership.is_there().await {
             return Err(status::to_grpc(api::Status::NoLeader));
@@ -171,7 +175,7 @@ impl Services {
         self.cut_off(&CallMetadata::default()).await
     }
 
-    /// Waits until the member is to stop, or its node is gone.
+    /// Waits until a shutdown is requested, or the node has halted or exited.
     async fn stops(&self) {
         let mut stopping = self.stopping.clone();
         tokio::select! {

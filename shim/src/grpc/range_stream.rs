@@ -15,7 +15,7 @@ use super::producer::Produced;
 use super::{CallMetadata, Services, status};
 use crate::users::audit;
 
-/// What cannot be streamed, with etcd's texts.
+/// Rejects the range options that `RangeStream` does not support, with etcd's messages.
 fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {
     check_range(request).map_err(status::to_grpc)?;
     match read_stream::unsupported(request) {

@@ -24,7 +24,7 @@ use crate::observe::metrics::READ_ONLY_TXN;
 use crate::observe::node::{FREE_SPACE, REPLACE_MEMBER};
 use crate::observe::request_text;
 
-/// A request of this size is large.
+/// A request of at least this size is logged as large.
 const LARGE_REQUEST_BYTES: usize = 1 << 20;
 /// A response with this many bytes of keys and values is large. One value within the default request limit is not.
 pub(super) const LARGE_RESPONSE_BYTES: usize = 2 << 20;
@@ -39,17 +39,17 @@ const LARGE_DELETE_KEYS: u64 = 1_000;
 pub(super) struct Observed<'a> {
     services: &'a Services,
     metadata: &'a CallMetadata,
-    /// The last part of the gRPC path, in any case.
+    /// The method name, which is the last part of the gRPC path. Its letter case may differ.
     method: &'static str,
     /// The encoded request. It is decoded a second time only for a log line.
     message: Bytes,
     began: Instant,
-    /// [`Request::name`], while the node has the request.
+    /// The request's [`Request::name`], from its submission to the node until it finishes.
     name: Option<&'static str>,
     is_read_only_txn: bool,
 }
 
-/// What a response contains.
+/// The number and size of the keys and values in a response.
 #[derive(Default)]
 struct Contents(Totals);
 

@@ -27,14 +27,15 @@ use crate::peers::Dialer;
 use crate::runtime::calls::Answered;
 use crate::runtime::host::Task;
 
-/// What answers a method.
+/// The implementation of a method: unary (`One`), server-streaming (`Stream`) or bidirectional (`Many`).
 enum Answering {
     One(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
     Stream(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
     Many(fn(Arc<Services>, CallMetadata, Messages) -> Answers),
 }
 
-/// A call of the node, whose answer has the request's name; `$ready` looks at the message first.
+/// A unary method that the node serves, such as `Put`: decodes the request, submits it as `Request::$name`, and returns
+/// the `Response::$name`. The optional `$prepare` checks or completes the request first.
 macro_rules! node {
     ($name:ident) => {
         node!($name, |_, _, _| std::future::ready(Ok(())))
@@ -56,7 +57,8 @@ macro_rules! node {
     };
 }
 
-/// A call of the node that may return many keys.
+/// Like `node!`, for a method whose response may have many keys. The node may return a read to execute instead of a
+/// response, which `large_reads` then plans and encodes.
 macro_rules! keys {
     ($name:ident) => {
         Answering::One(|services, metadata, message| {
@@ -83,7 +85,7 @@ macro_rules! keys {
     };
 }
 
-/// A conversation with the node, which begins with the message.
+/// A unary Lock or Election method. `$new` builds its state machine from the request.
 macro_rules! conversation {
     ($about:expr) => {
         Answering::One(|services, metadata, message| {
@@ -93,7 +95,7 @@ macro_rules! conversation {
     };
 }
 
-/// One answer to one message, which is not the node's alone.
+/// A unary method that a function of [`Services`] implements, because it is not a single request to the node.
 macro_rules! answer {
     ($answer:expr) => {
         Answering::One(|services, metadata, message| {
@@ -103,7 +105,7 @@ macro_rules! answer {
     };
 }
 
-/// Many answers to one message.
+/// A server-streaming method that a function of [`Services`] implements.
 macro_rules! stream {
     ($answer:expr) => {
         Answering::Stream(|services, metadata, message| {
@@ -232,7 +234,7 @@ const fn row(path: &'static str, gateway: &'static str, answering: Answering) ->
     Row { path, gateway, answering }
 }
 
-/// Methods that write, by their names in the gateway.
+/// The gateway paths of the methods that the metrics count as writes.
 const WRITES: [&str; 6] = ["kv/put", "kv/txn", "kv/deleterange", "kv/compaction", "lease/grant", "lease/revoke"];
 
 /// The service behind the client port: gRPC, the JSON gateway and the plain HTTP endpoints.
@@ -289,7 +291,7 @@ impl Routes {
         self.stats.host.spawn(load.collect(Sources { histograms, data_dir: config.data_dir.clone() }))
     }
 
-    /// Serves a gRPC call with `serve`, unless it comes from a page that may not make it.
+    /// Serves a gRPC call with `serve`, unless the console's origin check rejects it as a cross-site browser request.
     fn call(&self, call: Call, serve: impl FnOnce(&Row, Arc<Services>, CallMetadata) -> Answers) -> Answers {
         if let Some(Err(status)) = self.console.as_ref().map(|console| console.origins.check_call(&call)) {
             return Answers::refused(status);

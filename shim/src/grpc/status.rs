@@ -19,7 +19,7 @@ mod tests {
             let grpc = to_grpc(*status);
             assert_eq!(grpc.code as i32, status.code() as i32, "{status:?}");
             assert_eq!(grpc.message, status.message());
-            // What comes of clients' limits, of locks, elections and passwords has no prefix in etcd, either.
+            // In etcd, too, the errors about deadlines, locks, elections and passwords have no `etcdserver: ` prefix.
             let bare = [
                 "context deadline exceeded",
                 "mutex: ",

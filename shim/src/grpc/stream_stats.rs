@@ -34,11 +34,11 @@ pub(super) struct StreamStats {
     client: Client,
     /// The index in the method table.
     method: usize,
-    /// The request of a range.
+    /// The encoded request, if the call is a `RangeStream`.
     range: Option<Bytes>,
     began: Instant,
     sent_bytes: usize,
-    /// How the stream ended, unless its client has left.
+    /// How the stream ended. `None` while it runs, or if the client disconnected.
     end: Option<Result<(), Status>>,
 }
 
@@ -87,7 +87,7 @@ impl StreamStats {
             let (remote, user) = self.client();
             limited!(5, info, remote, user, "sending database snapshot to client");
         }
-        // The member may not have known a new token when the stream began.
+        // Resolve the user again: the member may not have known a new token when the stream began.
         if self.sent_bytes == 0 && self.client.user.is_empty() && self.services.load.get().is_some() {
             self.client = self.services.client(&self.metadata);
         }

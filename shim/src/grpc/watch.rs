@@ -35,7 +35,7 @@ pub(super) const UNAUTHENTICATED_STREAMS_MAX: usize = 1_024;
 const REQUESTS_WAITING_MAX: usize = 16;
 /// The maximum number of unanswered create requests per stream whose keys are kept for the audit log.
 const AUDIT_KEYS_MAX: usize = 64;
-/// A response as long as this many pieces is still encoded at once. A stream's credit is less.
+/// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
 const WHOLE_PIECES_MAX: usize = 4;
 
 /// State that a stream's request task and response side share. It lives as long as the stream, which may outlive the
@@ -77,12 +77,12 @@ impl Services {
                 Some(why) = cut => status::to_grpc(why),
                 why = sending => why,
             };
-            // A client that is gone already needs no reason.
+            // This fails only if the client has disconnected.
             let _ = end.send(why);
         });
         Ok(responses(source, ended, request_task).map_ok(move |message| {
             state.interceptor.iter().for_each(|interceptor| interceptor.observe(&message));
-            // Each watcher that is asked for gets one such response, in order.
+            // Each create request gets exactly one `created` response, in order, so a counter matches them up.
             let keys = message.head().created.then(|| {
                 creates_answered += 1;
                 let mut audit_keys = state.audit_keys.lock().unwrap_or_else(PoisonError::into_inner);
@@ -120,7 +120,7 @@ async fn send_to_node(
     state: &StreamState,
 ) -> Status {
     let calls = &services.calls;
-    // They would wait in the node, which has no room for many.
+    // After a restart, hold requests here until the node has caught up, because it can queue only a few.
     calls.caught_up().await;
     let caller = services.known_caller(metadata).await;
     if !is_authenticated(&calls.view(), &caller) {
@@ -161,7 +161,7 @@ async fn send_to_node(
             }
             StreamOp::RequestBy(caller, request)
         } else {
-            // Nothing else is judged, so nothing else is worth the check of a signature.
+            // Only create requests are authorized, so the others skip the cost of verifying a token.
             StreamOp::Request(request)
         };
         calls.enqueue(Item::Input { input: Input::Stream { stream, op }, permit: Some(permit) });

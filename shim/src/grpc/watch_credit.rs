@@ -7,12 +7,12 @@
 //! ln(streams / streams with a full share), which is less than 7. A stream may overrun its credit only to finish the
 //! current revision.
 
-/// What all streams share.
+/// The credit that all watch streams share.
 const TOTAL_BYTES: u64 = 128 << 20;
-/// A stream has no more than this. A client that reads has it again in the time of a turn of the node.
+/// The largest window of one stream. That suffices because a reading client's credit returns within one step of the
+/// node.
 const STREAM_BYTES_MAX: u64 = 512 << 10;
-/// Credit is given back in portions of at least this part of what the stream has, so that small events do not cost an
-/// input each.
+/// Credit is returned in batches of at least 1/N of the window, so that small events do not cost a node input each.
 const PORTION: u64 = 4;
 
 /// Returns the window of one stream in bytes when `streams_open` streams are open, including that one.
@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(share_bytes(usize::MAX), 1);
     }
 
-    /// Every client of so many streams gets its share and never reads.
+    /// The worst case: the maximum number of streams each get their share, and no client reads.
     #[test]
     fn clients_that_never_read_hold_up_a_bounded_sum() {
         let sum: u64 = (1..=65_536).map(share_bytes).sum();
@@ -73,16 +73,16 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is taken and however shares change: what the node may make beyond what was taken is the window less
-        /// what is owed, a stream whose client took everything has at least three quarters of its window, and it has
-        /// its share at the end.
+        /// For any reads and any changes of the share, the credit outstanding equals the window minus `owed_bytes`. A
+        /// client that has read everything has at least three quarters of its window, and the window converges to the
+        /// share.
         #[test]
         fn no_byte_is_lost_and_none_given_twice(
             first in 1u64..1000,
             takes in proptest::collection::vec((0u64..3000, 1u64..1000), 1..50),
         ) {
             let mut credit = Credit::new(first);
-            // Bytes that the node may still make, or has made and nobody has taken: less than nothing if it made more.
+            // Credit granted minus bytes read. It is negative if the node overran its credit.
             let mut ahead = i128::from(first);
             for (bytes, share) in takes {
                 ahead -= i128::from(bytes);

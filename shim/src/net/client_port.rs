@@ -14,19 +14,20 @@ use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::runtime::environment::Limit;
 use crate::runtime::host::{Host, Stream, Task};
 
-/// How many clients may be about to agree on keys, if that leaves as many connections for others; and for how long.
+/// The maximum number of concurrent client handshakes, and their timeout. The number is lowered so that at least half
+/// of the connections are left for established clients.
 const HANDSHAKES_MAX: u32 = 1_024;
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How many client connections are served at once, if the process may have enough files; further ones wait in the
-/// operating system's queue.
+/// The maximum number of client connections, if the limit on open files allows it. Further ones wait in the listen
+/// backlog.
 const CONNECTIONS_MAX: usize = 32_768;
-/// How many files are kept for the disk and the other members. Where there are few, they have half.
+/// The file descriptors reserved for the disk and for peers, but at most half of the process's limit.
 const FILES_KEPT: usize = 512;
-/// How many connections of probes are served at once, beside those of clients.
+/// The maximum number of connections to the metrics ports, on top of the client connections.
 const PROBES_MAX: usize = 64;
-/// How much is kept for all of them together: requests that are not whole, and answers that nobody takes.
+/// The memory budget of all client connections, for incomplete requests and unread responses.
 const MEMORY_BYTES_MAX: usize = 512 << 20;
-/// How long to wait after the operating system refuses a new connection, say for want of file descriptors.
+/// How long to wait after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates the memory budget that all client connections share.
@@ -66,19 +67,19 @@ fn is_for_grpc(port: &Port, http_urls: &[Url]) -> bool {
     !http_urls.is_empty() && !http_urls.iter().any(is_this_port)
 }
 
-/// What serves the connections of some ports.
+/// The state that the accept loops of a group of ports share.
 struct Serving<S> {
     host: Host,
     server: Server<S>,
     open: Arc<Semaphore>,
     handshakes: Arc<PendingHandshakes>,
     stopping: watch::Receiver<bool>,
-    /// Log lines about clients that are not let in.
+    /// Limits the log lines about rejected connections.
     refused: LogRateLimiter,
 }
 
 impl<S: Service> Serving<S> {
-    /// Serves a port until the member stops; then the open connections finish what they have begun.
+    /// Accepts connections on a port until the member stops. Open connections then finish their calls in progress.
     async fn serve(self: Arc<Self>, port: Port, is_for_grpc: bool) {
         loop {
             let permit = Arc::clone(&self.open).acquire_owned().await.expect("this semaphore is never closed");
@@ -100,7 +101,7 @@ impl<S: Service> Serving<S> {
         }
     }
 
-    /// Has a client served, once it is let in.
+    /// Spawns the task that performs a client's handshake and then serves its connection.
     async fn attend(
         self: &Arc<Self>,
         acceptor: Acceptor,
@@ -112,7 +113,8 @@ impl<S: Service> Serving<S> {
         let (serving, slot) = (Arc::clone(self), self.handshakes.enter().await);
         self.host.spawn_detached(async move {
             let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
-            // Until there are calls HTTP/2 is closed, so that their clients go elsewhere. Probes speak both.
+            // Until gRPC is served, HTTP/2 connections are closed so that clients fail over. Prefer HTTP/1 then, so
+            // that probes, which speak both, get a response.
             let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };
             let served = match slot.run(acceptor.admit(stream, address, preferred)).await {
                 Ok((stream, peer)) => {
@@ -120,7 +122,7 @@ impl<S: Service> Serving<S> {
                     let transport = Transport { is_tls, limits_pings: !is_tls || is_for_grpc };
                     server.serve_over(transport, stream, peer, end).await
                 }
-                // Load balancers look whether a port is open, and say nothing.
+                // Not worth a log line: load balancers probe a port by connecting and closing.
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
                 Err(error) => {
                     if let Some(more) = serving.refused.allow(serving.host.now()) {
@@ -139,7 +141,7 @@ impl<S: Service> Serving<S> {
 }
 
 async fn wait_for_end(mut stopping: watch::Receiver<bool>) {
-    // Without a word the member is gone.
+    // An error means that the sender was dropped with the member.
     drop(stopping.wait_for(|stopping| *stopping).await);
 }
 

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use crate::observe::http::answer;
 use crate::observe::log_rate_limit::LogRateLimiter;
 
-/// What stands for every host, and for every page.
+/// The wildcard that allows every host or origin.
 const ALL: &str = "*";
 
 /// The hosts and origins allowed in plain HTTP requests. `*` in a list allows all.
@@ -82,7 +82,7 @@ pub(crate) fn is_websocket(fields: &HeaderMap) -> bool {
     has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade")
 }
 
-/// `::1` of `[::1]:2379`, and `a` of `a:2379`.
+/// Strips the port and any brackets: `[::1]:2379` gives `::1`, and `a:2379` gives `a`.
 pub(crate) fn without_port(host: &str) -> &str {
     match host.strip_prefix('[').and_then(|host| host.split_once(']')) {
         Some((host, _)) => host,

@@ -18,7 +18,7 @@ use crate::net::socket::Shared;
 use crate::net::tls::{Http, Tls};
 use crate::runtime::host::{Host, Listener, Stream};
 
-/// What a client of TLS begins with, and no other protocol here.
+/// The first byte of a TLS handshake. No plaintext protocol served here starts with it.
 const HANDSHAKE: u8 = 0x16;
 /// When all handshake slots are taken, at most one is evicted per interval. Under a flood, each connection therefore
 /// gets this long, times the number of slots, to finish.
@@ -85,7 +85,7 @@ impl Acceptor {
                 return Ok((Either::Left(stream), Peer { address, ..Peer::default() }));
             }
         };
-        // Boxed, so that a connection does not keep room for a handshake all its life.
+        // Boxed, so that the handshake's large future does not stay part of every connection's task.
         let (stream, peer) = Box::pin(tls.accept(stream, address, preferred)).await?;
         Ok((Either::Right(Box::new(stream)), peer))
     }

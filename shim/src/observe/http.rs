@@ -99,8 +99,8 @@ async fn health(
     }
 }
 
-/// Looks for alarms that are not excluded, and reads, through a quorum unless `serializable`; the reason if something
-/// is wrong.
+/// Runs the `/health` check: fails on an alarm that is not `excluded`, and otherwise performs a read, which is
+/// linearizable unless `serializable` is set. The error is the reason to report.
 async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(), String> {
     let name = |alarm: &AlarmMember| AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
     let alarms = calls.view().alarms();
@@ -110,7 +110,7 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
         return Err(format!("ALARM {alarm}"));
     }
     let status = calls.status();
-    // Old manifests ask this to find out whether the member lives, and would end one that reads its data.
+    // Older manifests use this as their liveness probe, which must not kill a member that is loading its data.
     if serializable && matches!(status.phase, Phase::Loading { .. }) {
         return Ok(());
     }
@@ -121,7 +121,7 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     {
         return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
     }
-    // Whoever restarts members that are not healthy leaves out what a restart does not mend: this as well as the alarm.
+    // Liveness probes exclude NOSPACE, because a restart does not fix it. The same holds for a full disk.
     if status.is_disk_full && !excluded.contains(&AlarmType::Nospace.as_str_name()) {
         return Err("DISK FULL".into());
     }

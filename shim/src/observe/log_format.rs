@@ -87,7 +87,7 @@ impl Levels {
     /// Switches to debug logging if `all` is true, or back to the configured level if it is false.
     pub fn set_debug(&self, all: bool) {
         let level = if all { self.usual.max(LevelFilter::DEBUG) } else { self.usual };
-        // It fails only when nothing is written any more.
+        // This fails only if the logger is gone.
         let _ = self.now.reload(level);
         tracing::info!(%level, "log level");
     }
@@ -99,7 +99,7 @@ impl Levels {
 pub fn install(level: tracing::Level, console: bool) -> Levels {
     let usual = LevelFilter::from_level(level);
     let (filter, now) = reload::Layer::new(usual);
-    // The default tells stderr of what stderr did not take, and panics when it does not take that either.
+    // By default, a failed write is reported on stderr, which panics if stderr is the output that failed.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(Outputs::default());
     let registry = tracing_subscriber::registry().with(filter);
     match console {

@@ -7,7 +7,7 @@ use detcd_core::Instant;
 
 use crate::runtime::host::Host;
 
-/// Between two lines about one thing.
+/// The window of the rate limit.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Logs a line at most `$lines` times per second from this place in the code. The next line that is logged has the

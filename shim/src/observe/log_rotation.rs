@@ -66,7 +66,7 @@ impl LogFile {
             return Ok(new(path.into(), Some(OpenOptions::new().append(true).create(true).open(path)?), None));
         };
         let path = std::path::absolute(path)?;
-        // This makes room for the first lines. The thread reports what fails.
+        // Delete old files now, to free disk space for the first lines. The cleanup thread reports any failure.
         drop(clean_up(&path, Rotation { compresses: false, ..rotation }, OffsetDateTime::now_utc()));
         let file = match create(&path, None) {
             Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => None,
@@ -165,7 +165,7 @@ fn keep_clean(path: &Path, rotation: Rotation, woken: &mpsc::Receiver<()>) {
         reported = failure;
         due = match woken.recv_timeout(CLEANUP_INTERVAL) {
             Ok(()) => rotation,
-            // A compression that does not fit would fill the disk again each time.
+            // Do not retry compression periodically: one that does not fit would fill the disk each time.
             Err(mpsc::RecvTimeoutError::Timeout) => Rotation { compresses: false, ..rotation },
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
         };

@@ -20,7 +20,7 @@ use crate::observe::log_rate_limit::limited;
 use crate::observe::metrics::Metrics;
 use crate::runtime::calls::Calls;
 
-/// One thing that can be wrong.
+/// A named check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
@@ -84,8 +84,8 @@ pub fn with_probes(mut router: Router<Arc<Calls>>, metrics: &Metrics) -> Router<
     router
 }
 
-/// Makes the checks that `query` does not leave out. A member that still reads its data lives, if it is asked only
-/// that, and is not ready.
+/// Runs the checks that `query` does not exclude. A member that is loading or catching up passes `/livez` and fails the
+/// other endpoints.
 async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], query: &str) -> Response {
     let is_left_out = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
     let status = calls.status();

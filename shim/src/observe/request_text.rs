@@ -10,7 +10,7 @@ use crate::users::audit;
 
 /// Keys are truncated to this length.
 const KEY_BYTES_MAX: usize = 256;
-/// A transaction is described by its first so many compares and operations, including nested ones.
+/// The maximum number of compares and operations in the description of a transaction, including nested ones.
 const TXN_PARTS_MAX: usize = 8;
 
 /// Describes a client's request.

@@ -24,18 +24,18 @@ use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
 
-/// How long a connection may take to say who it is.
+/// The timeout of the handshake on an incoming connection.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of connections whose handshake is in progress.
 const HANDSHAKES_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How many members may introduce themselves that this one does not know yet: more than a cluster has.
+/// The maximum number of peers whose announced URLs are remembered. It exceeds the size of any cluster.
 const NEWCOMERS_MAX: usize = 16;
 
-/// A member that has connected.
+/// The receiving state for a peer that has connected.
 struct Other {
-    /// Its newest connection. A new one replaces the old, whose other end is gone.
+    /// The task of its newest connection. A new connection replaces the old one, which the peer has abandoned.
     connection: Mutex<Option<Task>>,
     receiver: Receiver,
 }
@@ -48,7 +48,7 @@ pub struct Inbound {
     others: Mutex<BTreeMap<NodeId, Arc<Other>>>,
     newcomers: watch::Sender<BTreeMap<NodeId, Vec<Url>>>,
     inbox: Arc<Inbox>,
-    /// Log lines about connections that are not taken.
+    /// Limits the log lines about rejected connections.
     rejected: LogRateLimiter,
 }
 
@@ -80,7 +80,7 @@ impl Inbound {
                         (Arc::clone(&self), port.acceptor.clone(), handshakes.enter().await);
                     self.host.spawn_detached(async move {
                         let meeting = async { inbound.meet(acceptor.admit(stream, from, Http::Two).await?.0).await };
-                        // Who goes away by itself was not rejected.
+                        // A peer that closes the connection itself was not rejected, so that is not logged.
                         if let Err(error) = slot.run(meeting).await
                             && error.kind() != io::ErrorKind::UnexpectedEof
                             && let Some(more) = inbound.rejected.allow(inbound.host.now())
@@ -97,7 +97,7 @@ impl Inbound {
         }
     }
 
-    /// Learns who dialled, answers, and starts to read.
+    /// Performs the handshake of an incoming connection, and starts to receive its frames if it is accepted.
     async fn meet(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
         let hello = read_hello(&mut stream).await?;
         let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();

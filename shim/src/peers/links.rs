@@ -24,11 +24,11 @@ pub struct Links {
     inbox: Arc<Inbox>,
     outboxes: Outboxes,
     inbound: Arc<Inbound>,
-    /// Where this member listens, by its flags. That may have changed, and the others not know it.
+    /// This member's peer URLs according to its flags. They may be newer than those in the member list.
     listens: Vec<Url>,
 }
 
-/// A connection that is kept, and where the other member listens.
+/// The task that maintains an outgoing connection, and the peer URLs that it dials.
 struct Link {
     urls: watch::Sender<Vec<Url>>,
     name: String,
@@ -75,11 +75,12 @@ impl Links {
                 Ok(()) = newcomers.changed() => {}
             }
         }
-        // The node is over; its links last as long as this future, which the member ends.
+        // The node has exited. Keep the links open until the member drops this future.
         std::future::pending::<()>().await;
     }
 
-    /// Ends the links to those who left, begins those to whoever is new, and tells the others who listens elsewhere.
+    /// Updates the links to match the membership: drops those to removed members, dials new ones, and passes changed
+    /// URLs to the existing ones.
     fn relink(
         &self,
         links: &mut BTreeMap<NodeId, Link>,
@@ -97,7 +98,7 @@ impl Links {
             wanted.insert(NodeId(member.id), urls);
             self.outboxes.counted.set_known(local, NodeId(member.id), true);
         }
-        // One that was removed still listens where it did.
+        // A removed member is no longer listed, and keeps announcing its last URLs.
         if let Some(mut urls) = wanted.remove(&local) {
             let unlisted: Vec<Url> = self.listens.iter().filter(|url| !urls.contains(url)).cloned().collect();
             urls.extend(unlisted);
@@ -142,7 +143,7 @@ impl Links {
     }
 }
 
-/// The URLs of a member that can be dialled.
+/// Parses a member's peer URLs, and logs and skips invalid ones.
 fn parse(member: u64, urls: &[String]) -> Vec<Url> {
     let parsed = urls.iter().filter_map(|url| match Url::parse(url) {
         Ok(parsed) => Some(parsed),

@@ -63,7 +63,7 @@ impl Outboxes {
         Outboxes { queues: Arc::default(), counted }
     }
 
-    /// What is counted of a member.
+    /// Returns the traffic metrics of a peer.
     fn counted(&self, peer: NodeId) -> PeerCounters {
         self.counted.of(peer)
     }

@@ -38,10 +38,10 @@ struct Queue {
     connected: bool,
     frames: Vec<Bytes>,
     bytes: usize,
-    /// The connection, and what was taken from the queue and is not out yet.
+    /// The connection. `out` holds the bytes that were taken from `frames` and are not written yet.
     stream: Option<Arc<Stream>>,
     out: Outgoing,
-    /// Its keys, if it has TLS, and what is encrypted and not out yet.
+    /// The connection's TLS state, if any, which buffers encrypted bytes that are not written yet.
     tls: Option<ClientConnection>,
     failed: Option<io::Error>,
     /// The frames dropped because the queue was full, since that was last logged.
@@ -62,7 +62,7 @@ pub struct Outbox {
     /// Whether the peer was last reported as active.
     is_active: Mutex<bool>,
     queue: Mutex<Queue>,
-    /// The task has something to do.
+    /// Wakes the connection's task when the node's thread could not write everything.
     left: Notify,
 }
 
@@ -149,7 +149,8 @@ impl Outbox {
     /// Writes the queued frames without blocking, in one system call if the socket accepts them all.
     pub fn flush(&self) {
         let mut queue = self.lock();
-        // Behind what waits for room there is none either.
+        // If earlier bytes are still waiting, the socket is full, and the connection's task will send these frames,
+        // too.
         if !queue.frames.is_empty() && queue.out.is_empty() && !queue.write() {
             drop(queue);
             self.left.notify_one();
@@ -187,7 +188,7 @@ impl Outbox {
 }
 
 impl Queue {
-    /// Writes as much as the connection takes at once; whether that was all.
+    /// Writes as much as the socket accepts without blocking, and returns whether that was everything.
     fn write(&mut self) -> bool {
         let Some(stream) = self.stream.clone() else { return true };
         self.bytes = 0;
@@ -307,7 +308,7 @@ pub async fn dial(
     }
 }
 
-/// The URL whose turn it is.
+/// Returns the URL for this attempt, round-robin.
 fn turn(urls: &[Url], attempt: usize) -> Option<Url> {
     urls.get(attempt.checked_rem(urls.len())?).cloned()
 }

@@ -35,7 +35,7 @@ pub(super) struct Receiver {
     from: NodeId,
     inbox: Arc<Inbox>,
     counted: PeerCounters,
-    /// How many units of frames may still wait for the node, whichever connection they came on.
+    /// The remaining budget for this peer's frames that wait for the node. All its connections share it.
     units_free: Arc<Semaphore>,
     /// Whether frames are passed on. If not, the connection only carries heartbeats in this direction.
     is_trusted: bool,

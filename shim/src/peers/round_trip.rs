@@ -17,11 +17,11 @@ use crate::runtime::driver::Published;
 
 /// The time between probes, as in etcd.
 const EVERY: Duration = Duration::from_secs(4);
-/// A lasting problem is logged at every so many probes.
+/// A persistent problem is logged once per this many probes.
 const LOG_EVERY: u64 = 8;
 /// A larger difference between two clocks is logged, as in etcd.
 const DRIFT_MAX: Duration = Duration::from_secs(1);
-/// Members of clusters of an earlier version would log each probe as an error.
+/// The first cluster version with probes. Older members would log each probe as an error.
 pub const ANSWERED_SINCE: u64 = 3;
 
 /// The result of a probe.

@@ -27,7 +27,7 @@ const CLUSTER: ClusterId = ClusterId(0xc1);
 const A: NodeId = NodeId(0xa);
 pub(super) const B: NodeId = NodeId(0xb);
 
-/// Frames of many sizes, around the limits at which they are written together.
+/// Returns frames of many sizes, around the thresholds at which writes are batched.
 fn frames() -> Vec<Bytes> {
     let sizes = [0, 1, 3, 100, 65_535, 65_536, 65_537, 5, 1 << 20, 7];
     sizes.iter().zip(1u8..).map(|(size, byte)| Bytes::from(vec![byte; *size])).collect()
@@ -78,12 +78,12 @@ fn identity() -> Identity {
     Identity { cluster: CLUSTER, local: A, urls }
 }
 
-/// A member that listens there, now and later.
+/// Returns a list of peer URLs that never changes.
 fn at(url: &Url) -> watch::Receiver<Vec<Url>> {
     watch::channel(vec![url.clone()]).1
 }
 
-/// What member `B` shows when these are the members.
+/// Returns the published state of member `B` in a cluster of `members`.
 fn published(members: impl IntoIterator<Item = NodeId>) -> Arc<Published> {
     let member = |id: NodeId| Member { id, name: id.to_string(), peer_urls: vec![format!("http://{id}:1")] };
     let members: Vec<Member> = members.into_iter().map(member).collect();
@@ -99,7 +99,7 @@ struct Bench {
     _serving: Task,
 }
 
-/// Member `B`, which knows and reaches `A`, on a port of its own.
+/// Starts member `B` on a free port. It knows `A` and can reach it.
 async fn bench() -> Bench {
     let host = Host::start();
     let inbox = Arc::new(Inbox::default());
@@ -316,7 +316,7 @@ async fn what_a_connection_does_not_take_at_once_follows_in_order() {
     let link = dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), outboxes.to(B), Arc::clone(&near));
     let _link = bench.host.spawn(link);
     assert!(matches!(next(&near).await, Input::Link { peer: B, up: true }));
-    // More than the buffers of a socket hold; the node's thread goes on all the same.
+    // More than the socket's buffers hold. The node's thread must not block.
     let frames: Vec<Bytes> =
         (0..40_u8).map(|number| vec![number; 1_000_000 / (1 + usize::from(number % 3) * 499)].into()).collect();
     for frame in &frames {

@@ -159,7 +159,7 @@ pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin), buffer: &mut Byte
             }
         }
         buffer.reserve(READ_BYTES);
-        // Frames say themselves where they end, so TLS need not take its leave.
+        // Frames are length-prefixed, so truncation is detected without TLS's `close_notify`.
         let is_end = |error: io::Error| if error.kind() == io::ErrorKind::UnexpectedEof { Ok(0) } else { Err(error) };
         if stream.read_buf(buffer).await.or_else(is_end)? == 0 {
             return if buffer.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };

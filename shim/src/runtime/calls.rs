@@ -20,17 +20,17 @@ use crate::runtime::environment::Limit;
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Answer, Inbox, Item, Waiting};
 
-/// How many watch streams a member serves at once.
+/// The maximum number of concurrent watch streams.
 const STREAMS_MAX: usize = 65_536;
 
-/// How many reads run at once that may touch many keys. They do not run among the tasks, where they could hold up the
-/// links between members.
+/// The maximum number of concurrent reads that may touch many keys. They run on blocking threads, because on the async
+/// workers they could delay peer messages.
 const LONG_READS_MAX: usize = 4;
 
-/// How many ranges are told in chunks at once. Each holds on to the store as it was when it began.
+/// The maximum number of concurrent `RangeStream` calls. Each pins the view of the store from which it started.
 const CHUNKED_RANGES_MAX: usize = 256;
 
-/// Or so many that have to be sorted, and hold every key.
+/// The maximum number of those that are sorted, and so hold all their keys in memory. Each takes many permits.
 const SORTED_RANGES_MAX: usize = 4;
 
 /// The handle through which the gRPC and HTTP services call the node.
@@ -38,7 +38,7 @@ pub struct Calls {
     host: Host,
     inbox: Arc<Inbox>,
     published: Arc<Published>,
-    /// How long the contract waits (contract, section 1).
+    /// The request timeout (contract, section 1).
     timeout: Duration,
     next_call: AtomicU64,
     next_stream: AtomicU64,
@@ -60,9 +60,10 @@ pub struct Unread {
     pub header: ResponseHeader,
 }
 
-/// What a call yields: always a whole [`Response`], or [`Answered`].
+/// The result type of a call: [`Response`] to have every read executed here, or [`Answered`] to get large reads back
+/// unexecuted.
 pub trait Outcome: From<Response> + Send {
-    /// Wraps a read that may return many values, if the caller executes those itself.
+    /// The constructor for an unexecuted large read, or `None` if this type can only hold a response.
     const UNREAD: Option<fn(Box<Unread>) -> Self>;
 }
 
@@ -75,7 +76,7 @@ impl Outcome for Response {
 pub enum Answered {
     /// The response.
     Whole(Response),
-    /// The read that yields the response.
+    /// A read that the caller must execute to get the response.
     Unread(Box<Unread>),
 }
 
@@ -102,7 +103,7 @@ impl Future for PendingCall<'_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = ready!(Pin::new(&mut self.answered).poll(cx));
         self.call = None;
-        // The node's thread may be gone.
+        // The reply channel closes without an answer when the node exits.
         Poll::Ready(answer.map_err(|oneshot::error::RecvError { .. }| Status::Stopped))
     }
 }
@@ -263,7 +264,7 @@ impl Calls {
 
     /// Waits until the node has halted or exited.
     pub async fn gone(&self) {
-        // Without a word it is gone, too.
+        // An error means that the status channel is closed, so the node has exited.
         let _ = self.published.status().wait_for(|status| status.phase == Phase::Halted).await;
     }
 
@@ -273,14 +274,14 @@ impl Calls {
     }
 }
 
-/// Whether a read is known to touch few keys.
+/// Returns whether a read is known to touch few keys, so that it can run on the calling task.
 fn is_short(request: &ReadRequest) -> bool {
     match request {
         ReadRequest::Range(range) => range.range_end.is_empty(),
         ReadRequest::Txn(txn) if txn.compare.iter().any(|compare| !compare.range_end.is_empty()) => false,
         ReadRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
             Some(Op::RequestRange(range)) => range.range_end.is_empty(),
-            // Nested ones are rare enough to be taken for long.
+            // Nested transactions are rare, so treat them as long instead of inspecting them.
             _ => false,
         }),
         ReadRequest::DeleteRange(_) | ReadRequest::LeaseLeases { .. } => false,
@@ -319,7 +320,7 @@ mod tests {
         let request = || Request::Status(Default::default());
         for _ in 0..10 {
             let mut call = Box::pin(fake.calls.call(Caller::Nobody, request()));
-            // It waits, or is refused for want of a slot; either way its client goes away.
+            // The call is queued, or rejected for lack of a permit. Either way, the client then cancels it.
             let _ = tokio::time::timeout(Duration::ZERO, &mut call).await;
         }
         let items = fake.take();
@@ -334,7 +335,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
         runtime.expect("a runtime").block_on(async {
             let fake = FakeNode::new(1);
-            // Nothing else runs apart from the tasks as long as this does.
+            // Occupy the only blocking thread, so that the read stays queued.
             let (finish, finished) = std::sync::mpsc::channel::<()>();
             let busy = tokio::task::spawn_blocking(move || finished.recv());
             let range = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
@@ -349,13 +350,13 @@ mod tests {
             assert_eq!(free(), (LONG_READS_MAX - 1, 0), "the read still has to run");
             finish.send(()).expect("it waits for this");
             busy.await.expect("no panic").expect("told to finish");
-            // The only thread took what came first, so this comes after the read.
+            // The only blocking thread runs jobs in order, so the read has finished when this has.
             tokio::task::spawn_blocking(|| {}).await.expect("no panic");
             assert_eq!(free(), (LONG_READS_MAX, 1));
         });
     }
 
-    /// What a future gives if it is asked once.
+    /// Polls a future once, and returns its output if it is ready.
     fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match std::pin::Pin::new(future).poll(&mut context) {

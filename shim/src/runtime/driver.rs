@@ -24,9 +24,9 @@ use tokio::sync::watch;
 use crate::observe::member_status::{MemoryStatus, Usage};
 use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
-/// The longest wait; a node that asks for none is still looked at now and then.
+/// The longest that the loop waits for an input, even if the node has requested no wake-up.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How many items are stepped before the clock is asked whether the node wanted to be woken.
+/// Within a batch of inputs, the node's timer is checked once per this many, so that a long batch cannot delay it.
 const ITEMS_BETWEEN_WAKEUPS: usize = 32;
 
 /// The environment of the event loop: its only source of time and inputs, and the destination of its I/O.
@@ -181,10 +181,10 @@ pub struct Driver<B> {
     node: Node,
     backend: B,
     published: Arc<Published>,
-    /// What stands there. Most steps change nothing of it, and take no lock.
+    /// Copies of the published view and status, so that a step that changes neither takes no lock.
     view: StoreView,
     status: NodeStatus,
-    // In order, so that whoever waits learns of a node's end in the same order on every run of a simulated host.
+    // Ordered maps: when the node exits, their channels must close in a deterministic order for the simulator.
     calls: BTreeMap<CallId, Waiting>,
     streams: BTreeMap<StreamId, tokio::sync::mpsc::UnboundedSender<Pushed>>,
     outputs: Outputs,
@@ -321,7 +321,8 @@ impl<B: IoBackend> Driver<B> {
         self.perform(now);
     }
 
-    /// Publishes, then hands out the effects of the last step.
+    /// Publishes the view and status of the last step, and then performs its effects. In this order, a client that has
+    /// its response also sees its write in the published view.
     fn perform(&mut self, began: Instant) {
         let (view, status) = (self.node.view(), self.node.status());
         if let Some(recorder) = &mut self.recorder {
@@ -348,7 +349,7 @@ impl<B: IoBackend> Driver<B> {
                 }
                 Effect::Push { stream, batch } => {
                     if let Some(pushes) = self.streams.get(&stream) {
-                        // A client that went away is told to the node by `Close`.
+                        // If the client has disconnected, the node learns that from the stream's `StreamOp::Close`.
                         let _ = pushes.send(Pushed::Batch(batch));
                     }
                 }

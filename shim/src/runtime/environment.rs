@@ -42,8 +42,8 @@ pub trait Environment: FileSystem + NameService + Debug {
     /// Runs a task until it finishes or the process ends. Threads are tasks, too.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// Calls to the file system and the name service return at once. This waits for as long as those since the task
-    /// last yielded would have blocked a thread.
+    /// Waits for the simulated time that this task's file system and DNS calls since its last yield would have blocked
+    /// a thread. The calls themselves return at once.
     fn blocked(&self) -> BoxFuture<'static, ()>;
 
     /// Binds a TCP listener.

@@ -14,7 +14,7 @@ use super::host::Host;
 use super::inbox::Inbox;
 use super::lanes::Pace;
 
-/// While entries are applied, hashing takes one part in this many of a CPU.
+/// While entries are being applied, hashing uses at most 1/N of a CPU.
 const TIME_PER_WORK: u32 = 32;
 const RECORDS_PER_SLICE: usize = 256;
 

@@ -25,8 +25,7 @@ use crate::runtime::dns::{NameService, Resolver, System};
 use crate::runtime::environment::{self, Environment, Limit};
 pub use crate::runtime::tasks::Task;
 
-/// After so much silence the other end of a connection is asked whether it is there, and again after as much (etcd's
-/// times).
+/// The TCP keepalive idle time, and the interval between probes, as in etcd.
 const SILENCE: Duration = Duration::from_secs(30);
 /// The listen backlog. The kernel reduces it to `net.core.somaxconn`, which is what Go asks for.
 const WAITING_MAX: u32 = 65_535;
@@ -227,11 +226,11 @@ impl Host {
         if self.simulated.is_some() { Err(unsupported) } else { Ok(()) }
     }
 
-    /// Listens on a unix socket. What is left of an earlier one makes way.
+    /// Listens on a Unix socket, replacing a stale socket file from an earlier process.
     fn listen_on_socket(&self, path: &Path) -> io::Result<UnixListener> {
         match std::os::unix::net::UnixStream::connect(path) {
             Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
-            // An ordinary file refuses, too.
+            // Connecting to a regular file is refused, too, so remove the file only if it is a socket.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 if std::fs::symlink_metadata(path)?.file_type().is_socket() {
                     std::fs::remove_file(path)?;
@@ -265,7 +264,7 @@ impl Host {
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, SILENCE)?;
         sockopt::set_tcp_keepintvl(&stream, SILENCE)?;
-        // Whoever comes by IPv4 to a port for both families has an address of both kinds.
+        // On a dual-stack socket, an IPv4 client has an IPv4-mapped IPv6 address. Convert it back.
         Ok((Stream::Left(stream), Some(SocketAddr::new(from.ip().to_canonical(), from.port()))))
     }
 
@@ -329,7 +328,7 @@ async fn connect_tcp(address: SocketAddr, source: Option<IpAddr>) -> io::Result<
     Ok(stream)
 }
 
-/// Listens on all addresses of both families; fails where there is no IPv6.
+/// Listens on all IPv4 and IPv6 addresses. Fails if the host has no IPv6.
 fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
     sockopt::set_ipv6_v6only(&socket, false)?;

@@ -105,9 +105,9 @@ impl From<Input> for Item {
 #[derive(Debug, Default)]
 struct State {
     items: Vec<Item>,
-    /// Whether the taker waits, and has to be woken.
+    /// Whether the consumer is blocked on the condition variable.
     asleep: bool,
-    /// The taker, if it is a task that waits in [`Inbox::filled`].
+    /// The consumer's waker, if it is a task that waits in [`Inbox::filled`].
     waker: Option<Waker>,
     closed: bool,
 }
@@ -132,7 +132,7 @@ impl Inbox {
         drop(state);
         waker.into_iter().for_each(Waker::wake);
         if was_asleep {
-            // Without the lock, for which the taker would have to wait again.
+            // Notify after unlocking, so that the consumer does not wake up only to block on the mutex.
             self.wake.notify_one();
         }
     }

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::calls::Calls;
 
-/// While the member applies writes, a lane works for one part in this many of the time.
+/// While the member applies writes, a lane works for at most 1/N of the time.
 const TIME_PER_WORK: u32 = 2;
 /// How much unused time a lane may save up, so that an occasional page never waits for a rest.
 const BURST: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ pub struct Lanes {
 /// A token bucket of CPU time.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// When the work so far will have been paid for.
+    /// The time at which the bucket will have refilled the cost of all jobs so far.
     paid_at: Instant,
     applied: LogIndex,
     quiet_at: Instant,

@@ -16,10 +16,10 @@ use crate::runtime::driver::{Driver, End, IoBackend, Step};
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Inbox, Item};
 
-/// How long disk actions that were issued may take after a node that must not go on has said so.
+/// How long to wait for disk actions in flight after the node has halted.
 const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What so many steps have sent goes out together at the most, so that no heartbeat waits for long.
+/// Peer messages are batched over at most this many steps before a flush, so that no heartbeat waits for long.
 const STEPS_TOGETHER_MAX: u32 = 32;
 
 /// The [`IoBackend`] that connects the node's thread to real disks and sockets.
@@ -69,12 +69,12 @@ impl IoBackend for RealBackend {
     }
 
     fn hash(&mut self, work: HashWork) {
-        // Its thread lives as long as this backend.
+        // This cannot fail: the hashing thread runs until the backend is dropped.
         let _ = self.hashes.send(work);
     }
 
     fn discard(&mut self, garbage: Garbage) {
-        // Without its thread the garbage is dropped here, late but right.
+        // If that thread has exited, the value is dropped here, which is only slower.
         let _ = self.garbage.send(garbage);
     }
 
@@ -101,7 +101,7 @@ impl IoBackend for RealBackend {
 }
 
 impl RealBackend {
-    /// Writes what was sent since the last time: one call for each member.
+    /// Writes the buffered peer messages to their sockets, with one system call per peer.
     fn flush(&mut self) {
         if self.unsent.take().is_some() {
             self.peers.flush();
@@ -144,7 +144,7 @@ mod tests {
         let config = config.node_config(1);
         let listing = dir.listing().expect("a listing");
         let (host, inbox) = (Host::start(), Arc::new(Inbox::default()));
-        // The first action fails, and then the disk does not come back.
+        // The first disk action fails, and the next one hangs.
         let (release, released) = std::sync::mpsc::channel::<()>();
         let released = Mutex::new(released);
         let done: Done = {

@@ -16,7 +16,7 @@ use crate::runtime::host::Host;
 #[derive(Clone)]
 pub struct Leadership {
     status: watch::Receiver<NodeStatus>,
-    /// Nobody has led for too long.
+    /// Whether the member has had no leader for longer than the timeout.
     is_lost: watch::Receiver<bool>,
 }
 
@@ -41,7 +41,7 @@ impl Leadership {
 
     /// Waits until the leader is considered lost.
     pub async fn lost(&self) {
-        // Without a word there is no node any more.
+        // An error means that the tracking task has ended, because the node has exited.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
     }
 }
@@ -53,7 +53,7 @@ async fn watch_leaders(
     lost: watch::Sender<bool>,
 ) {
     let leads = |status: &NodeStatus| status.leader != NodeId(0);
-    // Nobody can be heard of while the data is being read.
+    // Start the timeout only after loading: until then, the node cannot hear from a leader.
     if status.wait_for(|status| status.phase.takes_part()).await.is_err() {
         return;
     }
@@ -87,7 +87,7 @@ mod tests {
             let short = tokio::time::timeout(Duration::from_millis(700), leadership.is_there()).await;
             fake.lead(2);
             if fake.calls.host().now().since(begin) >= timeout {
-                // The machine stood still, so this was no short time: once more from the start.
+                // The test was descheduled for longer than the timeout, so start over.
                 leadership = follow();
                 rounds = 0;
                 continue;

@@ -10,7 +10,8 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use crate::net::socket::origin;
 use crate::observe::log_rate_limit::limited;
 
-/// So much of a name or key is shown, and so many keys of a transaction: a line has a bound, whatever clients send.
+/// The maximum length of a name or key, and number of a transaction's keys, in a line. They bound its size whatever
+/// clients send.
 const SHOWN_BYTES_MAX: usize = 128;
 const PARTS_MAX: usize = 8;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
-/// How many are kept; then all are forgotten.
+/// The maximum number of entries. A full cache is cleared.
 const KEPT_MAX: usize = 8_192;
-/// Longer ones are read each time.
+/// Longer inputs are not cached.
 const BYTES_MAX: usize = 4 << 10;
 
 /// A bounded map from input bytes to the value computed from them. It is cleared when it is full.

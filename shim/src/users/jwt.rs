@@ -51,7 +51,7 @@ pub struct JwtConfig {
     private: Option<PathBuf>,
     public: Option<PathBuf>,
     ttl: Duration,
-    /// What the operator should be told about options that do not take effect as given.
+    /// Warnings about options that do not take effect as given.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -95,12 +95,12 @@ impl JwtConfig {
 pub struct JwtError(String);
 
 enum Keys {
-    /// Without the private one, tokens are only checked.
+    /// Without the private key, tokens can be verified but not issued.
     Pair(Algorithm, Option<PrivateKey>, PublicKey),
     Secret(hmac::Key),
 }
 
-/// What a token says. Numbers are JSON's.
+/// The claims of a token. Its numbers are floats, as in JSON.
 #[derive(Deserialize)]
 struct Claims {
     username: String,
@@ -115,7 +115,7 @@ pub struct Jwt {
     method: &'static str,
     ttl: Duration,
     keys: Keys,
-    /// Those with a good signature: whose each is, from when and until when, in seconds since 1970.
+    /// The tokens whose signature was verified, each with its caller and its validity period in Unix seconds.
     checked: Cache<(Caller, std::ops::Range<f64>)>,
 }
 
@@ -186,7 +186,7 @@ impl Jwt {
         time.contains(&self.now().as_secs_f64()).then_some(caller)
     }
 
-    /// Nothing of a token is read before its signature is found good.
+    /// Verifies a token's signature and then parses its claims, so that unauthenticated JSON is never parsed.
     fn check(&self, token: &str) -> Option<Claims> {
         let (text, signature) = token.rsplit_once('.')?;
         let signature = BASE64.decode(signature).ok()?;

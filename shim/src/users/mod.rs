@@ -65,7 +65,7 @@ pub(crate) struct Users {
     host: Host,
     pub jwt: Option<Jwt>,
     pub passwords: Passwords,
-    /// Whom certificates name, if that counts.
+    /// The callers that client certificates name, or `None` if certificate authentication is off.
     certified: Option<Cache<Caller>>,
 }
 
@@ -83,7 +83,7 @@ impl Users {
     /// Returns the caller for these credentials. A token takes precedence over a certificate, even if it is invalid.
     pub fn caller(&self, credentials: &Credentials) -> Caller {
         match (&credentials.token, &self.jwt) {
-            // No token has an empty hash.
+            // An invalid JWT becomes a token with an empty hash, which the node rejects because no token has one.
             (Some(token), Some(jwt)) => jwt.caller(token).unwrap_or(Caller::Token(Bytes::new())),
             (Some(token), None) => Caller::Token(hash(token)),
             (None, _) => self.certified(&credentials.peer),

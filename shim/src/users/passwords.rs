@@ -17,10 +17,10 @@ use tokio::sync::Semaphore;
 
 use crate::runtime::host::Host;
 
-/// What bcrypt looks at.
+/// bcrypt ignores the bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 const COST_USUAL: u32 = 10;
-/// So many places among all are kept for addresses from which no more than [`FEW`] wait.
+/// The slots of the global queue that are reserved for addresses with at most [`FEW`] waiting requests.
 const RESERVED_SLOTS: usize = 2_048;
 const FEW: usize = 8;
 
@@ -45,7 +45,8 @@ fn encode(hash: &bcrypt::HashParts) -> String {
     BASE64_STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA))
 }
 
-/// With whom one waits.
+/// A queue for bcrypt work. A request passes those of its user name, its address and all clients in turn, so that a
+/// flood delays mostly its own source.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
     Name(Option<IpAddr>, String),
@@ -54,7 +55,7 @@ enum Queue {
 }
 
 impl Queue {
-    /// How many may belong to it.
+    /// Returns the maximum number of requests in this queue.
     fn length_max(&self) -> usize {
         match self {
             Queue::Name(..) => 1_024,
@@ -69,7 +70,7 @@ pub struct Passwords {
     host: Host,
     cost: u32,
     threads: usize,
-    /// Each has as many permits as there are threads, and is held by all who belong to it.
+    /// One semaphore per queue, with a permit for each thread. Its reference count gives the length of the queue.
     queues: Mutex<BTreeMap<Queue, Arc<Semaphore>>>,
 }
 
@@ -119,7 +120,8 @@ impl Passwords {
         self.in_turn(from, name, check).await
     }
 
-    /// Once begun, `work` keeps its thread to the end, also if nobody waits for it any more.
+    /// Runs `work` on a blocking thread after passing the queues. Once started, it keeps its permits until it finishes,
+    /// even if the caller cancels.
     async fn in_turn<T: Send + 'static>(
         &self,
         from: Option<IpAddr>,
@@ -142,7 +144,7 @@ impl Passwords {
 
     fn join(&self, queue: Queue) -> Result<Arc<Semaphore>, Status> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        // Half as many can be in use.
+        // Prune the unused queues. At most half this many can be in use, so the cost is amortized.
         if queues.len() > 4 * Queue::All.length_max() {
             queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         }

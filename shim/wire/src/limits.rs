@@ -57,7 +57,7 @@ impl Default for ConnectionConfig {
 pub struct RateLimit {
     most: u64,
     per_second: u64,
-    /// In thousandths.
+    /// The tokens in use, in thousandths of a token.
     spent: u64,
     at: Duration,
 }

@@ -14,7 +14,7 @@ use crate::grpc::Status;
 
 /// While more than this is queued, the client gets no WINDOW_UPDATE for the stream.
 const WAITING_BYTES_MAX: usize = 256 << 10;
-/// What a message costs beside its bytes.
+/// The overhead that is charged for each queued message, on top of its length.
 const MESSAGE_BYTES: usize = 64;
 
 /// The stream of request messages of a call, still encoded, in the order in which they were received.
@@ -39,14 +39,14 @@ struct MessageReceiver(Arc<Shared>);
 #[derive(Debug)]
 pub(crate) struct MessageSender {
     shared: Arc<Shared>,
-    /// For what the client has not been given room again.
+    /// Received bytes whose flow-control window has not been returned to the client yet.
     withheld: usize,
 }
 
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// What all calls of the connection hold in this way.
+    /// The queued bytes of all calls of the connection.
     held: Arc<AtomicUsize>,
 }
 
@@ -55,10 +55,10 @@ struct State {
     messages: VecDeque<Bytes>,
     bytes: usize,
     end: Option<Result<(), Status>>,
-    /// Whether nobody reads any more.
+    /// Whether the receiver was dropped. Further messages are discarded.
     is_abandoned: bool,
     reader: Option<Waker>,
-    /// To be woken when there is room again.
+    /// Woken when the queue has drained enough to return the withheld window.
     writer: Option<Waker>,
 }
 
@@ -118,7 +118,7 @@ impl MessageSender {
 
 impl Drop for MessageSender {
     fn drop(&mut self) {
-        // The client went away, or its call is over.
+        // The call was canceled or has ended. This has no effect if the stream was already ended.
         let status = Status::new(crate::grpc::Code::Cancelled, "context canceled");
         self.end(Err(status));
     }

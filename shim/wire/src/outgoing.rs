@@ -6,11 +6,11 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
 
-/// Shorter bodies are copied: that is cheaper than a piece of its own.
+/// Shorter bodies are copied into the buffer, which is cheaper than a separate I/O slice.
 const WORTH_A_PIECE_BYTES: usize = 2 << 10;
-/// A buffer that was larger than this is given back when it is empty.
+/// An empty buffer shrinks to this capacity.
 const KEPT_BYTES_MAX: usize = 16 << 10;
-/// In how many pieces it is written at once.
+/// The maximum number of I/O slices in one vectored write.
 const PIECES_MAX: usize = 64;
 /// Once this much of a buffer that never empties is written, the rest is moved to its front.
 const WRITTEN_BYTES_MAX: usize = 64 << 10;

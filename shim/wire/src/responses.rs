@@ -82,7 +82,7 @@ impl<M: Message> Reply for M {
     }
 
     fn write(&self, out: &mut Vec<u8>) {
-        // A `Vec` always has room.
+        // Unlike `encode`, this skips the capacity check, which a growable `Vec` does not need.
         self.encode_raw(out);
     }
 }

@@ -73,7 +73,7 @@ pub enum CallResponse {
 impl CallResponse {
     /// Creates a unary response from a future that yields the message.
     pub fn one<M: Reply + 'static>(answer: impl Future<Output = Result<M, Status>> + Send + 'static) -> CallResponse {
-        // An `async` block would have room for the future twice.
+        // An `async` block would store the future twice, doubling the allocation.
         CallResponse::One(Box::pin(answer.map_ok(|message| Box::new(message) as Box<dyn Reply>)))
     }
 

@@ -22,14 +22,14 @@ use tokio::task::JoinHandle;
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes as a message of gRPC: field 1 of a message.
+/// A protobuf message with one bytes field.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Text {
     #[prost(bytes = "bytes", tag = "1")]
     text: Bytes,
 }
 
-/// Answers in several ways, by the method's name.
+/// A test service whose behaviour depends on the method name.
 #[derive(Default)]
 struct Echo {
     open: Arc<AtomicUsize>,
@@ -37,7 +37,7 @@ struct Echo {
     waits_for_slow_readers: AtomicBool,
 }
 
-/// Counts a call as long as it is answered.
+/// Counts a call as open until it is dropped.
 struct Open(Arc<AtomicUsize>);
 
 impl Open {
@@ -163,7 +163,7 @@ impl Served {
         Served { server, stop: watch::Sender::new(false), open }
     }
 
-    /// A connection on which nothing was said, with this much room on the way.
+    /// Opens a connection that buffers `bytes` bytes in each direction, and sends nothing on it.
     fn dial(&self, bytes: usize) -> (DuplexStream, JoinHandle<std::io::Result<()>>) {
         let (client, io) = tokio::io::duplex(bytes);
         let (server, mut stop) = (Arc::clone(&self.server), self.stop.subscribe());
@@ -174,7 +174,7 @@ impl Served {
         (client, task)
     }
 
-    /// A client that has greeted the server.
+    /// Returns a client that has sent the preface and SETTINGS.
     async fn client(&self) -> Client {
         let (stream, task) = self.dial(1 << 20);
         let mut client = Client { stream, task, next: 1 };
@@ -183,7 +183,7 @@ impl Served {
     }
 }
 
-/// A client that says what it is told to say.
+/// A raw HTTP/2 client that sends exactly the frames that a test specifies.
 struct Client {
     stream: DuplexStream,
     task: JoinHandle<std::io::Result<()>>,
@@ -196,7 +196,7 @@ fn framed(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A request's fields, without a table.
+/// Encodes header fields as HPACK literals.
 fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).expect("short")][..], text.as_bytes()].concat();
     fields.iter().flat_map(|(name, value)| [vec![0], text(name), text(value)].concat()).collect()
@@ -212,7 +212,7 @@ impl Client {
         self.stream.write_all(bytes).await.expect("the server listens");
     }
 
-    /// Begins a call.
+    /// Sends the headers of a gRPC call, and returns its stream ID.
     async fn begin(&mut self, path: &str, more: &[(&str, &str)]) -> u32 {
         let stream = self.next;
         self.next += 2;
@@ -238,7 +238,7 @@ impl Client {
         }
     }
 
-    /// Makes a call of one message.
+    /// Sends a call with one request message, and returns its stream ID.
     async fn call(&mut self, path: &str, text: &[u8], more: &[(&str, &str)]) -> u32 {
         let stream = self.begin(path, more).await;
         self.write_headers(&framed(kind::DATA, flag::END_STREAM, stream, &message(text))).await;
@@ -254,7 +254,7 @@ impl Client {
         Some((head, payload))
     }
 
-    /// The body of an answer, and the text of the fields behind it.
+    /// Reads a response, and returns its body and its header blocks as text.
     async fn answer(&mut self, stream: u32) -> (Vec<u8>, String) {
         let mut body = Vec::new();
         loop {
@@ -272,7 +272,7 @@ impl Client {
         }
     }
 
-    /// What the server says last.
+    /// Waits for the server's GOAWAY, and returns its debug data.
     async fn goodbye(mut self) -> String {
         let mut last = String::new();
         while let Some((head, payload)) = self.frame().await {
@@ -323,7 +323,7 @@ async fn who_calls_is_known_and_what_is_not_there_is_named_at_once() {
     for (path, expected) in
         [("/echo/Nothing", "unknown method Nothing for service echo"), ("/a/b", "unknown service a")]
     {
-        // It waits for an answer before it says anything.
+        // The client sends only headers, and waits for the response.
         let stream = client.begin(path, &[]).await;
         assert!(client.answer(stream).await.1.contains(expected));
     }
@@ -454,7 +454,7 @@ async fn a_server_that_stops_finishes_what_was_begun() {
 async fn who_does_not_say_what_it_has_begun_has_to_go() {
     let served = Served::new();
     let mut good = served.client().await;
-    // No word, half a preface, half a request of HTTP/1.
+    // Nothing, half a preface, and half an HTTP/1 request.
     for words in [&b""[..], &PREFACE[..10], b"GET / HT"] {
         let (mut client, task) = served.dial(1 << 16);
         client.write_all(words).await.expect("it listens");
@@ -463,7 +463,7 @@ async fn who_does_not_say_what_it_has_begun_has_to_go() {
         assert!((29..35).contains(&begun.elapsed().as_secs()), "{words:?}: {:?}", begun.elapsed());
         let _ = task.await.expect("no panic");
     }
-    // No settings, half a frame, half of a request's fields; and then a byte now and then.
+    // No SETTINGS, half a frame, and half a header block, each followed by a slow trickle of bytes.
     let request = [(":method", "POST"), (":scheme", "http"), (":path", "/")];
     for words in [&[][..], &[0, 0, 8, 6], &framed(kind::HEADERS, 0, 1, &fields(&request))] {
         let mut client = served.client().await;
@@ -509,7 +509,7 @@ async fn a_silent_client_is_asked_for_a_sign_of_life() {
     assert!((20..25).contains(&(begun.elapsed().as_secs() % 3600)), "{:?}", begun.elapsed());
 }
 
-/// Hundreds of times what may be kept, if all of it were.
+/// Without limits, these clients would occupy hundreds of times the memory budget.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hold_up_nobody() {
     let served = Served::new();
@@ -517,11 +517,11 @@ async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hol
     let mut bad = Vec::new();
     for _ in 0..20 {
         let mut client = served.client().await;
-        // It is held up when the server does not read on, as it is not read itself.
+        // This task blocks: the client reads nothing, so the server stops reading from it.
         bad.push(tokio::spawn(async move {
             let window = 0x3fff_ffff_u32.to_be_bytes();
             client.write_headers(&framed(kind::WINDOW_UPDATE, 0, 0, &window)).await;
-            // Messages of which the last byte never comes, and such that nobody takes.
+            // Messages that lack their last byte, and messages that the service never reads.
             for path in ["/echo/One", "/echo/Deaf"].repeat(5) {
                 let stream = client.begin(path, &[]).await;
                 let length = 0x10_0000_u32.to_be_bytes();
@@ -551,7 +551,7 @@ async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hol
 async fn a_client_that_takes_nothing_has_to_go_when_others_need_the_memory() {
     let served = Served::new();
     let mut modest = served.client().await;
-    // It reads, and gives no answer room.
+    // This client reads from the socket, but never sends a WINDOW_UPDATE.
     let mut hoarder = served.client().await;
     for _ in 0..150 {
         hoarder.call("/echo/Flood", b"", &[]).await;
@@ -572,7 +572,7 @@ async fn who_asks_too_often_is_told_in_words_that_grpcs_libraries_know() {
     assert_eq!(client.goodbye().await, "too_many_pings");
 }
 
-/// As TLS does when the socket is full.
+/// The stream buffers writes until it is flushed, as TLS does when the socket is full.
 #[tokio::test]
 async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
     let server =
@@ -608,7 +608,7 @@ async fn a_stream_ends_with_ok_only_if_the_service_finishes_it() {
 async fn a_plain_request_over_http2_is_answered_while_its_body_is_open() {
     let served = Served::new();
     let mut client = served.client().await;
-    // This timeout is the service's business.
+    // The server ignores `grpc-timeout` on a plain request, and leaves it to the service.
     client.request("POST", "/mirror", 0, &[("expect", "100-continue"), ("grpc-timeout", "1m")]).await;
     assert!(client.response_frame().await.1.ends_with(b"100"));
     assert_eq!(client.response_frame().await.0.kind, kind::HEADERS);

@@ -21,7 +21,7 @@ pub(in crate::contract) fn downgrade(request: &pb::DowngradeRequest, _: &Limits)
     }
 }
 
-/// Major and minor number of a version, with a patch or without.
+/// Parses the major and minor number of a version, with or without a patch number.
 fn minor_version(text: &str) -> Option<(i64, i64)> {
     semantic(text).or_else(|| semantic(&format!("{text}.0")))
 }

@@ -206,7 +206,7 @@ enumeration!(AlarmType {
     None = 0 "NONE",
     Nospace = 1 "NOSPACE",
     Corrupt = 2 "CORRUPT",
-    // detcd extension. The number leaves room for etcd's future alarms.
+    // detcd extension. The number is high, so that etcd's future alarms do not collide with it.
     Nomemory = 100 "NOMEMORY",
 });
 

@@ -22,9 +22,10 @@ type Authorization = Result<(), Status>;
 struct Access<'a> {
     auth: &'a Auth,
     leases: &'a Leases,
-    /// Why the caller is nobody, or who it is. A certificate may name somebody who is no user.
+    /// The caller's user, or the error if it is not authenticated. `Ok(None)` is a name without a user, such as a
+    /// certificate may have.
     user: Result<Option<&'a User>, Status>,
-    /// Users or roles have changed since that was established.
+    /// Whether users or roles have changed since the caller was authenticated.
     is_stale: bool,
 }
 
@@ -251,7 +252,7 @@ macro_rules! define_rules {
     };
 }
 
-/// Holds the request in an entry to its rule, if it is there.
+/// Applies a request's authorization rule to its field of the entry, if that field is set.
 macro_rules! rule {
     ($access:ident, $who:ident, $entry:ident, $(view $function:ident or)? log $field:ident) => {
         if let Some(request) = &$entry.$field {

@@ -37,7 +37,7 @@ impl Auth {
             AuthChange::Login(request) => answer(self.log_in(user, &request.token_hash, index), Response::Login),
             AuthChange::Tokens(upkeep) => {
                 self.tokens.keep_up(upkeep, index);
-                // Nobody waits for it.
+                // No client waits for this entry, so the response is a placeholder.
                 answer(Ok(()), Response::Login)
             }
         }
@@ -158,7 +158,7 @@ impl Auth {
         let is_on_them = |one: &Permission| one.key == key && one.range_end == range_end;
         let position = permissions.iter().position(is_on_them).unwrap_or(permissions.len());
         permissions.retain(|one| !is_on_them(one));
-        // Copies, which do not keep the piece of the log that they came in.
+        // Copy the keys, so that they do not pin the buffer of the log entry.
         let (key, range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
         permissions.insert(position, Permission { perm_type: *perm_type, key, range_end });
         self.set_role(Role::new(Arc::clone(&role.name), permissions));

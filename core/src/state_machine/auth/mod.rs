@@ -23,23 +23,23 @@ use crate::contract::{Caller, Status};
 use crate::digest::Digest;
 use crate::types::LogIndex;
 
-/// The user who has to be there, and the role that may do everything.
+/// The name of the user that must exist while auth is enabled, and of the role that permits everything.
 const ROOT: &str = "root";
 
 /// The replicated users, roles and tokens. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub struct Auth {
     is_enabled: bool,
-    /// How often users and roles have changed.
+    /// The number of changes to users and roles, from which the auth revision is derived.
     changes: u64,
     users: OrdMap<Arc<str>, Arc<User>>,
     roles: OrdMap<Arc<str>, Arc<Role>>,
     pub(crate) tokens: Tokens,
-    /// Of users and roles.
+    /// The digest and size of all users and roles.
     sum: Sum,
 }
 
-/// What some users, roles or tokens add up to.
+/// The running digest and size of a set of users, roles or tokens.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     digest: Digest,

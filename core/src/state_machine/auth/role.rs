@@ -26,9 +26,9 @@ pub(super) enum End {
 #[derive(Debug)]
 pub(crate) struct Role {
     pub(crate) name: Arc<str>,
-    /// As they were granted, by key.
+    /// The permissions as they were granted, sorted by key.
     pub(super) permissions: Vec<Permission>,
-    /// For each use, the keys from where to where: in order, and apart from each other.
+    /// The permitted key ranges for reading and for writing, sorted and disjoint.
     spans: [Vec<(Bytes, End)>; 2],
 }
 

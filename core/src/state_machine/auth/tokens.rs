@@ -10,7 +10,7 @@ use super::{Sum, after};
 use crate::proto::etcdserverpb::TokenUpkeep;
 use crate::types::LogIndex;
 
-/// So many there are at most; then the one goes that was not used for the longest time, and its client logs in again.
+/// The maximum number of tokens. Beyond it, the least recently used one is evicted, and its client logs in again.
 const TOKENS_MAX: usize = 65_536;
 
 /// A valid simple token.

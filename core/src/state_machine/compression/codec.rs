@@ -24,7 +24,7 @@ impl Encoder {
         }
         let mut frame = Vec::with_capacity(zstd_safe::compress_bound(value.len()));
         self.0.get_or_insert_with(CCtx::create).compress_using_dict(&mut frame, value, base, LEVEL).ok()?;
-        // The frame becomes the only copy, and a bug in the library would corrupt it on all members alike.
+        // Verify the round trip: the frame becomes the only copy, and a zstd bug would corrupt it on all members alike.
         (frame.len() < value.len() / 8 * 7 && decompress(&frame, base, value.len())? == value).then_some(frame)
     }
 }

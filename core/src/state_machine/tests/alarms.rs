@@ -141,7 +141,7 @@ fn the_hash_of_keys_is_the_same_before_and_after_a_sweep() {
     assert_eq!(machine.hash_kv(last + 1), Err(Status::FutureRevision));
 }
 
-/// The numbers are what etcd 3.5.1 gives after the same requests.
+/// The expected hashes are those that etcd 3.5.1 returns after the same requests.
 #[test]
 fn the_hash_of_keys_is_etcds() {
     let mut machine = Machine::new();

@@ -8,7 +8,8 @@ use crate::log::EntryKind;
 use crate::proto::raftpb;
 use crate::types::LogIndex;
 
-/// The bug entry-kind-skips-applied-index: after a restart, such entries are applied again.
+/// Guards against the planted bug entry-kind-skips-applied-index, with which such entries are applied again after a
+/// restart.
 #[test]
 fn every_kind_of_entry_advances_applied_and_changes_the_digest() {
     let mut machine = Machine::new();

@@ -116,7 +116,7 @@ fn one_entry_sweeps_a_bounded_number_of_records() {
     assert_eq!(stored(&machine), 1);
 }
 
-/// What an entry does besides its own business does not depend on how that ends.
+/// An entry advances the sweep whether or not its request succeeds.
 #[test]
 fn entries_that_fail_drive_the_sweep_too() {
     let mut machine = Machine::new();
@@ -227,7 +227,7 @@ fn events_from(mvcc: &Mvcc, first: Revision) -> Vec<Contents<'_>> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
 
-    /// Nothing that can still be asked for depends on how far the sweep has come.
+    /// No read depends on the progress of the sweep.
     #[test]
     fn a_swept_store_answers_like_one_that_never_sweeps(steps in steps()) {
         let (mut swept, mut whole) = (Mvcc::default(), Mvcc::default());
@@ -244,7 +244,7 @@ proptest! {
         }
     }
 
-    /// A finished sweep keeps exactly what can still be asked for: per key the newest put at or before the compacted
+    /// A finished sweep keeps exactly what is still readable: each key's newest put at or before the compacted
     /// revision, and everything from that revision on.
     #[test]
     fn a_finished_sweep_leaves_nothing_behind(steps in steps()) {

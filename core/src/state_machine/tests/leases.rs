@@ -106,7 +106,7 @@ fn all_leases_are_listed() {
 }
 
 impl Machine {
-    /// Checkpoints, made by a leader that had applied the entry `seen`.
+    /// Applies lease checkpoints from a leader whose applied index was `seen`.
     fn checkpoint(&mut self, seen: LogIndex, remaining: &[(i64, i64)]) -> Vec<LeaseChange> {
         let checkpoint = |&(id, remaining_ttl): &(i64, i64)| pb::LeaseCheckpoint { id, remaining_ttl };
         let checkpoints = remaining.iter().map(checkpoint).collect();

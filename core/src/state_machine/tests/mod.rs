@@ -19,7 +19,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb;
 use crate::types::{ClusterId, NodeId};
 
-/// A state machine with a client's tongue. After every entry it compares the digest with the contents.
+/// A state machine with client-style methods. After every entry, it checks the digest against the contents.
 struct Machine {
     machine: StateMachine,
 }
@@ -44,7 +44,7 @@ fn range(key: &str, range_end: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: bytes(key), range_end: bytes(range_end), ..pb::RangeRequest::default() }
 }
 
-/// Every key there is.
+/// Returns a request for all keys.
 fn everything() -> pb::RangeRequest {
     range("\0", "\0")
 }
@@ -78,7 +78,7 @@ impl Machine {
         })
     }
 
-    /// Puts, and gives the revision.
+    /// Puts a key, and returns the new revision.
     fn put(&mut self, key: &str, value: &str) -> i64 {
         revision(&self.try_put(put(key, value)).unwrap().header)
     }

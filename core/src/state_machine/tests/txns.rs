@@ -99,7 +99,7 @@ fn all_writes_share_one_revision_in_the_order_of_operations_and_reads_see_them()
     let mut machine = Machine::new();
     machine.put("b", "old");
     let nested = pb::TxnRequest {
-        // Compares of nested transactions, too, see the state before the whole.
+        // The compares of nested transactions also see the state from before the outermost one.
         compare: vec![compare("z", "", Version(0), Equal)],
         success: vec![put_op("n", "1")],
         failure: vec![put_op("wrong", "1")],
@@ -162,14 +162,14 @@ fn a_txn_that_cannot_run_to_its_end_changes_nothing() {
     let nested = op(Op::RequestTxn(pb::TxnRequest { success: vec![lease], ..Default::default() }));
     let txn = pb::TxnRequest { success: vec![put_op("b", "1"), nested], ..Default::default() };
     assert_eq!(machine.txn(txn), Err(Status::LeaseNotFound));
-    // What the same transaction would create does not count: the state before it does.
+    // Validation uses the state before the transaction, so a key that it creates itself does not count.
     let keep = op(Op::RequestPut(pb::PutRequest { ignore_value: true, ..put("b", "") }));
     let nested = op(Op::RequestTxn(pb::TxnRequest { success: vec![keep], ..Default::default() }));
     let txn = pb::TxnRequest { success: vec![put_op("b", "1"), nested], ..Default::default() };
     assert_eq!(machine.txn(txn), Err(Status::KeyNotFound));
     assert_eq!(machine.machine.view().revision(), 3);
     assert_eq!(machine.get("b"), None);
-    // The branch that does not run is not asked.
+    // The branch that does not run is not validated.
     let bad = op(Op::RequestRange(pb::RangeRequest { revision: 99, ..everything() }));
     let txn = pb::TxnRequest { failure: vec![bad], success: vec![put_op("b", "1")], ..Default::default() };
     assert!(machine.txn(txn).is_ok());
@@ -215,7 +215,7 @@ fn a_read_only_txn_reads_a_view() {
     assert_eq!(machine.read(&ReadRequest::Txn(txn)), Err(Status::FutureRevision));
 }
 
-/// The proposer refuses such a transaction; should one be in a log nevertheless, all members do the same with it.
+/// The proposer rejects such a transaction. If one is in the log nevertheless, all members must apply it alike.
 #[test]
 fn a_key_written_twice_in_one_txn_keeps_both_records_apart() {
     let mut machine = Machine::new();
@@ -240,7 +240,7 @@ fn a_key_written_twice_in_one_txn_keeps_both_records_apart() {
     assert_eq!(machine.machine.view.store.mvcc.len(), 2);
 }
 
-/// As above: nobody proposes this, and if it were in a log, nobody may stumble over it.
+/// The proposer rejects this, too. If it is in the log nevertheless, applying it must not panic.
 #[test]
 fn a_put_that_keeps_the_value_of_a_key_deleted_before_it_gets_an_empty_one() {
     let mut machine = Machine::new();
@@ -252,7 +252,7 @@ fn a_put_that_keeps_the_value_of_a_key_deleted_before_it_gets_an_empty_one() {
     assert_eq!((kv.value.len(), kv.lease, kv.version), (0, 0, 1));
 }
 
-/// As above. Later versions reach back over several records at once, and must not pass over the newer of the two.
+/// The proposer rejects this, too. The skip pointers of later versions must not jump past the newer of the two records.
 #[test]
 fn of_a_key_written_twice_in_one_revision_the_later_value_is_read_back() {
     for before in 0..20 {

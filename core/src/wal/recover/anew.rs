@@ -20,7 +20,7 @@ pub(crate) struct Anew {
     owner: (NodeId, ClusterId),
     watermark: Watermark,
     next_boot: u64,
-    /// The newest term that stands in what was read.
+    /// The highest term in the records that could be read.
     seen: Term,
     last_segment: u64,
     /// The old WAL's temporary files. The new one needs their space.

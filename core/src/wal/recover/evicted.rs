@@ -53,7 +53,7 @@ impl Recovery {
     /// Evicts the oldest committed entries, as long as `kept_bytes` of newer ones remain. The last entry always does.
     pub(crate) fn evict(&mut self, kept_bytes: u64) {
         let log = &mut self.log;
-        // Each eviction scans the entries that stay, so it waits until there are enough new ones.
+        // Each eviction scans the remaining entries, so amortize it by waiting for enough new ones.
         let new = log.entries.get(log.evicted.kept..).unwrap_or(&log.entries);
         if new.iter().map(|entry| entry.data.len() as u64 + ENTRY_BYTES).sum::<u64>() < kept_bytes / 8 {
             return;

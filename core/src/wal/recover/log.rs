@@ -14,7 +14,7 @@ use super::{Decryption, Evicted, damaged};
 /// The log as recovered so far.
 #[derive(Debug)]
 pub(super) struct LogBuilder {
-    /// Whose log it is, and of which cluster, once it has said so.
+    /// The member and cluster IDs, once a metadata record has been read.
     pub(super) owner: Option<(NodeId, ClusterId)>,
     /// The running checksum.
     pub(super) crc: u32,
@@ -190,8 +190,9 @@ impl LogBuilder {
         if proven_term > state.term {
             *state = HardState { term: proven_term, vote: NodeId(0), ..*state };
         }
-        // Behind the founders, who stand in term 1, a leader proposes no change of the members before the one before it
-        // is committed. Whoever did not know that after a crash would campaign among those who voted two changes ago.
+        // A leader proposes a conf change only after the previous one is committed (the bootstrap entries of term 1
+        // excepted). So the second to last one is committed. Without this, a restarted member could campaign in a
+        // configuration that is two changes old.
         let is_change = |entry: &&Entry| entry.kind != EntryKind::Normal && entry.term > Term(1);
         let change_before_last = self.entries.iter().rev().filter(is_change).nth(1).map(|entry| entry.index);
         state.commit = state.commit.max(snapshot_index).max(change_before_last.unwrap_or_default());

@@ -122,7 +122,7 @@ pub fn salvage(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Salv
     let mut search = Search { keyring: keyring.clone(), ..Search::default() };
     search.found.owner = commonest_owner(listing, read);
     for (name, size_bytes) in segments_of(listing) {
-        // One that cannot be read is damaged as a whole.
+        // Treat an unreadable segment as entirely corrupt.
         let bytes = read(&name.file(), 0, size_bytes).unwrap_or_default();
         search.find_keys(&bytes);
         search.segment(name, &bytes);
@@ -178,7 +178,7 @@ struct Search {
     discarded: Vec<LogPart>,
     /// The running checksum, while it is known.
     crc: Option<u32>,
-    /// Whether the part was found by searching, and nothing has proved yet that it is no value's.
+    /// Whether the current part was found by searching, and so may be record-like bytes inside a stored value.
     is_doubtful: bool,
     /// The data keys in the current segment, the most recently used one first.
     keys: Vec<ReadKey>,
@@ -218,7 +218,7 @@ impl Search {
         if let Some(owner) = owner
             && *self.found.owner.get_or_insert(owner) != owner
         {
-            // Somebody has mixed the files of several members.
+            // This segment belongs to another member.
             return self.end_part();
         }
         match parse_frame(bytes) {
@@ -264,7 +264,7 @@ impl Search {
         }
         let Some(data) = self.open(kind, Position { offset: location.offset, crc: before }, data) else { return false };
         if kind == RecordKind::Entry && self.part.entries.is_empty() {
-            // Where the part begins is seen here at the earliest.
+            // After a gap, only its first entry shows at which index the part begins.
             let Some(entry) = decode_entry(data.clone()) else { return false };
             self.part.first_index = entry.index.max(LogIndex(1));
         }
@@ -287,7 +287,7 @@ impl Search {
             let entries = self.part.entries.drain(..).take_while(|entry| entry.index <= hard_state.commit).collect();
             self.discarded.push(LogPart { first_index, entries, hard_state });
         } else if index.next() == first_index && may_be_replaced(&self.part.entries, hard_state, index, term) {
-            // The entry at `index`, whose term would tell, is lost.
+            // Only the term of the lost entry at `index` could show that these entries are still valid.
             self.part.entries.clear();
         }
     }

@@ -13,7 +13,7 @@ use super::log::{LogBuilder, RecordLocation};
 /// The result of feeding bytes to a [`SegmentReader`].
 #[derive(Debug)]
 pub(super) enum SegmentOutcome {
-    /// More of it has to be read.
+    /// More bytes of the segment must be read.
     More,
     /// The segment is fully read. Holds its tail, and a description of the corruption if a crash cannot explain that
     /// tail.
@@ -29,14 +29,14 @@ pub(super) struct SegmentReader {
     is_first: bool,
     is_last: bool,
     watermark: Option<Watermark>,
-    /// How many records were taken.
+    /// The number of records consumed so far.
     records: u64,
-    /// What is read and not yet taken; it starts at `offset` of the file.
+    /// The bytes that were read but not parsed yet. They start at `offset` in the file.
     unread: BytesMut,
     offset: u64,
     /// The number of zeros that were read after `unread`. A tail has megabytes of them, which are not worth copying.
     zeros: usize,
-    /// How many bytes of `unread` would show what stands at `offset`.
+    /// How long `unread` must be before the frame at `offset` can be parsed.
     needs_bytes: u64,
     /// Whether the reader has passed the offset in the durability watermark.
     is_watermark_passed: bool,
@@ -45,13 +45,13 @@ pub(super) struct SegmentReader {
     tail: Option<Tail>,
 }
 
-/// What stands behind the last intact record of the last segment.
+/// The bytes after the last intact record of the last segment.
 #[derive(Debug)]
 struct Tail {
     what: &'static str,
-    /// The end of the last byte that is not zero, counted from the end of the log.
+    /// The length of the tail up to its last non-zero byte.
     used_bytes: u64,
-    /// How much of it was looked at for that.
+    /// How many bytes of the tail have been scanned.
     seen_bytes: u64,
 }
 
@@ -299,7 +299,7 @@ fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     Some(number * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
 }
 
-/// Why no record was taken.
+/// The reason why parsing stopped at an offset.
 #[derive(Clone, Copy, Debug)]
 enum Stop {
     End,

@@ -21,26 +21,26 @@ use super::{Current, OpKind, Writer};
 pub(super) struct NextSegment {
     size_bytes: u64,
     state: NextState,
-    /// The disk had no room when it was asked last, whether or not it is being asked again.
+    /// Whether the last completed allocation found the disk full. It stays set during a retry.
     lacks_space: bool,
 }
 
 #[derive(Debug, Default)]
 enum NextState {
-    /// Nothing is done for it.
+    /// Its allocation has not started.
     #[default]
     Absent,
-    /// Its room is being taken.
+    /// Its file is being allocated.
     Allocating,
-    /// The disk had no room.
+    /// The allocation failed because the disk is full.
     Denied,
-    /// Its room is taken.
+    /// Its file is allocated.
     Ready,
     /// Its header is being written and synced.
     Header { name: SegmentName, begun: Current },
-    /// It is getting its name.
+    /// It is being renamed from its temporary name.
     Renaming { name: SegmentName, begun: Current },
-    /// Its name is becoming durable.
+    /// The directory is being fsynced, to make the rename durable.
     SyncingDir { name: SegmentName, begun: Current },
 }
 

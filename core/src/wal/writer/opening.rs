@@ -24,7 +24,7 @@ use super::{Current, KeysInUse, Op, OpKind, Sealing, Writer};
 /// A torn tail is zeroed with writes of this many bytes.
 const ZEROS_BYTES: u64 = 64 << 10;
 
-/// The first segment of all.
+/// The name of a new WAL's first segment.
 pub(in super::super) const FIRST_SEGMENT: SegmentName = SegmentName { seq: 0, index: LogIndex(0) };
 
 /// The results of recovery that [`Writer::open`] needs in order to resume writing.
@@ -36,9 +36,9 @@ pub struct WriterStart {
     pub(in super::super) leftovers: Vec<FileName>,
     /// Segments that the newest watermark has released. They are removed once it is known to be durable.
     pub(in super::super) released: Vec<SegmentName>,
-    /// The segments that count, oldest first; none if the log is to be created.
+    /// The live segments, oldest first; empty if the WAL must be created.
     pub(in super::super) segments: Vec<SegmentName>,
-    /// The first one, if it is.
+    /// The name of the first segment, if the WAL must be created.
     pub(in super::super) first_segment: SegmentName,
     /// The end of the last segment.
     pub(in super::super) tail: TailStart,
@@ -82,25 +82,25 @@ pub(super) enum Stage {
     SyncingWatermark,
     /// The possible loss of entries is being recorded, before the corrupt tail is zeroed.
     RecordingLoss,
-    /// Leftovers go, and what was read becomes durable.
+    /// Leftover files are being removed, the tail zeroed, and the recovered records rewritten and fsynced.
     Cleaning,
-    /// That becomes durable.
+    /// The directory is being fsynced, to make those removals durable.
     SyncingCleaned,
     /// The first segment and the watermark file are being allocated.
     Allocating,
-    /// They are written.
+    /// Both are being written and fsynced under their temporary names.
     Creating,
-    /// The segment gets its name.
+    /// The first segment is being renamed.
     NamingSegment,
-    /// Its name becomes durable.
+    /// The first segment's name is being made durable.
     SyncingSegment,
     /// The watermark file is being renamed. This comes last, because it makes the WAL exist.
     NamingWatermarkFile,
     /// The watermark file's name is being made durable.
     SyncingWatermarkName,
-    /// The boot is counted.
+    /// A watermark with the new boot number is being written and fsynced.
     CountingBoot,
-    /// It is open.
+    /// Opening is complete.
     Open,
 }
 
@@ -152,7 +152,8 @@ impl Writer {
             snapshot_segment: None,
             denied: Vec::new(),
         };
-        // What proves a raised term may be overwritten or released, so it gets a record of its own.
+        // Recovery raised the hard state from entries or snapshot records, which may later be overwritten or released.
+        // So write it as a record of its own.
         if start.hard_state != start.recorded_state {
             writer.last_id.0 += 1;
             writer.open_id = writer.last_id;
@@ -216,7 +217,7 @@ impl Writer {
         self.torn.start..self.torn.end.max(in_flight_end.min(self.current.size_bytes))
     }
 
-    /// Zeroes a torn tail, so that nothing of it is ever taken for a record.
+    /// Zeroes a torn tail, so that no part of it can later be mistaken for a record.
     fn zero(&mut self, torn: Range<u64>, disk: &mut DiskQueue) {
         let zeros = Bytes::from_static(&[0; ZEROS_BYTES as usize]);
         for offset in torn.clone().step_by(ZEROS_BYTES as usize) {
@@ -264,7 +265,7 @@ impl Writer {
         let sync_dir = DiskAction::SyncDir { dir: WAL_DIR.into() };
         match stage {
             Stage::SyncingWatermark => {
-                // All else that the watermark says still holds for the tail that is there.
+                // Keep the watermark's other fields: they still describe the tail, which is not zeroed yet.
                 let found = self.watermarks.newest;
                 self.put_watermark(Watermark { sequence: found.next_sequence(0), boot: self.boot, ..found }, disk);
                 Stage::RecordingLoss

@@ -19,23 +19,23 @@ pub(super) struct Watermarks {
     pub(super) durable: Position,
     /// The newest fsynced watermark.
     pub(super) newest: Watermark,
-    /// Whether a synced one has to be written whatever the interval says.
+    /// Whether an fsynced watermark must be written now, regardless of the interval.
     pub(super) is_due: bool,
     writing: Option<Watermark>,
     /// The membership for the next watermark.
     membership: Option<Membership>,
     /// Whether the next watermark is fenced even if the newest is not.
     is_fenced: bool,
-    /// Whether the other slot than that of `newest` is known to be fenced.
+    /// Whether the slot that does not hold `newest` is known to be fenced.
     is_other_fenced: bool,
-    /// The master key in the other slot than that of `newest`.
+    /// The master key in the slot that does not hold `newest`.
     other_key: Option<KeyId>,
     /// The most bytes in flight that a single record has needed in this boot. A leader with a higher limit on requests
     /// sends entries that exceed the configured maximum.
     needed_in_flight_bytes: u64,
     /// The sequence number and position of the newest watermark issued to the disk.
     written: (u64, Position),
-    /// Segments that do not count any more and whose files are still there, oldest first.
+    /// The released segments whose files are not removed yet, oldest first.
     released: VecDeque<SegmentName>,
 }
 
@@ -191,7 +191,7 @@ impl Writer {
         if self.is_under_way(OpKind::Watermark) {
             return;
         }
-        // The watermark before this one is in the other slot.
+        // The previous watermark is now the one in the other slot.
         self.watermarks.is_other_fenced = self.watermarks.newest.is_fenced;
         self.watermarks.other_key = self.watermarks.newest.key;
         self.watermarks.newest = self.watermarks.writing.take().expect("a mark was on its way");

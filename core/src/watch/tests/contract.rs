@@ -258,7 +258,8 @@ fn a_slow_watcher_is_not_hurt_by_a_compaction_before_its_next_event() {
     assert_eq!(bench.told(), ["0@1 created", "0@4 4:a=3"]);
 }
 
-/// The store of a snapshot is told like any other (`scenarios/bugs/watch-time-travel`, `watchers-deaf-after-snapshot`).
+/// The hub handles an installed snapshot like any other new state (`scenarios/bugs/watch-time-travel`,
+/// `watchers-deaf-after-snapshot`).
 #[test]
 fn after_a_snapshot_a_watcher_gets_what_it_contains_and_nothing_twice() {
     let mut bench = Bench::with_stream();

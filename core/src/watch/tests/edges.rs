@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::*;
 
-/// A snapshot whose compaction stands just where the cursor goes on skips nothing.
+/// A snapshot that is compacted exactly at the cursor's next revision loses no event.
 #[test]
 fn a_compaction_up_to_the_next_revision_takes_nothing_from_anybody() {
     let mut bench = Bench::with_stream();
@@ -28,7 +28,7 @@ fn who_waits_for_the_compacted_revision_itself_gets_it_after_a_snapshot() {
     assert_eq!(bench.told(), ["0@1 created", "0@5 4:a=3 5:a=4"]);
 }
 
-/// Contract, section 1.2: progress is told to those who had no events.
+/// Contract, section 1.2: only watchers without events get a progress notification.
 #[test]
 fn events_make_the_progress_that_is_owed_superfluous() {
     let mut bench = Bench::with(WatchHub::new(1 << 20, Duration::from_secs(1)));
@@ -41,7 +41,8 @@ fn events_make_the_progress_that_is_owed_superfluous() {
     assert_eq!(bench.told(), ["0@2 2:a="]);
 }
 
-/// Nobody proposes this, and if it were in a log, the value of the former life would not be the previous one.
+/// The proposer rejects this. If it were in the log, the value from before the deletion must not become the previous
+/// value.
 #[test]
 fn a_key_created_anew_in_the_revision_of_its_deletion_has_no_previous_value() {
     let mut bench = Bench::with_stream();
@@ -57,7 +58,7 @@ fn a_key_created_anew_in_the_revision_of_its_deletion_has_no_previous_value() {
     assert_eq!(bench.told(), ["0@2 created", "0@3 3:-a(was 1) 3:a=2"]);
 }
 
-/// What a watcher that allows pieces is sent of three events in one revision.
+/// Returns the responses that a watcher with `fragment` gets for three events in one revision.
 fn pieces(fragment_bytes: usize) -> Vec<WatchResponse> {
     let hub = WatchHub::new(1 << 20, Duration::from_secs(600)).with_fragment_bytes(fragment_bytes);
     let mut bench = Bench::with(hub);
@@ -69,7 +70,7 @@ fn pieces(fragment_bytes: usize) -> Vec<WatchResponse> {
     bench.responses()
 }
 
-/// As etcd: a response is whole if it is shorter than the limit, and so is each piece (contract, section 1.2).
+/// As in etcd, only a response of at least the limit is fragmented, into fragments below it (contract, section 1.2).
 #[test]
 fn a_piece_is_shorter_than_the_limit() {
     let whole = pieces(usize::MAX);

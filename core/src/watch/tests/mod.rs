@@ -45,7 +45,7 @@ impl Bench {
         ResponseHeader { cluster_id: 11, member_id: 12, raft_term: 13, revision: 0 }
     }
 
-    /// Applies an entry without telling the hub.
+    /// Applies an entry without notifying the hub.
     fn apply(&mut self, request: pb::InternalRaftRequest) {
         let index = self.machine.applied().next();
         self.machine.apply(index, &Command::from(request)).result.expect("the entry is valid");
@@ -61,7 +61,7 @@ impl Bench {
         self.apply(pb::InternalRaftRequest { delete_range: Some(delete_range), ..Default::default() });
     }
 
-    /// Puts several keys in one transaction, without telling the hub.
+    /// Puts several keys in one transaction, without notifying the hub.
     fn put_together_silently(&mut self, keys: &[&str], value: &str) {
         let success = keys.iter().map(|key| {
             let put = pb::PutRequest { key: bytes_of(key), value: bytes_of(value), ..Default::default() };
@@ -126,7 +126,7 @@ impl Bench {
         self.hub.wake(self.now, &self.machine.view(), &Bench::header(), &mut self.out);
     }
 
-    /// Lets the hub do all that it can do at once.
+    /// Runs the hub until it is idle.
     fn settle(&mut self) {
         while self.hub.pump(&self.machine.view(), &Bench::header(), self.now, &mut self.out) {}
     }
@@ -176,7 +176,7 @@ fn watch_from(key: &str, start_revision: Revision) -> WatchCreateRequest {
     WatchCreateRequest { start_revision, ..watch(key) }
 }
 
-/// A response as a short line: id, header revision, what.
+/// Formats a response as `ID@REVISION`, followed by its flags and events.
 fn line(response: &WatchResponse) -> String {
     let header = response.header.as_ref().expect("every response has a header");
     assert_eq!((header.cluster_id, header.member_id, header.raft_term), (11, 12, 13));

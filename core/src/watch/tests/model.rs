@@ -16,7 +16,7 @@ enum Op {
     Delete(u8),
     /// A compaction this many revisions before the current one.
     Compact(i64),
-    /// The hub is told of what was applied; rare enough, that is a snapshot.
+    /// Notify the hub of what was applied. After several entries, this acts like a snapshot.
     Tell,
     Open(u64),
     Close(u64),
@@ -71,18 +71,18 @@ fn op() -> impl Strategy<Value = Op> {
 #[derive(Clone, Debug)]
 struct Seen {
     request: WatchCreateRequest,
-    /// The first revision that is its business.
+    /// The first revision that it must receive.
     from: Revision,
-    /// Whether that existed when it was created.
+    /// Whether that revision already existed when the watcher was created.
     from_the_past: bool,
-    /// Everything up to here has been received: it was claimed, and checked.
+    /// The revision up to which responses have claimed completeness, and were checked.
     through: Revision,
-    /// The pieces of a message that is not complete.
+    /// The events of an incomplete fragmented response.
     pieces: Vec<Event>,
 }
 
 impl Seen {
-    /// What the watcher has to get of the history.
+    /// Returns whether the watcher must receive `event`.
     fn wants(&self, event: &Event) -> bool {
         let kv = event.kv.as_ref().unwrap();
         let key = kv.key.as_ref();
@@ -108,12 +108,12 @@ struct Client {
     credit: i64,
     next_id: WatchId,
     watchers: BTreeMap<WatchId, Seen>,
-    /// Those that a compaction has ended, and that it has not canceled.
+    /// The watchers that a compaction canceled, and that the client has not canceled yet.
     compacted: BTreeSet<WatchId>,
     replies: VecDeque<Reply>,
     announced: BTreeSet<WatchId>,
     progress_received: u64,
-    /// It had no credit when the last compaction came, or the hub had not done all it could.
+    /// Whether the stream had no credit at the last compaction, or the hub had work left.
     starved: bool,
 }
 
@@ -124,9 +124,9 @@ struct World {
     /// The streams that are open. A stream that opens again gets a new number.
     clients: BTreeMap<u64, (StreamId, Client)>,
     opened: u64,
-    /// The hub has looked at the events up to here.
+    /// The revision up to which the hub has seen the events.
     told: Revision,
-    /// A compaction up to here came before the hub was told what it removed.
+    /// The newest compaction that removed events before the hub had seen them.
     jumped: Revision,
 }
 
@@ -142,7 +142,7 @@ impl World {
         self.bench.machine.view().revision()
     }
 
-    /// Keeps what the last entry did.
+    /// Adds the last entry's events to `history`.
     fn record(&mut self) {
         let view = self.bench.machine.view();
         let known = self.history.last().map_or(1, revision_of);
@@ -253,7 +253,7 @@ impl World {
         self.bench.request(*stream, RequestUnion::CreateRequest(create));
     }
 
-    /// Looks at everything that the hub sent.
+    /// Receives and checks everything that the hub sent.
     fn receive(&mut self) {
         for (stream, batch) in self.bench.pushes() {
             let slot = *self.clients.iter().find(|(_, (id, _))| *id == stream).expect("only open streams get a push").0;
@@ -322,7 +322,7 @@ impl World {
         }
     }
 
-    /// Everybody reads everything; then nothing may be missing.
+    /// Gives every stream ample credit, and checks that no event is missing.
     fn finish(&mut self) {
         for slot in 0..STREAMS {
             self.run(Op::Credit(slot, PLENTY));
@@ -352,7 +352,7 @@ impl World {
     }
 }
 
-/// A watcher is told that with `events` it has everything up to `revision`: so it must be.
+/// Checks a response's claim that, with `events`, the watcher has everything up to `revision`.
 fn claim(seen: &mut Seen, history: &[Event], revision: Revision, events: &[Event], compacted: Revision) {
     assert!(revision >= seen.through, "claims do not go back");
     let news = seen.through + 1..=revision;
@@ -372,8 +372,8 @@ fn claim(seen: &mut Seen, history: &[Event], revision: Revision, events: &[Event
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Each watcher gets exactly the events of its range from its start on, in order, once, in whole revisions, or its
-    /// end for a compaction; what is claimed was sent; nothing is sent without credit.
+    /// Each watcher gets exactly the events of its range from its start, once, in order and in whole revisions, or is
+    /// canceled by a compaction. No response claims events that were not sent, and none is sent without credit.
     #[test]
     fn every_watcher_gets_its_events_once_in_order_or_learns_of_the_compaction(
         batch_bytes in prop_oneof![Just(1usize), 30..200usize, Just(1 << 20)],

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What one slice may push, with some room for the last response.
+/// The most that one slice may push: the budget, plus slack for the last response.
 const SLICE_BYTES_MAX: usize = 300 << 10;
 
 fn pushed_bytes(pushes: &[(StreamId, Vec<WatchResponse>)]) -> usize {
@@ -106,7 +106,7 @@ fn ten_thousand_watchers_of_one_span_all_get_every_event() {
     }
 }
 
-/// Ten thousand watchers of one key on one stream, and one put of which none knows yet but those of the first slice.
+/// Returns a hub with 10,000 watchers of one key, after a put that only the first slice of them has been notified of.
 fn with_a_put_half_announced() -> Bench {
     let mut bench = Bench::with_stream();
     for _ in 0..10_000 {
@@ -136,7 +136,7 @@ fn an_event_of_ten_thousand_watchers_is_announced_in_slices() {
     assert!(ids.contains(&"9999@2 2:a=1".to_owned()));
 }
 
-/// Of a revision with many events the watchers of one are listed at a time, and each of them once.
+/// In a large revision, watchers are listed for one event at a time, and each only once.
 #[test]
 fn a_revision_of_many_events_is_announced_event_by_event() {
     let mut bench = Bench::with_stream();

@@ -18,7 +18,7 @@ use crate::runtime::inbox::Inbox;
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const OWN_URL: &str = "http://own:1";
 
-/// A member that listens at a port of its own, and knows these members: an id, a name, a peer URL.
+/// Starts a peer on a free port whose member list is `members`, each with its ID, name and peer URL.
 async fn knows(host: &Host, members: &[(u64, &str, &str)]) -> (String, Task) {
     let member = |(id, name, url): &(u64, &str, &str)| {
         let (name, peer_urls) = (name.to_string(), vec![url.to_string()]);
@@ -33,7 +33,7 @@ async fn knows(host: &Host, members: &[(u64, &str, &str)]) -> (String, Task) {
     (url, host.spawn(inbound.serve(Port { listener, acceptor: Acceptor::Plain })))
 }
 
-/// The member `own`, which has nothing and is to join those who listen there.
+/// Returns the configuration of the empty member `own`, which joins the peers at `others`.
 fn joins(others: &[&str], own_url: &str) -> Config {
     let named: Vec<String> = (1..).zip(others).map(|(number, url)| format!("other{number}={url},")).collect();
     let line = format!(
@@ -50,7 +50,7 @@ fn joins(others: &[&str], own_url: &str) -> Config {
 #[tokio::test]
 async fn one_who_lags_does_not_keep_a_member_from_joining() {
     let (host, _) = Zone::host(&[]);
-    // The first one still knows whoever listened there before.
+    // The first peer still lists the former member that had this URL.
     let (lags, _lags) = knows(&host, &[(1, "other1", "http://a:1"), (7, "gone", OWN_URL)]).await;
     let (leads, _leads) = knows(&host, &[(1, "other1", "http://a:1"), (8, "", OWN_URL)]).await;
     let joining = Joining::begin(&joins(&[&lags, &leads], OWN_URL), &Dialer::plain(&host)).await.expect("it is added");

@@ -95,7 +95,7 @@ impl Endpoint {
         if let Some((name, password)) = login {
             match self.call("v3/auth/authenticate", json!({"name": name, "password": password})).await {
                 Ok(response) => self.token = response["token"].as_str().map(String::from),
-                // As with etcdctl.
+                // Like etcdctl, continue without a token if auth is disabled.
                 Err(error) if error.to_string() == detcd_core::api::Status::AuthNotEnabled.message() => {}
                 Err(error) => return Err(error),
             }

@@ -56,7 +56,7 @@ impl Problem {
         }
     }
 
-    /// File and offset, if it is one place; and what is wrong there.
+    /// Returns the file and offset of the problem, if it has them, and its description.
     fn location(&self) -> (Option<(&str, u64)>, String) {
         match self {
             Problem::Refused(HaltReason::Damaged { file, offset, what })
@@ -67,7 +67,7 @@ impl Problem {
     }
 }
 
-/// How many keys there are, and the hash that members compare.
+/// Returns the number of keys and the `HashKV` hash.
 fn keys_and_hash(view: &StoreView) -> (i64, u32) {
     let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
     let ask = |request| read::execute(view, &request, pb::ResponseHeader::default());
@@ -82,7 +82,7 @@ fn alarm_name(alarm: &pb::AlarmMember) -> String {
     format!("{kind} of {}", NodeId(alarm.member_id))
 }
 
-/// What there is of something, in words.
+/// Joins the items with commas, or returns "none".
 fn listed(things: impl IntoIterator<Item = String>) -> String {
     let things = things.into_iter().collect::<Vec<_>>().join(", ");
     if things.is_empty() { "none".to_owned() } else { things }
@@ -94,7 +94,7 @@ impl<'a> Report<'a> {
         Report { dir, found, problem: problem.clone(), doubt: *doubt, saved: None, is_newest: false, warning: None }
     }
 
-    /// The member whose directory it is, as far as that is known.
+    /// Returns the ID of the directory's member, if it is known, and its entry in the member list.
     fn own(&self) -> Option<(NodeId, Option<&pb::Member>)> {
         let (id, _) = self.found.log.owner?;
         let mut members = self.found.newest.iter().flat_map(|newest| newest.view.members());
@@ -158,7 +158,7 @@ impl<'a> Report<'a> {
         text
     }
 
-    /// Whether it is whole, and what to do if not.
+    /// Writes the lines that say whether the directory is intact, and what to do if it is not.
     fn verdict(&self, line: &mut dyn FnMut(&str, String)) {
         let dir = self.dir.display();
         match &self.problem {

@@ -18,22 +18,22 @@ use crate::observe::member_status::MemberStatus;
 use crate::peers::{ANSWERED_SINCE, Dialer, measure};
 use crate::runtime::calls::Calls;
 
-/// A member that takes longer is unreachable.
+/// A member that takes longer to respond to a probe is shown as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
-/// All open pages share a result for this long.
+/// All open console pages share the result of a probe for this long.
 const PROBE_REUSE: Duration = Duration::from_millis(400);
 
 /// Probes the members on demand.
 pub struct Members {
     dialer: Dialer,
-    /// The members that answered last, and until when that is reused.
+    /// The results of the last probe, by member ID, and when they expire.
     last: Mutex<(BTreeMap<u64, Reached>, Instant)>,
 }
 
 #[derive(Clone)]
 struct Reached {
     round_trip: Option<Duration>,
-    /// `None` if its version is too old to send one.
+    /// The member's status, or `None` if its version is too old to send one.
     status: Option<MemberStatus>,
     /// The number of entries that were committed before it answered, and that it had not applied.
     lag: Option<u64>,

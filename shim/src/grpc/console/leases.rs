@@ -58,7 +58,7 @@ struct Lease {
 struct Lock {
     prefix: String,
     count: i64,
-    /// The holder, and then the first who wait.
+    /// The holder, followed by the first few waiters.
     contenders: Vec<Lease>,
 }
 
@@ -94,7 +94,7 @@ impl Console {
         Ok(json!({"locks": locks, "partial": is_partial}))
     }
 
-    /// Adds the time left and, for root, the client.
+    /// Fills in each lease's remaining TTL and, for root, the client that uses it.
     async fn complete(&self, metadata: &CallMetadata, is_root: bool, skip_ttl: bool, leases: Vec<&mut Lease>) {
         let mut by_id = BTreeMap::<i64, Vec<&mut Lease>>::new();
         for lease in leases {

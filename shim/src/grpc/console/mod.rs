@@ -147,7 +147,7 @@ impl Console {
     }
 
     async fn call(&self, call: &str, mut request: Request<Body>) -> Response {
-        // No form can set a header, and no preflight allows this one.
+        // CSRF protection: a form cannot set a header, and no CORS preflight allows this one.
         if !request.headers().contains_key("detcd-console") {
             return gateway::refused(&Status::new(Code::PermissionDenied, "the header Detcd-Console is required"));
         }
@@ -189,7 +189,7 @@ impl Console {
         if calls.status().readiness < Readiness::CaughtUp {
             return Err(Status::new(Code::Unavailable, "the member has not caught up since its start"));
         }
-        // A request that waits for its body or its turn holds no view. It is authorized again afterwards.
+        // Do not pin a view while waiting for the body or for a scan slot. The request is authorized again afterwards.
         drop(rights);
         let body = self.gateway.bodies.first_object(body).await?;
         let query: Query = body.as_deref().map_or(Ok(Query::default()), serde_json::from_slice).map_err(invalid)?;

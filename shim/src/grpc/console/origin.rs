@@ -74,14 +74,14 @@ impl Origins {
         let host = || str::from_utf8(head.host).unwrap_or_default();
         let is_same_origin = match (site, origin) {
             (None, None) => return None,
-            // This holds behind a proxy that rewrites the host, too.
+            // The browser's own verdict is right even behind a proxy that rewrites `Host`.
             (Some(site), _) => site == "same-origin",
             (None, Some(origin)) => origin
                 .split_once("://")
                 .is_some_and(|(scheme, page)| page.eq_ignore_ascii_case(host()) && !(head.is_tls && scheme == "http")),
         };
         let only_reads = head.is_get && field("upgrade").is_none();
-        // The site that has the link cannot read the document.
+        // Following a link is allowed, because the linking site cannot read the document.
         let is_navigation = only_reads && field("sec-fetch-dest") == Some("document");
         let is_named = origin.is_some_and(|origin| self.origins.iter().any(|named| origin == named));
         if is_navigation || is_named && !head.is_for_console {

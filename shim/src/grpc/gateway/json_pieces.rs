@@ -33,7 +33,7 @@ impl Transcoder {
         self.read_bytes += piece.len();
         while !piece.is_empty() {
             let (tag, _) = decode_key(&mut piece).expect("we wrote it");
-            // The value, or its length.
+            // The value of a varint field, or the length of a length-delimited one.
             let number = decode_varint(&mut piece).expect("we wrote it");
             match self.open.last_mut().expect("the message has not ended").begin_field(tag, &mut text) {
                 Kind::Message(descriptor) => {
@@ -51,7 +51,8 @@ impl Transcoder {
 }
 
 impl Open {
-    /// Writes what stands before a value of the field `tag`, and returns its type.
+    /// Writes the JSON that precedes a value of the field `tag`, such as a comma and its name. Returns the field's
+    /// type.
     fn begin_field(&mut self, tag: u32, text: &mut String) -> Kind {
         let field = self.descriptor.get_field(tag).expect("the build describes every field");
         match self.latest.replace((tag, field.is_list())) {

@@ -32,15 +32,15 @@ use crate::net::cors::is_websocket;
 use crate::runtime::host::Host;
 use crate::users::audit::AuditEvent;
 
-/// Where its paths begin. The second is that of etcd 3.3.
+/// The path prefixes of the gateway. `/v3beta/` is that of etcd 3.3.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
-/// What stands before metadata of a call among the fields of a request.
+/// The prefix of the HTTP headers that carry gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
-/// What a client is told whose certificate names a user, in etcd's words.
+/// etcd's error text for a gateway client whose certificate has a common name.
 const COMMON_NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 const JSON: (HeaderName, &str) = (header::CONTENT_TYPE, "application/json");
-/// Nobody waits longer.
+/// The timeout of a call that has none, and the upper limit of all timeouts.
 const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
 
 /// Serves JSON requests under `/v3/`.
@@ -82,7 +82,8 @@ impl Guard {
     }
 }
 
-/// The response to a call, for any transport. An error instead of it is that of a unary call or of an invalid request.
+/// The response to a call, over HTTP or WebSocket. A unary call that fails, or an invalid request, has a `Status`
+/// instead.
 enum JsonResponse {
     One(Bytes),
     Stream(Box<JsonStream>),
@@ -111,7 +112,7 @@ impl JsonStream {
         self.long.is_some()
     }
 
-    /// Returns whether an error can only cut the response off, because no line can follow the text so far.
+    /// Returns whether an error must abort the response, because an error line cannot follow the text sent so far.
     fn is_cut_off(&self) -> bool {
         self.is_in_message() || self.parts.is_none()
     }
@@ -173,7 +174,7 @@ impl JsonStream {
     }
 }
 
-/// Counts a call when it is over, or when nobody wants its answer any more.
+/// Records a call in the metrics when it is dropped, whether the call has finished or was canceled.
 struct Reporting {
     begun: Instant,
     stats: Arc<CallStats>,
@@ -196,7 +197,7 @@ impl Reporting {
 /// Returns the method's part of a gateway path, such as `kv/put` for `/v3/kv/put`, or `None` for any other path.
 pub fn call(path: &str) -> Option<&str> {
     let call = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
-    // Leases were among the keys once.
+    // Older etcd versions served the lease methods under `kv/lease/`.
     Some(call.strip_prefix("kv/").filter(|call| call.starts_with("lease/")).unwrap_or(call))
 }
 
@@ -248,7 +249,7 @@ impl Gateway {
         let method = Method { number, asks: row.asks() };
         self.stats.begun(number);
         self.stats.count_gateway_request(row.asks());
-        // A browser shows its certificate for whichever page asks.
+        // A browser presents its client certificate on behalf of any page, so only a same-origin request may use it.
         let gateway_peer = head.extensions.get::<Arc<Peer>>().cloned();
         let address = gateway_peer.as_ref().and_then(|peer| peer.address);
         let certified = gateway_peer.clone().filter(|_| head.extensions.get::<SameOrigin>().is_some());
@@ -308,14 +309,15 @@ impl Gateway {
         text.map(JsonResponse::One)
     }
 
-    /// Reserves memory for a response. For a write, "too many requests" would say that nothing was written.
+    /// Charges a response to the memory budget. If that fails, a write must not get "too many requests", which would
+    /// imply that it was not applied.
     fn hold_response(&self, call: &GatewayCall, text: Vec<u8>) -> Result<Bytes, Status> {
         let is_read = call.row.path.contains("/Range") || call.row.path.ends_with("/Watch");
         let timeout = || super::status::to_grpc(detcd_core::api::Status::Timeout);
         self.bodies.hold(text).map_err(|refusal| if is_read { refusal } else { timeout() })
     }
 
-    /// Calls the method. Also returns the requests that it does not take.
+    /// Calls the method. Also returns the rest of the request body, which a unary method does not read.
     async fn start(&self, call: &mut GatewayCall, body: Body) -> Result<(Answers, Requests), Status> {
         let mut requests = requests(body, call.translation.clone(), self.bodies.clone()).boxed();
         let (services, metadata) = (Arc::clone(&self.services), call.metadata.clone());
@@ -340,7 +342,7 @@ impl Gateway {
 
 type Requests = BoxStream<'static, Result<Bytes, Status>>;
 
-/// Reads the rest of a unary request, as a transport notices that the client has left only if it can keep reading.
+/// Reads and discards the rest of a unary request. The transport detects a disconnect only while it keeps reading.
 async fn discard(mut rest: Requests) -> std::convert::Infallible {
     while let Some(Ok(_)) = rest.next().await {}
     drop(rest);

@@ -18,9 +18,9 @@ use super::json::Translation;
 use crate::grpc::status::to_grpc;
 use crate::runtime::calls::Calls;
 
-/// How much text is kept for all clients together: objects that are not whole, and answers that nobody takes.
+/// The memory budget for the JSON of all clients: incomplete request objects, and responses that are not read yet.
 const TEXT_BYTES_MAX: usize = 512 << 20;
-/// How long a client may take for an object that it has begun.
+/// How long a client may take to complete a JSON object once it has started it.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The message size limit and the memory budget that all gateway requests and responses share.
@@ -28,7 +28,7 @@ const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct Bodies {
     calls: Arc<Calls>,
     message_bytes_max: usize,
-    /// A permit for each byte.
+    /// The unused budget, with one permit per byte.
     free: Arc<Semaphore>,
 }
 
@@ -67,14 +67,14 @@ impl Bodies {
     }
 }
 
-/// What is read of a body, and where in it the next object ends.
+/// A request body that is being split into JSON objects.
 struct Reading {
     body: Body,
     bodies: Bodies,
-    /// The room that `read` takes, and since when.
+    /// The budget that `read` occupies, and when the timeout for completing its object started.
     reserved: Option<(OwnedSemaphorePermit, Instant)>,
     read: BytesMut,
-    /// How much of `read` was looked at.
+    /// How many bytes of `read` the scanner has processed.
     seen: usize,
     scanner: JsonScanner,
 }
@@ -88,7 +88,7 @@ struct JsonScanner {
 }
 
 impl JsonScanner {
-    /// Goes on by one byte; whether an object has ended with it.
+    /// Processes one byte, and returns whether it ends a top-level value.
     fn advance(&mut self, byte: u8) -> bool {
         if self.is_in_text {
             match byte {
@@ -140,9 +140,9 @@ impl Reading {
         Reading { body, bodies, reserved: None, read: BytesMut::new(), seen: 0, scanner: JsonScanner::default() }
     }
 
-    /// The text of the next object, or what is there instead of one.
+    /// Returns the text of the next object, or `None` at the end of the body. The text may be invalid JSON.
     async fn next(&mut self) -> Result<Option<BytesMut>, Status> {
-        // The time in which the service did not ask for more is not the client's.
+        // Restart the timeout: the client is not to blame for the time in which the service was not reading.
         if let Some((_, since)) = &mut self.reserved {
             *since = self.bodies.calls.host().now();
         }
@@ -186,13 +186,13 @@ impl Reading {
     }
 
     fn keep(&mut self, bytes: &[u8]) -> Result<(), Status> {
-        // Many end each object with a new line, and the next one may be long in coming.
+        // Many clients end each object with a newline. It must not start the timeout for the next object.
         let bytes = if self.read.is_empty() { bytes.trim_ascii_start() } else { bytes };
         if bytes.is_empty() {
             return Ok(());
         }
         let length = self.read.len() + bytes.len();
-        // In base64, three bytes are four letters.
+        // Allow twice the message limit, because base64 turns three bytes into four characters.
         if length > 2 * self.bodies.message_bytes_max {
             return Err(Status::too_long("", length, self.bodies.message_bytes_max));
         }
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(ends, [27, 29]);
     }
 
-    /// A client that ends its objects with a new line may take its time for the next one.
+    /// Trailing whitespace is not charged to the budget, and does not start the timeout.
     #[tokio::test]
     async fn only_what_is_not_whole_takes_room() {
         let pieces = ["{} ", "{}\n", "\n", "\r\n {}{", "}"];

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 type Locked = tokio::task::JoinHandle<Result<LockResponse, grpc::Status>>;
 
 fn services_of(fake: &FakeNode, election_timeout: Duration) -> Arc<Services> {
-    // No stop is ever told.
+    // The member never stops.
     let (_, stopping) = tokio::sync::watch::channel(false);
     let users = crate::users::Users::new(fake.calls.host().clone(), &Default::default()).expect("no keys");
     Services::new(large_reads(fake), users, stopping, election_timeout, 1 << 20)
@@ -35,7 +35,7 @@ fn lock(fake: &FakeNode) -> Locked {
     tokio::spawn(async move { services.clone().converse(metadata.clone(), locks::Lock::new(&request)).await })
 }
 
-/// Waits for something to come for the node; takes it all.
+/// Waits until the node's input queue is not empty, and takes all items.
 async fn items(fake: &FakeNode) -> Vec<Item> {
     let begin = std::time::Instant::now();
     loop {
@@ -68,7 +68,7 @@ fn txn(succeeded: bool, responses: Vec<etcd::ResponseOp>) -> Answer {
     Answer::Reply(Ok(Response::Txn(etcd::TxnResponse { header, succeeded, responses })))
 }
 
-/// The client's key is created at revision 9, behind that of lease 1, and it looks around.
+/// Responds to the client's requests so that its key is created at revision 9, behind that of lease 1.
 async fn enters(fake: &FakeNode) {
     let (request, waiting) = call(fake).await;
     assert!(matches!(&request, Request::Txn(txn) if txn.compare.len() == 1), "{request:?}");
@@ -78,7 +78,7 @@ async fn enters(fake: &FakeNode) {
     waiting.answer(txn(true, vec![range("n/1", 5), range("n/2", 9)]));
 }
 
-/// Its watchers, which it opens then.
+/// Accepts the watch stream that the waiting client opens.
 async fn watches(fake: &FakeNode) -> mpsc::UnboundedSender<Pushed> {
     let mut pushes = None;
     let mut keys = Vec::new();
@@ -105,7 +105,7 @@ fn is_close(item: &Item) -> bool {
     matches!(item, Item::Input { input: Input::Stream { op: StreamOp::Close, .. }, permit: Some(_) })
 }
 
-/// The undo that it makes: its own key, as it was created.
+/// Expects the cleanup request, which deletes the client's key if it has the same create revision.
 async fn undoes(fake: &FakeNode) -> Waiting {
     let (request, waiting) = loop {
         let mut items = items(fake).await;
@@ -150,7 +150,7 @@ async fn a_lock_is_answered_when_its_turn_has_come() {
     pushes.send(Pushed::Batch(vec![created.clone().into(), created.into()])).expect("it listens");
     pushes.send(Pushed::Batch(vec![deletion("n/1").into()])).expect("it listens");
     let mut items = items(&fake).await;
-    // The watchers are closed before it looks again.
+    // The watchers are closed before the lock is checked again.
     assert!(items.first().is_some_and(is_close), "{items:?}");
     let last = if items.len() > 1 { items.pop() } else { next_item(&fake).await };
     let Some(Item::Call { waiting, .. }) = last else { panic!("it looks: {last:?}") };
@@ -177,7 +177,7 @@ async fn a_client_that_goes_away_while_it_waits_takes_its_key_back() {
     enters(&fake).await;
     let _pushes = watches(&fake).await;
     locked.abort();
-    // It is tried again while the member is too busy, or knows no leader.
+    // The cleanup is retried after each transient error.
     for why in [Status::TooManyRequests, Status::NoLeader, Status::Timeout, Status::DeadlineExceeded] {
         undoes(&fake).await.answer(Answer::Reply(Err(why)));
     }
@@ -208,7 +208,7 @@ async fn a_member_that_stops_ends_the_wait_with_its_own_words() {
     undoes(&fake).await.answer(Answer::Reply(Err(Status::Stopped)));
     let error = locked.await.expect("no panic").expect_err("the member stops");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: server stopped"));
-    // And if it goes without a word.
+    // The same holds if the node drops the stream without a status.
     let locked = lock(&fake);
     enters(&fake).await;
     drop(watches(&fake).await);

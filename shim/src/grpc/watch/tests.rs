@@ -9,7 +9,7 @@ use crate::runtime::inbox::Pushed;
 
 type Responses = Box<dyn Stream<Item = Result<WatchMessage, Status>> + Unpin>;
 
-/// A stream as the service makes it, and the node's end of it.
+/// Opens a watch stream as the service does. Returns its responses, the node's sender, and the sender that aborts it.
 fn open(fake: &FakeNode) -> (Responses, mpsc::UnboundedSender<Pushed>, oneshot::Sender<Status>) {
     let opened = WatchResponses::open(&fake.calls).expect("a free stream");
     let Some(Item::Open { pushes, .. }) = fake.take().into_iter().next() else { panic!("it is opened") };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::runtime::fake_node::FakeNode;
 
-/// A stream that a service opens, and the node's end of it.
+/// Opens a stream, and returns it with the node's sender and the initial credit.
 fn open(fake: &FakeNode) -> (WatchResponses, mpsc::UnboundedSender<Pushed>, u64) {
     let opened = WatchResponses::open(&fake.calls).expect("a free stream");
     let mut items = fake.take();

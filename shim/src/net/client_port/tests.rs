@@ -15,7 +15,7 @@ use super::*;
 use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig, provider};
 use crate::runtime::host::Listener;
 
-/// Answers probes; whether it takes calls is the test's to say.
+/// A service that answers probes. The test controls whether it accepts gRPC calls.
 struct Probed(Arc<AtomicBool>);
 
 impl Service for Probed {

@@ -10,7 +10,7 @@ use crate::disk::durable;
 use crate::disk::fs::fs;
 use crate::runtime::host::wall_clock;
 
-/// How many days a year has here.
+/// The number of days in a year of a certificate's validity.
 const YEAR_DAYS: i64 = 365;
 
 /// Writes a self-signed certificate for `hosts`, valid for `years`, and its private key, unless both files exist.
@@ -28,7 +28,8 @@ fn generate(certificate: &Path, key: &Path, hosts: &[String], years: u32) -> io:
     let pair = KeyPair::generate().map_err(io::Error::other)?;
     let made = wanted.self_signed(&pair).map_err(io::Error::other)?;
     fs().create_dir_all(key.parent().expect("a file is in a directory"))?;
-    // The key first: a certificate without its key would be paired with the next key, if that start is interrupted too.
+    // Write the key first. A certificate left without its key could be paired with a different key after a second
+    // interrupted start.
     durable::replace(key, pair.serialize_pem().as_bytes())?;
     durable::replace(certificate, made.pem().as_bytes())
 }

@@ -3,7 +3,7 @@
 use rustls::crypto::ring::{ALL_CIPHER_SUITES, cipher_suite as ring};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
-/// Suites of TLS 1.2 that are there. Those of 1.3 cannot be chosen, as in Go.
+/// The supported TLS 1.2 suites, by their names in Go. As in Go, TLS 1.3 suites are not configurable.
 const NAMED: [(&str, SupportedCipherSuite); 6] = [
     ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", ring::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", ring::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
@@ -13,10 +13,10 @@ const NAMED: [(&str, SupportedCipherSuite); 6] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", ring::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// They may be named all the same.
+/// The TLS 1.3 suites. They are always enabled, but `--cipher-suites` may list them.
 const OF_TLS_13: [&str; 3] = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// Suites that Go has and that are too weak to be here: they are left out, if another remains.
+/// Suites that Go supports and detcd omits as insecure. They are ignored if the list also has a supported one.
 const WEAK: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
@@ -70,7 +70,7 @@ impl Suites {
         let mut suites = Suites { all: Vec::new(), left_out: Vec::new() };
         let mut names_13 = false;
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
-            // Go had these names first, without what both have in common.
+            // Go also accepts older names that lack the `_SHA256` suffix.
             let is_meant = |known: &str| known == name || known.strip_suffix("_SHA256") == Some(name);
             match NAMED.iter().find(|(known, _)| is_meant(known)) {
                 Some((_, suite)) => suites.all.push(*suite),

@@ -97,7 +97,7 @@ pub struct Tls {
     current: Mutex<Current>,
 }
 
-/// The files that were looked at last, whether all could be used, and what counts.
+/// The metadata of the TLS files at the last check, whether all of them loaded, and the configurations in use.
 struct Current {
     stamps: FileStamps,
     were_good: bool,
@@ -136,7 +136,7 @@ impl Tls {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = FileStamps::of(&self.config);
         let are_new = stamps != current.stamps;
-        // What kept them from being read may have passed, such as a want of descriptors.
+        // After a failure, retry even unchanged files: the cause may be transient, such as a lack of file descriptors.
         if are_new || !current.were_good {
             let errors = current.contents.read(&self.config);
             (current.stamps, current.were_good) = (stamps, errors.is_empty());

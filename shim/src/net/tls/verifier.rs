@@ -40,7 +40,7 @@ fn alert(rejection: Rejection) -> Error {
         Rejection::Revoked(_) => CertificateError::Revoked,
         Rejection::Invalid(_) | Rejection::Refused(_) => CertificateError::BadEncoding,
     };
-    // Outside `with_cause` there is nobody to tell.
+    // Outside `with_cause`, nothing reads the cause.
     let _ = REJECTION.try_with(|cause| cause.set(Some(rejection)));
     error.into()
 }

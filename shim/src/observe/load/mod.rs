@@ -49,7 +49,7 @@ const LEASE_SLOTS: u64 = 16_381;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(3);
 /// A scan is followed by a pause this many times as long.
 const SCAN_PAUSE_FACTOR: u32 = 100;
-/// How long a report waits for a scan, before it makes do with the previous one.
+/// How long a report waits for a scan before it uses the previous one.
 const SCAN_WAIT: Duration = Duration::from_millis(30);
 
 /// The statistics of one member.

@@ -70,7 +70,8 @@ pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: Memor
     let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
     while calls.status().phase.takes_part() {
-        // A limit that could not be read must not pass for no limit.
+        // If a file cannot be read for lack of descriptors, keep the last measurement instead of concluding that there
+        // is no limit.
         lacks_descriptors.store(false, Relaxed);
         memory = probe.measure(&read, flag).filter(|_| !lacks_descriptors.load(Relaxed)).unwrap_or(memory);
         host.blocked().await;

@@ -50,7 +50,8 @@ impl Probe {
             .or_else(|| self.directories.iter().skip(1).filter_map(limit_of).min());
         let physical = read("/proc/meminfo".as_ref()).and_then(|text| Some(sum(&text, &["MemTotal:"])? << 10));
         let limit_bytes = [own_limit, inherited, physical].into_iter().flatten().min().unwrap_or(0);
-        // All of the member's own container counts. Neighbours under a wider limit must not stop the cluster's writes.
+        // Count the whole container's usage only if its own limit is the effective one. Under a wider limit, other
+        // containers must not stop the cluster's writes.
         let container_bytes = sum(&stat, UNRECLAIMABLE_V1).or_else(|| sum(&stat, UNRECLAIMABLE_V2));
         let container_bytes = container_bytes.filter(|_| own_limit == Some(limit_bytes)).unwrap_or(0);
         Some(MemoryUse { used_bytes: own_bytes.max(container_bytes), limit_bytes })

@@ -22,15 +22,15 @@ pub struct MethodInfo<'a> {
 
 /// The counters and histograms for client RPCs.
 pub struct CallMetrics {
-    /// By the numbers of the methods.
+    /// The counters of each method, by its index in the method table.
     methods: Vec<MethodCounters>,
     received: IntCounter,
     sent: IntCounter,
-    /// Writes that came to nothing, as far as is known.
+    /// The number of writes that are known to have failed.
     failed: IntCounter,
-    /// How long ranges took, by whether they were answered.
+    /// The latencies of range requests, for failure and success.
     ranges: [Histogram; 2],
-    /// Calls by the version that their clients say to have, and whether they are streams.
+    /// The number of calls, by type (unary or stream) and by the API version that the client reports.
     client_requests: IntCounterVec,
     versions: RwLock<Vec<(Bytes, [IntCounter; 2])>>,
     other_versions: [IntCounter; 2],
@@ -38,12 +38,12 @@ pub struct CallMetrics {
 
 /// The length prefix of a gRPC message.
 const PREFIX_BYTES: u64 = 5;
-/// So many versions are told apart: clients may say anything.
+/// The maximum number of distinct version labels. Clients choose the value, so it must be bounded.
 const VERSIONS_MAX: usize = 16;
-/// None that is known is longer.
+/// The maximum length of a version label. No real version is longer.
 const VERSION_BYTES_MAX: usize = 32;
 
-/// The counters of a version: of calls, and of streams.
+/// Returns the counters of unary and of streaming calls for an API version.
 fn by_version(client_requests: &IntCounterVec, version: &str) -> [IntCounter; 2] {
     ["unary", "stream"].map(|kind| client_requests.with_label_values(&[kind, version]))
 }
@@ -56,9 +56,9 @@ struct MethodCounters {
     begun: IntCounter,
     messages_received: IntCounter,
     messages_sent: IntCounter,
-    /// How many have ended with each code.
+    /// The number of finished calls, by status code.
     ended: Vec<IntCounter>,
-    /// How long they took, if that is wanted.
+    /// The latency histogram, with `--metrics=extensive`.
     times: Option<Histogram>,
 }
 
@@ -144,7 +144,8 @@ impl CallMetrics {
         drop(versions);
         let counters = by_version(&self.client_requests, &String::from_utf8_lossy(version));
         counters[kind].inc();
-        // Another one may have come first; its counters are the same.
+        // A concurrent call may have added this version, too. The duplicate is harmless, because both share the
+        // counters.
         let mut versions = self.versions.write().unwrap_or_else(PoisonError::into_inner);
         versions.push((Bytes::copy_from_slice(version), counters));
     }

@@ -11,7 +11,7 @@ pub struct MemoryMetrics {
     pub limit: IntGauge,
     /// What counts against the limit.
     pub used: IntGauge,
-    /// What the alarm adds to `used`, to leave room for deleting all keys.
+    /// The headroom for deleting all keys, which the alarm adds to `used`.
     pub reserved: IntGauge,
     /// The store with its history.
     pub store: IntGauge,

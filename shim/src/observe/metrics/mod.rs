@@ -50,7 +50,7 @@ pub struct Metrics {
     gauges: Arc<StateGauges>,
     leader_changes: IntCounter,
     failed: IntCounter,
-    /// How often `/health` has said that something is wrong, and that all is well.
+    /// The number of failed and of successful `/health` checks.
     health: [IntCounter; 2],
     /// The last result of each check of `/livez` and `/readyz`, and the number of results.
     probes: (IntGaugeVec, IntCounterVec),
@@ -115,12 +115,12 @@ fn add<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> C {
     metric
 }
 
-/// The ends of as many buckets, each twice the one before.
+/// Returns `count` bucket bounds, starting at `first` and doubling.
 fn powers_of_two(first: f64, count: i32) -> Vec<f64> {
     (0..count).map(|exponent| first * 2f64.powi(exponent)).collect()
 }
 
-/// A gauge that is 1 and says something in its label.
+/// Registers an info metric: a gauge that is always 1, with the information in its label.
 fn fact(registry: &Registry, name: &str, help: &str, label: &str, value: &str) {
     let fact = add(registry, IntGaugeVec::new(Opts::new(name, help), &[label]).expect("a right name"));
     fact.with_label_values(&[value]).set(1);
@@ -226,7 +226,7 @@ impl Metrics {
             (&gauges.applied, number(applied.0)),
             (&gauges.pending, calls.waiting().try_into().unwrap_or(i64::MAX)),
             (&gauges.size, size),
-            // Nothing is kept for later.
+            // The size in use equals the total size, because the store has no free pages.
             (&gauges.size_in_use, size),
             (&gauges.revision, view.revision()),
             (&gauges.compacted, view.compacted()),

@@ -9,15 +9,15 @@ use super::{MemoryMetrics, counter, counters, gauge, gauges, histogram, histogra
 pub struct NodeMetrics {
     /// The memory in use. The node's thread sets only the size of the log.
     pub memory: MemoryMetrics,
-    /// Those of applied entries.
+    /// The metrics of applied entries.
     pub apply: ApplyMetrics,
-    /// Those of leases.
+    /// The metrics of leases.
     pub leases: LeaseMetrics,
-    /// Those of compactions.
+    /// The metrics of compactions.
     pub compactions: CompactionMetrics,
-    /// Those of snapshots that this member sends.
+    /// The metrics of snapshots that this member sends.
     pub sends: TransferMetrics,
-    /// Those of snapshots that this member receives.
+    /// The metrics of snapshots that this member receives.
     pub receives: TransferMetrics,
     pub(crate) snapshot_apply_in_progress: IntGauge,
     pub(crate) snap_save_duration: Histogram,

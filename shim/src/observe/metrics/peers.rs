@@ -92,7 +92,7 @@ impl PeerMetrics {
     pub fn forget(&self, peer: NodeId) {
         let name = &[peer.to_string()];
         for counters in [&self.sent, &self.received, &self.failed, &self.receive_failures] {
-            // Nothing may have been counted.
+            // This fails if the peer has no such series, which is fine.
             let _ = counters.remove_label_values(name);
         }
         let _ = self.round_trips.remove_label_values(name);

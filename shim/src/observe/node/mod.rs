@@ -44,7 +44,8 @@ pub struct NodeObserver {
     wal_stall: Stall,
     leaderless: Stall,
     is_repairing: bool,
-    /// The commit index that the member recovered, and whether it has applied that far. Those entries are old news.
+    /// The commit index at recovery, and whether the member has applied that far. Entries up to it are not logged
+    /// again.
     recovered: Option<LogIndex>,
     has_replayed: bool,
 }

@@ -312,7 +312,8 @@ fn records<T>(mut reply: Vec<u8>, pick: fn(&RData<'_>) -> Option<T>) -> io::Resu
         _ => return Err(io::Error::other(format!("server misbehaving (response code {})", reply[3] & 0x0f))),
     }
     let is_final = flags(&reply).intersects(PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_AVAILABLE);
-    // Neither the reserved flag nor a malformed record after the answers may spoil them, so the parser sees neither.
+    // Clear the flags and the counts of the later sections, so that a reserved bit or a malformed record after the
+    // answers cannot fail the parser.
     reply[2..4].fill(0);
     reply[8..HEADER_BYTES].fill(0);
     let answers = Packet::parse(&reply).map_err(io::Error::other)?.answers;

@@ -22,7 +22,7 @@ async fn a_fast_name_server_is_obeyed_at_once() {
     assert_eq!(host.addresses("a").await, [ip("127.0.0.1"), ip("::1")]);
     for (values, expected) in [(&["127.0.0.2"][..], vec![ip("127.0.0.2")]), (&[], vec![])] {
         zone.set("a", values);
-        // Only a starved thread makes this repeat.
+        // This loops more than once only if the lookup thread is starved of CPU.
         let asked = async { while host.addresses("a").await != expected {} };
         host.within(ANSWER_AGE_MAX / 3, asked).await.expect("nothing is cached");
     }

@@ -24,15 +24,17 @@ use crate::limits::{
 };
 use crate::outgoing::Outgoing;
 
-/// The window that both sides begin with.
+/// The initial flow-control window of a connection and of a stream, in both directions (RFC 9113, section 6.9.2).
 const FIRST_WINDOW_BYTES: u32 = 65_535;
-/// No window may become larger.
+/// The largest flow-control window that the protocol allows.
 const WINDOW_BYTES_MAX: i64 = (1 << 31) - 1;
-/// The highest number of a stream.
+/// The highest possible stream ID.
 const LAST_STREAM: u32 = (1 << 31) - 1;
-/// Of so many streams that ended lately it is known how: what their clients sent before they heard of it is no fault.
+/// How many closed streams are remembered, so that frames that were in flight when the server reset one are ignored
+/// instead of being treated as errors.
 const REMEMBERED: usize = 256;
-/// What a ping says that asks whether a client has heard that the connection is to end.
+/// The payload of the PING that follows the first GOAWAY. Its acknowledgement shows that the client has seen the
+/// GOAWAY.
 const DRAIN_PING: [u8; 8] = *b"draining";
 
 /// A connection error: the connection must be closed with a GOAWAY frame.
@@ -66,22 +68,22 @@ enum Draining {
     Acknowledged,
 }
 
-/// A request that is open, or whose answer is not all out.
+/// An open stream. It is removed when its whole response is in the write buffer, or when it is reset.
 #[derive(Debug)]
 struct Stream {
-    /// Whether the client has said all.
+    /// Whether the client has sent END_STREAM.
     is_request_complete: bool,
-    /// How much it may still send, and how much was taken that it has not been told.
+    /// How many more bytes the client may send on this stream.
     receivable: i64,
     taken: u32,
-    /// What is left of the length that it announced.
+    /// How many bytes of the request's `content-length` have not arrived yet, if it has that header.
     announced: Option<u64>,
-    /// How much it takes.
+    /// How many more bytes the server may send on this stream.
     sendable: i64,
-    /// What waits for that, and what comes behind it.
+    /// Response body data that is not in the write buffer yet.
     waiting: VecDeque<Bytes>,
     rest: Rest,
-    /// Whether it has a place among those that have something to send.
+    /// Whether the stream is in the connection's send queue.
     is_queued: bool,
 }
 
@@ -91,40 +93,40 @@ pub struct Connection {
     config: ConnectionConfig,
     expected: Expected,
     partial: Vec<u8>,
-    /// How often the client has said all that it had begun to say.
+    /// How many prefaces, frames and header blocks have been parsed. See [`Connection::incomplete_input`].
     said: u64,
     reader: Decoder,
     encoder: Encoder,
     streams: BTreeMap<u32, Stream>,
-    /// The highest stream that was begun.
+    /// The highest stream ID that the client has used.
     last: u32,
-    /// Streams that ended lately, and whether this side ended them before the client had.
+    /// Recently closed streams, each with whether the server closed it while the client could still be sending.
     ended: VecDeque<(u32, bool)>,
     receivable: i64,
     taken: u32,
     sendable: i64,
-    /// What the client lets a new stream send.
+    /// The send window of a new stream: the client's SETTINGS_INITIAL_WINDOW_SIZE.
     first_sendable: i64,
-    /// Streams that have something to send, in turn.
+    /// The round-robin queue of streams that have body data to send. It may contain IDs of closed streams.
     queue: VecDeque<u32>,
-    /// How many bytes of answers wait for their clients' windows.
+    /// The total size of all streams' `waiting` data.
     waiting_bytes: usize,
     out: Outgoing,
     draining: Draining,
     resets: RateLimit,
     idle_frames: RateLimit,
     pings: Pings,
-    /// How much of bodies was given to be written.
+    /// The total number of response body bytes that were put into the write buffer.
     sent_body_bytes: u64,
 }
 
-/// Pings of the client, by the rules of gRPC's library for Go with etcd's settings: one that asks too often whether the
-/// server lives, and gets nothing else from it meanwhile, has to go.
+/// grpc-go's keepalive enforcement policy, with etcd's settings: a client that repeatedly pings too soon, while the
+/// server sends it no headers or data, is disconnected.
 #[derive(Debug, Default)]
 struct Pings {
     last: Option<Duration>,
     strikes: u32,
-    /// Whether something was sent to the client since the last one.
+    /// Whether the server has sent headers or data since the last ping, which resets the strikes.
     is_excused: bool,
     /// Whether the client may ping as often as it likes.
     is_unlimited: bool,
@@ -132,10 +134,11 @@ struct Pings {
 
 impl Pings {
     const STRIKES_MAX: u32 = 2;
-    /// Without open streams.
+    /// The minimum interval between pings while no stream is open.
     const PAUSE_MIN: Duration = Duration::from_secs(2 * 3600);
 
-    /// `pause_min` is `None` without open streams.
+    /// Records a ping, and returns whether the client must be disconnected. `pause_min` is the minimum interval between
+    /// pings, or `None` if no stream is open.
     fn is_too_much(&mut self, now: Duration, pause_min: Option<Duration>) -> bool {
         let last = self.last.replace(now);
         if std::mem::take(&mut self.is_excused) || self.is_unlimited {
@@ -292,7 +295,7 @@ impl Connection {
         Some(stream)
     }
 
-    /// Remembers how a stream ended.
+    /// Adds a stream to the recently closed ones. `is_early` means that the client may still be sending on it.
     fn forget(&mut self, stream: u32, is_early: bool) {
         if self.ended.len() == REMEMBERED {
             self.ended.pop_front();
@@ -300,12 +303,12 @@ impl Connection {
         self.ended.push_back((stream, is_early));
     }
 
-    /// Everything that is out on this stream is its answer.
+    /// Closes a stream whose response is complete.
     fn finish(&mut self, number: u32) {
         if let Some(stream) = self.remove(number) {
             self.forget(number, !stream.is_request_complete);
             if !stream.is_request_complete {
-                // The rest of the request is of no use any more.
+                // Ask the client to stop sending the request (RFC 9113, section 8.1).
                 frame::write(self.out.buffer(), kind::RST_STREAM, 0, number, &(Reason::NoError as u32).to_be_bytes());
             }
         }

@@ -10,28 +10,28 @@ use crate::hpack::Field;
 use crate::limits::{CONNECTION_WINDOW_BYTES, FIELDS_BYTES_MAX, FIELDS_FRAMES_MAX, STREAM_WINDOW_BYTES};
 use crate::request::{self, Request};
 
-/// What comes next.
+/// The state of the frame parser: what it expects to read next.
 #[derive(Debug)]
 pub(super) enum Expected {
-    /// [`PREFACE`].
+    /// The connection preface, [`PREFACE`].
     Preface,
-    /// The head of the first frame, which has to be one of settings.
+    /// The header of the first frame, which must be SETTINGS.
     Greeting,
-    /// The head of a frame.
+    /// A frame header.
     Head,
-    /// The rest of a frame.
+    /// The payload of a frame other than DATA or CONTINUATION.
     Payload(Head),
-    /// The number of bytes that fill up a piece of a body.
+    /// The Pad Length byte of a padded DATA frame.
     Padding(Head),
-    /// The rest of a piece of a body, and of what fills it up.
+    /// The remaining `left` data bytes of a DATA frame, and then its padding.
     Body { stream: u32, left: usize, padding: usize, is_last: bool },
-    /// The rest of a request's fields, of which some have come.
+    /// The header of a CONTINUATION frame, for this incomplete header block.
     Fields(Fields),
-    /// The rest of a frame with more of them.
+    /// The payload of that CONTINUATION frame.
     MoreFields(Fields, Head),
 }
 
-/// The fields of a request, as far as they have come.
+/// A header block that is still waiting for CONTINUATION frames.
 #[derive(Debug)]
 pub(super) struct Fields {
     stream: u32,
@@ -111,7 +111,7 @@ impl Connection {
                 Expected::Payload(head) | Expected::MoreFields(_, head) => head.length,
                 Expected::Padding(_) | Expected::Body { .. } => 1,
             };
-            // Usually all of it is there; otherwise it is put together.
+            // Parse in place if `input` has all `length` bytes. Otherwise collect them in `partial`.
             let event = if self.partial.is_empty() && input.len() >= length {
                 let (whole, rest) = input.split_at(length);
                 *input = rest;
@@ -173,14 +173,15 @@ impl Connection {
         Ok(None)
     }
 
-    /// A stream that is not open: whether what comes for it came too late. `None` if it has never been begun.
+    /// For a stream that is not open, returns whether the server closed it early, so that frames in flight must be
+    /// ignored. Returns `None` if the stream was never opened.
     fn is_late(&self, stream: u32) -> Option<bool> {
         (1..=self.last)
             .contains(&stream)
             .then(|| self.ended.iter().any(|(other, is_early)| *other == stream && *is_early))
     }
 
-    /// Ends a stream for a fault of its client.
+    /// Resets a stream because of a stream error. Too many of these are a connection error.
     fn refuse(&mut self, now: Duration, stream: u32, reason: Reason) -> Happened<'static> {
         if !self.resets.take(now) {
             return Err(too_much("too many stream errors"));
@@ -204,7 +205,8 @@ impl Connection {
         if self.receivable < 0 {
             return Err(window_error("connection flow-control window exceeded"));
         }
-        // What one stream holds up does not hold up the others.
+        // Return the connection window on receipt, not on consumption, so that a stalled stream cannot block the
+        // others.
         self.taken += u32::try_from(length).expect("frames are short");
         if self.taken >= CONNECTION_WINDOW_BYTES / 2 {
             self.receivable += i64::from(self.taken);
@@ -244,7 +246,7 @@ impl Connection {
         Ok(None)
     }
 
-    /// Tells the piece of a body that has come.
+    /// Consumes the available bytes of the current DATA frame, and returns them as an event if the stream is open.
     fn piece_of_body<'a>(&mut self, input: &mut &'a [u8]) -> Option<Event<'a>> {
         let Expected::Body { stream, left, padding, is_last } = &mut self.expected else { return None };
         let (bytes, rest) = input.split_at(input.len().min(*left));
@@ -257,7 +259,7 @@ impl Connection {
             *padding -= skipped;
             *input = &input[skipped..];
             if *padding > 0 {
-                // The end is told with the last byte that fills it up.
+                // The end of the request is reported only after all padding has arrived.
                 if !tells {
                     return None;
                 }
@@ -296,7 +298,7 @@ impl Connection {
                 if head.has(flag::ACK) {
                     self.on_ping_ack(payload);
                 } else if self.pings.is_too_much(now, self.ping_pause_min()) {
-                    // The words that gRPC's libraries know.
+                    // gRPC clients recognize this exact text, and then ping less often.
                     return Err(too_much("too_many_pings"));
                 } else {
                     self.acknowledge(kind::PING, payload);
@@ -361,7 +363,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Streams may send so much at first; those that are open get the difference.
+    /// Applies the client's SETTINGS_INITIAL_WINDOW_SIZE. The send windows of open streams change by the difference.
     fn first_window(&mut self, bytes: i64) -> Result<(), Failure> {
         if bytes > WINDOW_BYTES_MAX {
             return Err(window_error("flow-control window overflow"));
@@ -470,7 +472,8 @@ impl Connection {
         self.begin(now, number, is_last, fields.map(Request::new))
     }
 
-    /// `request` is `None` if it had too many fields, and has `None` if they are no request.
+    /// Opens a stream, or rejects it. `request` is `None` if the headers were too large, and `Some(None)` if they were
+    /// malformed.
     fn begin(
         &mut self,
         now: Duration,

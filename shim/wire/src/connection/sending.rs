@@ -9,19 +9,19 @@ use crate::frame::{self, Head, PAYLOAD_BYTES_MAX, flag, kind};
 use crate::hpack::Field;
 use crate::limits::UNSENT_BYTES_MAX;
 
-/// What comes behind the body of an answer.
+/// What to send on a stream once its waiting body data is sent.
 #[derive(Debug)]
 pub(super) enum Rest {
-    /// More of it, as far as is known.
+    /// The response has not ended yet, so more data may follow.
     Unknown,
-    /// Nothing.
+    /// END_STREAM, without trailers.
     Nothing,
-    /// Fields.
+    /// These trailers.
     Fields(Vec<Field>),
 }
 
 impl Stream {
-    /// Gives the stream a place among those that have something to send, if it has and may.
+    /// Adds the stream to the send queue if it has data and an open send window, and is not queued already.
     pub(super) fn queue(&mut self, number: u32, queue: &mut VecDeque<u32>) {
         if !self.is_queued && !self.waiting.is_empty() && self.sendable > 0 {
             self.is_queued = true;
@@ -38,7 +38,7 @@ impl Connection {
         }
     }
 
-    /// Writes fields as a frame, or as several.
+    /// Writes a header block as a HEADERS frame, followed by CONTINUATION frames if it is too long for one.
     fn write_headers(&mut self, number: u32, status: Option<u16>, fields: &[(&[u8], &[u8])], is_last: bool) {
         self.pings.is_excused = true;
         let out = self.out.buffer();

@@ -26,7 +26,7 @@ fn request(stream: u32, flags: u8) -> Vec<u8> {
     frame(kind::HEADERS, flags | flag::END_HEADERS, stream, &block(&REQUEST))
 }
 
-/// A connection, and what was said on it.
+/// A server connection, with the means to send it bytes and to inspect its events and output.
 struct ScriptedClient {
     connection: Connection,
     now: Duration,
@@ -34,7 +34,7 @@ struct ScriptedClient {
 }
 
 impl ScriptedClient {
-    /// Both have greeted each other.
+    /// Creates a connection on which the preface and SETTINGS have been exchanged.
     fn new() -> ScriptedClient {
         let mut client = ScriptedClient { connection: Connection::default(), now: NOW, events: Vec::new() };
         let greeting = [&PREFACE[..], &frame(kind::SETTINGS, 0, 0, &[])].concat();
@@ -66,7 +66,7 @@ impl ScriptedClient {
         std::mem::take(&mut self.events)
     }
 
-    /// What the server says.
+    /// Takes the bytes that the server has written.
     fn bytes(&mut self) -> Vec<u8> {
         let (out, mut pieces) = (self.connection.unsent(), [std::io::IoSlice::new(&[]); 100]);
         let count = out.pieces(&mut pieces);
@@ -76,7 +76,7 @@ impl ScriptedClient {
         bytes
     }
 
-    /// The frames that the server says.
+    /// Takes the frames that the server has written.
     fn answers(&mut self) -> Vec<(Head, Vec<u8>)> {
         self.connection.send(|_| {});
         let (bytes, mut frames) = (self.bytes(), Vec::new());
@@ -95,7 +95,7 @@ impl ScriptedClient {
         self.answers().iter().map(|(head, _)| (head.kind, head.stream)).collect()
     }
 
-    /// Why each stream was reset that was.
+    /// Takes the server's output, and returns the stream ID and error code of each RST_STREAM.
     fn resets(&mut self) -> Vec<(u32, u32)> {
         let resets = self.answers().into_iter().filter(|(head, _)| head.kind == kind::RST_STREAM);
         resets.map(|(head, payload)| (head.stream, frame::number(&payload).expect("a reason"))).collect()
@@ -148,7 +148,7 @@ fn an_answer_is_a_head_a_body_and_fields_behind_it() {
 fn a_long_answer_goes_as_its_client_takes_it_and_holds_up_no_other() {
     let mut client = ScriptedClient::new();
     client.says(&[request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat()).expect("requests");
-    // Each stream may have 20,000 bytes from now on, and both together 65,535.
+    // Each stream's window is now 20,000 bytes, and the connection's is 65,535.
     let window = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &20_000_u32.to_be_bytes()].concat();
     client.says(&frame(kind::SETTINGS, 0, 0, &window)).expect("settings");
     client.answers();
@@ -184,7 +184,7 @@ fn a_client_that_sends_much_is_given_room_as_it_is_taken() {
     }
     let updates = client.kinds();
     assert!(updates.contains(&(kind::WINDOW_UPDATE, 0)) && updates.contains(&(kind::WINDOW_UPDATE, 1)));
-    // Nobody takes what this one sends.
+    // This stream's body is never consumed, so its window is not returned.
     client.says(&request(3, 0)).expect("a request");
     let mut input = &frame(kind::DATA, 0, 3, &[0; 16_384]).repeat(64)[..];
     while client.connection.receive(NOW, &mut input).expect("a megabyte").is_some() {}
@@ -304,7 +304,6 @@ fn a_body_is_as_long_as_its_request_says() {
     }
 }
 
-/// Each limit, and what goes beyond it.
 #[test]
 fn who_goes_beyond_a_limit_has_to_go() {
     let nothing = frame(kind::SETTINGS, 0, 0, &[]);
@@ -344,7 +343,7 @@ fn fields_that_are_too_large_are_refused_and_the_connection_goes_on() {
         client.says(&frame(kind::CONTINUATION, flags, 1, &block(&[("a", &long)]))).expect("more");
     }
     assert_eq!(client.events(), ["1 begins /s/m"], "60,000 bytes are a lot");
-    // A table of 4,000 bytes, named again and again.
+    // One table entry of 4,000 bytes, and then 100 references to it.
     let named = [&[0x40, 1, b'a'][..], &[127, 0x80 + 1, 30], &[b'v'; 127 + 1 + 30 * 128][..], &[0xbe; 100]].concat();
     client.says(&frame(kind::HEADERS, 5, 3, &named)).expect("it is refused");
     assert_eq!(client.events(), [] as [&str; 0]);
@@ -380,7 +379,7 @@ fn no_more_streams_are_open_than_may_be() {
 }
 
 proptest::proptest! {
-    /// Frames that are nearly right, in any order: no panic, and no more is kept than windows and limits allow.
+    /// Almost valid frames in any order cause no panic, and buffer no more than the windows and limits allow.
     #[test]
     fn no_frames_are_too_much_for_it(
         frames in vec((0_u8..11, 0_u8..64, 0_u32..8, vec(0_u8..9, 0..12)), 0..60),

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{Code, PREFIX_BYTES, Status};
 
-/// How much is made room for before it has come.
+/// The minimum step by which the buffer of an incomplete message grows.
 const AHEAD_BYTES: usize = 64 << 10;
 
 /// The compression that a client uses for its messages (`grpc-encoding`).
@@ -45,7 +45,7 @@ pub struct MessageDecoder {
     bytes_max: usize,
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
-    /// What has come of a message of this length.
+    /// The length of the current message, from its prefix. `bytes` holds the part that has arrived.
     length: usize,
     bytes: Vec<u8>,
 }
@@ -90,11 +90,11 @@ impl MessageDecoder {
         let (more, rest) = input.split_at(input.len().min(self.length - self.bytes.len()));
         *input = rest;
         let whole = if more.len() == self.length {
-            // Memory of its own, and no more: what is kept of a message must not keep the bytes around it.
+            // Copy into an allocation of the exact size, so that a stored key or value does not pin a larger buffer.
             Bytes::copy_from_slice(more)
         } else {
             if self.bytes.capacity() < self.bytes.len() + more.len() {
-                // What has come is believed, and what it says of the rest only in part.
+                // Do not trust the announced length: allocate in proportion to the bytes that have arrived.
                 let ahead = more.len().max(self.bytes.len()).max(AHEAD_BYTES);
                 self.bytes.reserve_exact(ahead.min(self.length - self.bytes.len()));
             }

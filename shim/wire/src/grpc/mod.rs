@@ -8,7 +8,7 @@ use std::time::Duration;
 pub use self::decoder::{Encoding, MessageDecoder, decode};
 pub use self::status::{Code, Status};
 
-/// What the content type of a call begins with.
+/// The prefix of the content type of a gRPC call.
 const CONTENT_TYPE: &[u8] = b"application/grpc";
 /// The size of the prefix of each gRPC message: a compressed flag and a 4-byte length.
 pub const PREFIX_BYTES: usize = 5;

@@ -3,19 +3,19 @@
 
 use super::TABLE_BYTES_MAX;
 
-/// The fields that are in every answer of gRPC that went well.
+/// The header fields that every successful gRPC response has.
 const OFTEN: [(&str, &str); 2] = [("content-type", "application/grpc"), ("grpc-status", "0")];
-/// The first number behind those of the standard.
+/// The first index of the dynamic table, which follows the 61 static entries.
 const FIRST: u8 = 62;
 
 /// Encodes the header blocks of one connection, which must be sent in order.
 #[derive(Debug)]
 pub struct Encoder {
-    /// Which of [`OFTEN`] the client remembers, the newest first.
+    /// The contents of the client's dynamic table, newest first, as indexes into [`INDEXED_FIELDS`].
     known: Vec<usize>,
-    /// Whether the client's table has room for them.
+    /// Whether the dynamic table is in use. It is not once the client has limited its size.
     has_table: bool,
-    /// The client has made its table smaller, and has to be told that this is known.
+    /// Whether the next header block must start with a dynamic table size update, to acknowledge the client's limit.
     must_resize: bool,
 }
 

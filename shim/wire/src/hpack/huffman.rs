@@ -1,11 +1,11 @@
 //! A decoder for HPACK's Huffman code (RFC 7541, appendix B). The code is canonical, so the code lengths of the symbols
 //! define it completely. There is no encoder, because this server's response headers are short.
 
-/// The symbol that ends a text, and must not occur in one.
+/// The end-of-string symbol (EOS), which must not occur in a string.
 const END: u16 = 256;
 const LONGEST: usize = 30;
 
-/// How many bits the code of each symbol has.
+/// The length in bits of each symbol's code.
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28,
@@ -20,11 +20,11 @@ const LENGTHS: [u8; 257] = [
 ];
 
 struct Codes {
-    /// The symbols, shorter codes first, and by their numbers among those of one length.
+    /// The symbols, sorted by code length and then by value.
     symbols: [u16; 257],
-    /// For each length the first code beyond those that are no longer, with its bits at the top of 32.
+    /// For each length, the exclusive upper bound of the codes of at most that length, left-aligned in 32 bits.
     beyond: [u64; LONGEST + 1],
-    /// For each length what to add to a code for the place of its symbol.
+    /// For each length, the offset that turns a code into an index into `symbols`.
     place: [i64; LONGEST + 1],
 }
 
@@ -52,7 +52,7 @@ const fn codes() -> Codes {
 
 /// Decodes a Huffman-coded string and appends it to `into`. Returns `None` if it is malformed.
 pub fn decode(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
-    // The next bits stand at the top of 64.
+    // `bits` holds the next `have` bits of input, left-aligned.
     let (mut bits, mut have, mut rest) = (0_u64, 0, text.iter());
     loop {
         while have <= 56 {
@@ -63,7 +63,7 @@ pub fn decode(text: &[u8], into: &mut Vec<u8>) -> Option<()> {
         let top = bits >> 32;
         let length = (5..=LONGEST).find(|length| top < CODES.beyond[*length]);
         let Some(length) = length.filter(|length| *length <= have) else {
-            // What is left fills up the last byte, with ones.
+            // The remaining bits must be padding: fewer than eight, and all ones.
             return (have < 8 && bits.count_ones() as usize == have).then_some(());
         };
         let place = i64::try_from(top >> (32 - length)).ok()? + CODES.place[length];
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn every_symbol_is_read() {
         for symbol in 0..=255_u8 {
-            // Its code, from the table of places, and ones behind it.
+            // Derive the symbol's code from the decoding tables, and pad it with ones.
             let length = usize::from(LENGTHS[usize::from(symbol)]);
             let place = CODES.symbols.iter().position(|other| *other == u16::from(symbol)).expect("all are there");
             let code = u64::try_from(i64::try_from(place).expect("few") - CODES.place[length]).expect("a code");
@@ -115,10 +115,10 @@ mod tests {
 
     #[test]
     fn what_does_not_end_as_it_should_is_refused() {
-        // Zeros behind "0", a whole byte of ones, and the symbol that ends a text.
+        // Padding with zeros, a whole byte of padding, and the EOS symbol.
         for text in [&[0x00][..], &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf, 0xff], &[0xff, 0xff, 0xff, 0xff]] {
             if text == [0x00] {
-                // Five zeros are "0"; three more are no code's end.
+                // Five zero bits encode "0". The other three are not valid padding.
                 assert_eq!(decoded(text), None);
             } else {
                 assert_eq!(decoded(text), None, "{text:?}");

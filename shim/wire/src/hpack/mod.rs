@@ -90,7 +90,7 @@ impl Decoder {
     }
 }
 
-/// A number whose first byte has so many bits for it. Nothing here needs more than 28 bits.
+/// Decodes an integer with a prefix of `bits` bits (RFC 7541, section 5.1). No valid value here exceeds 28 bits.
 fn integer(block: &mut &[u8], bits: u32) -> Result<usize, DecodeError> {
     let (first, mut rest) = block.split_first().ok_or(DecodeError)?;
     let most = (1 << bits) - 1;

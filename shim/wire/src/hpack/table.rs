@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{FIELD_BYTES, Field, TABLE_BYTES_MAX};
 
-/// RFC 7541, appendix A. The first has the number 1.
+/// The static table (RFC 7541, appendix A). Its first entry has index 1.
 #[rustfmt::skip]
 const STANDARD: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"), (":path", "/index.html"),
@@ -27,7 +27,7 @@ const STANDARD: [(&str, &str); 61] = [
 /// The decoder's dynamic table.
 #[derive(Debug)]
 pub struct Table {
-    /// The newest first.
+    /// The entries, newest first.
     fields: VecDeque<Field>,
     bytes: usize,
     bytes_max: usize,

@@ -42,7 +42,7 @@ fn requests_of_the_standard_are_read() {
 #[test]
 fn old_fields_go_when_the_table_is_full() {
     let mut reader = Decoder::default();
-    // A table for one field of two bytes: 34.
+    // Resize the table to 34 bytes, which holds one field with a one-byte name and value.
     expect(&mut reader, &[0x3f, 0x03, 0x40, 1, b'a', 1, b'1', 0x40, 1, b'b', 1, b'2'], &[("a", "1"), ("b", "2")]);
     expect(&mut reader, &[0xbe], &[("b", "2")]);
     assert_eq!(read(&mut reader, &[0xbf]), Err(DecodeError));

@@ -151,9 +151,10 @@ where
     // Otherwise hyper copies each chunk of a body into a buffer that never shrinks, and drops the chunk, with which the
     // service has released its charge, before the client has read it.
     builder.writev(true);
-    // As servers in Go write them, for clients that look for them letter by letter.
+    // Write header names in title case, as Go's servers do, for clients that compare them case-sensitively.
     builder.title_case_headers(true);
-    // Who has taken this version for want of the other is to choose again.
+    // While gRPC is refused, a client may have fallen back to HTTP/1. Close its connection after one request, so that
+    // it negotiates again.
     builder.keep_alive(server.service.takes_calls());
     let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
     let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
@@ -170,14 +171,14 @@ where
             ((&mut connection).await, true)
         }
     };
-    // A malformed request has got a response, too.
+    // hyper has responded to a malformed request, so linger for that response as for any other.
     let served = match served {
         Err(error) if !error.is_parse() => return Err(io::Error::other(error)),
         served => served.map_err(io::Error::other),
     };
     let http1::Parts { io: begun, read_buf, .. } = connection.into_parts();
     let mut begun = begun.into_inner();
-    // A long linger holds a connection, of which a service such as a liveness probe's may have few.
+    // Linger only briefly in these cases: a service such as the liveness probe's may allow few connections.
     if served.is_err() || is_stopping || upgrade.get().is_none() && !server.service.waits_for_slow_readers() {
         linger(begun, std::future::ready(())).await;
         return served;

@@ -1,5 +1,8 @@
 //! The task of an HTTP/2 connection. Each round reads the available input, polls the calls that are ready, and writes
 //! their output in one batch. It also enforces timeouts, keepalives and the memory budget.
+//!
+//! A unary call passes through `read`, `begin` (its headers) and `body` (its message, which goes to [`Service::one`]).
+//! When the service's future is ready, `poll_response` encodes the response, and `write` sends it.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -29,20 +32,20 @@ use crate::ready::{CallWaker, Ready};
 use crate::request::Request;
 use crate::service::{Call, Method, Peer, Report, RequestCount, Service, Transport};
 
-/// How much is read at once.
+/// The size of one read from the socket.
 const READ_BYTES: usize = 32 << 10;
-/// So much is written without waiting for more.
+/// Output of this size is written at once. For less, the task first yields, so that more responses can join the write.
 const WORTH_A_CALL_BYTES: usize = 8 << 10;
-/// How often a connection reads before others have their turn, and after how many new requests they have it anyway.
+/// The task yields to other connections after this many rounds, or after this many new requests.
 const ROUNDS_MAX: usize = 8;
 const REQUESTS_MAX: usize = 64;
-/// How long a connection sleeps at the most.
+/// The timer's interval when no deadline is pending.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
-/// How soon a connection looks again whether it may hold more.
+/// How often a connection that is paused by the memory budget checks it again.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
-/// The number of what is no call: time, and the server's end.
+/// The pseudo stream ID whose waker stands for the timer and the shutdown signal. No request has this ID.
 const HOUSEKEEPING: u32 = 0;
-/// How many wakers are kept for later calls.
+/// The maximum number of wakers that are kept for reuse.
 const SPARE_MAX: usize = 64;
 
 struct Http2<'a, S: Service, IO> {
@@ -53,39 +56,41 @@ struct Http2<'a, S: Service, IO> {
     connection: Connection,
     /// Whether the client has made a non-gRPC request.
     has_plain_requests: bool,
-    /// In boxes, since a tree moves its values whenever one comes or goes.
+    /// The requests in progress, by stream ID. They are boxed because the map moves values on insertion and removal.
     running: BTreeMap<u32, Box<Running>>,
     ready: Arc<Ready>,
     housekeeping: Waker,
-    /// Calls that have something to do, and those that have to wait for their turn.
+    /// The calls that are ready to be polled. `deferred` collects those that backpressure holds back during a round.
     turns: Vec<Arc<CallWaker>>,
     later: Vec<Arc<CallWaker>>,
     spare: Vec<(Arc<CallWaker>, Waker)>,
-    /// What is kept of messages that are not whole, of the heads of requests, and of whole messages that nobody took.
+    /// Memory that is charged to the budget: incomplete messages, request headers, and messages that the service has
+    /// not read yet, in this order.
     assembling_bytes: usize,
     head_bytes: usize,
     waiting_bytes: Arc<AtomicUsize>,
     usage: Usage,
-    /// How many requests were begun in this turn.
+    /// The number of requests that started in the current poll.
     requests: usize,
     begun: Instant,
     now: Duration,
     alarm: Pin<Box<Sleep>>,
     alarm_at: Duration,
-    /// What the client owes of what it has begun to say, and since when.
+    /// The preface, frame or header block that the client has left incomplete, and since when.
     owes: Option<(u64, Duration)>,
-    /// Since when there is always a message that is not whole.
+    /// Since when at least one request message has been incomplete, without interruption.
     assembles_since: Option<Duration>,
-    /// Since when it takes nothing of what there is for it, and how much it had been told of bodies then.
+    /// Since when output has been pending without the client reading any. Progress is detected by comparing the
+    /// connection's count with `sent_body_bytes`.
     takes_nothing_since: Option<Duration>,
     sent_body_bytes: u64,
-    /// What it had not taken when the turn began.
+    /// The connection's unsent bytes at the start of the current poll.
     unsent_bytes: usize,
     received_at: Duration,
     pinged_at: Option<Duration>,
-    /// How much was waiting to be written when others were given their turn.
+    /// The size of the write buffer when the task last yielded to batch more output.
     gathered: usize,
-    /// Why the connection ends when all is written.
+    /// The result with which the connection closes, once its output is written.
     end: Option<io::Result<()>>,
 }
 
@@ -101,7 +106,8 @@ pub async fn serve<S: Service, IO: AsyncRead + AsyncWrite + Unpin>(
     let mut stopping = pin!(stopping);
     let mut http2 = Http2::new(server, io, peer, transport);
     http2.receive_bytes(preface);
-    // It gives way to others by rules of its own; the runtime's would have it ask calls for nothing.
+    // The task yields by its own limits. With tokio's cooperative budget exhausted, it would poll calls that then
+    // return `Pending` without progress.
     unconstrained(poll_fn(|cx| http2.poll(cx, stopping.as_mut()))).await
 }
 
@@ -171,7 +177,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.end = Some(Ok(()));
         }
         let written = self.write(cx);
-        // What is out is not held any more, and there may be room for those who had to wait.
+        // The write has released memory and buffer space, so paused calls may be able to continue.
         self.hold();
         if written.is_pending() && !self.turns.is_empty() && !self.connection.is_full() && !self.hoards() {
             cx.waker().wake_by_ref();
@@ -179,7 +185,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         written
     }
 
-    /// Reads once. Whether anything came, or the end.
+    /// Reads from the socket once, and processes the bytes. Returns `false` if the read would block.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
@@ -244,7 +250,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             Some(Err(status)) => refused(status.clone()),
             None => self.begin_plain(number, &request, is_last),
         };
-        // Not from the beginning of this turn on: who is told too early that the time is over may ask again.
+        // Read the clock again: `self.now` is from the start of this poll, so the deadline would expire before the
+        // client's own, and the client might retry.
         let deadline = timeout.map(|timeout| self.begun.elapsed() + timeout);
         if let Some(timeout) = timeout {
             self.wake_within(timeout);
@@ -340,7 +347,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
-    /// Refuses a request that is not whole if there is no memory for the rest of it.
+    /// Rejects an incomplete request if the connection exceeds its share of the memory budget.
     fn expect_memory(&mut self, number: u32) {
         let Some(running) = self.running.get(&number) else { return };
         let is_growing = running.intake.held_bytes() > 0
@@ -357,10 +364,11 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
-    /// Ends a call with a reason of the server's.
+    /// Fails a request with `status`, which comes from the transport and not from the service.
     fn refuse(&mut self, number: u32, status: Status) {
         let Some(running) = self.running.get_mut(&number) else { return };
-        // Trailers within a message reach a gRPC client as "unexpected EOF", without their status.
+        // A message is partly sent. Delay the error until it is complete, or the client would see "unexpected EOF"
+        // instead of the status.
         if matches!(running.work, Work::Many(_, Some(_))) {
             self.assembling_bytes -= std::mem::replace(&mut running.intake, Intake::Nothing).held_bytes();
             running.error.get_or_insert(status);
@@ -376,7 +384,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         self.over(number, code);
     }
 
-    /// Goes on with what is ready, as long as there is room for what comes of it; whether there was anything.
+    /// Polls the ready calls, deferring the rest once the write buffer or the memory budget is exhausted. Returns
+    /// whether it polled any.
     fn take_turns(&mut self, mut stopping: Pin<&mut impl Future<Output = ()>>) -> bool {
         let mut turns = std::mem::take(&mut self.turns);
         let mut has_taken = false;
@@ -394,14 +403,15 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             }
             self.hold();
         }
-        // Those that became ready meanwhile come behind.
+        // Deferred calls stay ahead of those that became ready during this round.
         turns.append(&mut self.later);
         turns.append(&mut self.turns);
         self.turns = turns;
         has_taken
     }
 
-    /// Whether the client has to take something before more is made for it.
+    /// Returns whether the connection is over its memory share and has unsent output. Its calls are then paused until
+    /// the client reads.
     fn hoards(&self) -> bool {
         self.connection.unsent_bytes() > 0 && self.usage.is_too_much()
     }
@@ -415,12 +425,13 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if let Some(code) = running.poll_response(number, &mut self.connection) {
             self.over(number, code);
         } else if self.connection.is_full() {
-            // It may have stopped for want of room.
+            // The call may have stopped at the full write buffer, and nothing else would wake it.
             self.turns.push(Arc::clone(&running.call_waker));
         }
     }
 
-    /// Writes answers as far as the client takes them. Who has told all has another turn; whether there is anybody.
+    /// Moves response data into the write buffer as flow control allows. Schedules each call whose data is now all
+    /// sent, and returns whether there was one.
     fn send(&mut self) -> bool {
         let before = self.turns.len();
         let (running, turns) = (&self.running, &mut self.turns);
@@ -437,7 +448,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
-    /// Has the connection look at the time when so much has gone by, or before.
+    /// Makes the timer fire no later than `time` from now.
     fn wake_within(&mut self, time: Duration) {
         let at = self.now + time;
         if at < self.alarm_at {
@@ -447,7 +458,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
-    /// Looks whether the server stops, and what time it is.
+    /// Starts a graceful shutdown if the server is stopping, and handles the timer if it has fired.
     fn poll_shutdown_and_timers(&mut self, stopping: Pin<&mut impl Future<Output = ()>>) {
         let housekeeping = self.housekeeping.clone();
         let context = &mut Context::from_waker(&housekeeping);
@@ -464,7 +475,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
     }
 
-    /// Does what time demands, and says when it demands more.
+    /// Enforces the call deadlines, stall timeouts and keepalives that are due. Returns when the next one is due.
     fn next_alarm(&mut self) -> Duration {
         let now = self.now;
         let is_late = |deadline: Option<Duration>| deadline.is_some_and(|deadline| deadline <= now);
@@ -512,7 +523,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         next.unwrap_or(now + SLEEP_MAX)
     }
 
-    /// Writes everything, unless more is about to come. Tells the end when all is out.
+    /// Writes the buffer to the socket, unless it is short and still growing. Returns `Ready` when the connection
+    /// closes.
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let waiting = self.connection.unsent().len();
         if self.end.is_none() && (self.gathered + 1..WORTH_A_CALL_BYTES).contains(&waiting) {
@@ -533,7 +545,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
             }
         });
-        // TLS takes more than the socket does, and keeps it until it is asked again.
+        // TLS buffers what the socket does not accept, until it is flushed.
         let flushed = Pin::new(&mut *io).poll_flush(cx);
         let is_all = out.is_empty();
         let written = match (written, flushed) {
@@ -542,7 +554,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 return Poll::Ready(self.end.take().unwrap_or(Err(error)));
             }
         };
-        // Who takes nothing does not get the last words, either.
+        // Do not wait forever to deliver the last frames to a client that has stopped reading.
         let is_given_up = self.takes_nothing_since.is_some_and(|since| since + LINGER <= self.now);
         if (is_all || is_given_up)
             && let Some(end) = self.end.take()
@@ -550,7 +562,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             return Poll::Ready(end);
         }
         let has_all = self.connection.unsent_bytes() == 0;
-        // To take pings alone is no progress.
+        // Reading only control frames, such as pings, does not count as progress.
         let has_taken = self.connection.sent_body_bytes() != self.sent_body_bytes || !is_all && written > 0;
         self.sent_body_bytes = self.connection.sent_body_bytes();
         self.takes_nothing_since = match has_all {
@@ -562,7 +574,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.wake_within(if self.end.is_some() { LINGER } else { STALL_TIMEOUT });
         }
         if was_full && !self.connection.is_full() {
-            // There is room again for what had to wait.
+            // The write buffer has space again, so paused reads and calls can continue.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -570,13 +582,13 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 }
 
 impl<S: Service, IO> Http2<'_, S, IO> {
-    /// Lets go of a call.
+    /// Removes a finished or canceled request, releases its memory, and reports a gRPC call to the service.
     fn over(&mut self, number: u32, code: Code) {
         let Some(running) = self.running.remove(&number) else { return };
         self.assembling_bytes -= running.intake.held_bytes();
         self.head_bytes -= running.head_bytes;
         let Running { call_waker, waker, work, intake, report, is_call, begun, .. } = *running;
-        // What is dropped here is the service's.
+        // These destructors run the service's code, which may panic.
         let _ = catch_panic(&report.path, || drop((work, intake)));
         if self.spare.len() < SPARE_MAX {
             self.spare.push((call_waker, waker));
@@ -599,9 +611,9 @@ fn refused(status: Status) -> (Intake, Work) {
     (Intake::Nothing, Work::One(Box::pin(std::future::ready(Err(status)))))
 }
 
-/// Has the task that is polled with `cx` polled again when the others that are ready now have had their turn: what they
-/// give the connection to say goes with the rest.
+/// Schedules the current task behind all other ready tasks, so that the responses that they produce join the same
+/// write.
 fn after_others(cx: &mut Context<'_>) {
-    // Its second poll would end the pause; the first one asks for it.
+    // The first poll of `yield_now` schedules the wake-up, which is all that is needed here.
     let _ = pin!(tokio::task::yield_now()).poll(cx);
 }

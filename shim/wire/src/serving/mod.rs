@@ -29,7 +29,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_SILENCE: Duration = Duration::from_secs(75);
 const LINGER_MAX: Duration = Duration::from_secs(600);
 
-/// What clients of HTTP/1 begin with.
+/// The prefixes by which an HTTP/1 request is recognized.
 const METHODS: [&[u8]; 9] =
     [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ", b"TRACE ", b"CONNECT "];
 
@@ -102,7 +102,7 @@ impl<S: Service> Server<S> {
             true => http2::serve(self, &preface, &mut io, peer, transport, stopping).await,
             false => Err(io::Error::other("the client sent neither HTTP/1 nor HTTP/2")),
         };
-        // An HTTP/2 connection ends well only if the client has closed it or the server stops.
+        // Linger only briefly: the connection has failed, the client has closed it, or the server is stopping.
         linger(io, std::future::ready(())).await;
         served
     }
@@ -128,10 +128,10 @@ async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, hurry: impl Future<
     }
 }
 
-/// Reads until it is clear which protocol the client speaks.
+/// Reads until the bytes identify HTTP/1 or HTTP/2, or match neither.
 async fn read_preface(io: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut preface = Vec::with_capacity(PREFACE.len());
-    // As long as it may become either.
+    // Continue while the bytes are a proper prefix of the HTTP/2 preface or of an HTTP/1 method.
     while [&PREFACE[..]].iter().chain(&METHODS).any(|begin| begin.len() > preface.len() && begin.starts_with(&preface))
     {
         let left = PREFACE.len() - preface.len();

@@ -22,10 +22,10 @@ use crate::ready::CallWaker;
 use crate::responses::{Many, Part, Pieces, Reply};
 use crate::service::{Beginning, Body, Call, CallResponse, ReplyResult, Report, Service};
 
-/// The longest message that any client can take.
+/// The largest message that gRPC clients accept.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// To write a longer one takes so long that other connections are served elsewhere meanwhile.
+/// A longer message is encoded with [`run_blocking`], so that it does not stall other connections.
 const LONG_MESSAGE_BYTES: usize = 1 << 20;
 
 /// How the body of a request is consumed.
@@ -46,7 +46,7 @@ pub enum Work {
     Waiting,
     One(Pin<Box<dyn Future<Output = ReplyResult> + Send>>),
     Beginning(Beginning),
-    /// The further messages, and the rest of the one that is being sent in pieces.
+    /// A response stream, and the remaining pieces of the message that is being sent, if any.
     Many(Many, Option<Pieces>),
     Plain(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
     Body(Body),
@@ -160,7 +160,7 @@ impl Running {
                     }
                 };
                 let (is_over, room) = (taken.is_err(), sender.room(length, &self.waker));
-                // Whoever answers tells an error behind what it has to say before.
+                // The service receives the error after the earlier messages, so it can respond to those first.
                 if is_last || is_over {
                     sender.end(taken);
                 }
@@ -225,7 +225,7 @@ impl Running {
                     connection.head(number, 200, &[CONTENT_TYPE], false);
                 }
                 Work::Many(answers, unfinished) => {
-                    // The next one is made when the client has room for it.
+                    // Backpressure: poll the next message only when the previous one is in the write buffer.
                     if connection.is_full() || !connection.is_all_sent(number) {
                         return Poll::Pending;
                     }
@@ -276,7 +276,7 @@ impl Running {
                     connection.end(number, None);
                     return Poll::Ready(Ok(()));
                 }
-                // What is behind a body is for gRPC alone.
+                // Trailers of a plain HTTP response are dropped.
                 Some(Ok(frame)) => connection.body(number, frame.into_data().unwrap_or_default()),
                 Some(Err(_)) => {
                     connection.reset(number, Reason::InternalError);
@@ -293,8 +293,8 @@ fn send_piece(number: u32, piece: Bytes, report: &mut Report, connection: &mut C
     connection.body(number, piece);
 }
 
-/// Sends a message: at once if there is room for it, and otherwise as the client takes it. If it comes in pieces, sends
-/// only its prefix, and returns them.
+/// Sends a message: directly into the write buffer if flow control allows, and otherwise through the stream's queue.
+/// For a message that comes in pieces, sends only the length prefix, and returns the pieces.
 fn send(
     number: u32,
     length: usize,
@@ -328,7 +328,7 @@ fn send(
     None
 }
 
-/// Does what takes long. The runtime gives this thread's other tasks to another one, if it has several.
+/// Runs CPU-heavy `work` on this thread. A multi-threaded runtime moves the thread's other tasks elsewhere meanwhile.
 fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
