@@ -78,7 +78,7 @@ impl Watched {
         self.out.clear();
     }
 
-    fn expect_all_told(&self, watchers: u64) {
+    fn expect_all_delivered(&self, watchers: u64) {
         let all = usize::try_from(watchers).expect("a small number");
         assert_eq!(self.hub.watchers(), (all, 0), "nobody lags");
     }
@@ -112,7 +112,7 @@ fn watch(criterion: &mut Criterion<CpuTime>) {
                 BatchSize::PerIteration,
             );
         });
-        watched.expect_all_told(watchers);
+        watched.expect_all_delivered(watchers);
 
         // Keep the total number of deliveries independent of the number of watchers.
         let events = 1_000_000 / watchers;
@@ -126,7 +126,7 @@ fn watch(criterion: &mut Criterion<CpuTime>) {
                 |watched| {
                     watched.give_credit(&view);
                     watched.deliver(&view);
-                    watched.expect_all_told(watchers);
+                    watched.expect_all_delivered(watchers);
                 },
                 BatchSize::PerIteration,
             );
@@ -138,7 +138,7 @@ fn watch(criterion: &mut Criterion<CpuTime>) {
             let mut watched = Watched::of_first_keys(10, 1, 1, &view);
             watched.give_credit(&view);
             watched.deliver(&view);
-            watched.expect_all_told(1);
+            watched.expect_all_delivered(1);
         });
     });
     group.finish();

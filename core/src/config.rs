@@ -79,7 +79,7 @@ pub(crate) const USERS_SINCE: u64 = 4;
 pub(crate) const MEMORY_ALARM_SINCE: u64 = 5;
 
 /// The first cluster version in which members exchange key-value hashes.
-pub(crate) const HASHES_ARE_TOLD_SINCE: u64 = 3;
+pub(crate) const HASH_EXCHANGE_SINCE: u64 = 3;
 
 /// The configuration of one node. It contains every limit, so that a simulation can randomize each of them.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_number_reads_as_others_read_it(
+        fn varints_decode_as_in_prost(
             high in prop::collection::vec(0x80u8.., 0..12),
             behind in prop::collection::vec(any::<u8>(), 0..3),
         ) {
@@ -201,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn the_next_field_is_read_if_it_is_the_one(tag in 1..16u64, is_bytes: bool, value: u64, asked in 1..16u64) {
+        fn the_next_field_is_read_if_its_tag_matches(tag in 1..16u64, is_bytes: bool, value: u64, asked in 1..16u64) {
             let mut bytes = Vec::new();
             if is_bytes {
                 put_bytes(tag, &value.to_le_bytes(), &mut bytes);

@@ -252,7 +252,7 @@ proptest! {
 }
 
 #[test]
-fn a_revoke_that_could_not_be_proposed_comes_again_when_asked_for_and_the_lease_is_not_renewed_meanwhile() {
+fn a_postponed_revoke_is_retried_and_the_lease_is_not_renewed_meanwhile() {
     let mut clock = leading(&[(7, 5)]);
     assert_eq!(expired(&mut clock, at_s(5)), [7]);
     clock.not_proposed(LeaseId(7), at_s(6));
@@ -265,7 +265,7 @@ fn a_revoke_that_could_not_be_proposed_comes_again_when_asked_for_and_the_lease_
 }
 
 #[test]
-fn a_leadership_takes_its_leases_in_by_slices_and_knows_those_that_are_asked_for() {
+fn a_new_leader_loads_leases_in_slices_and_requested_ones_on_demand() {
     let mut clock = LeaseClock::new(Duration::from_secs(1), NO_CHECKPOINTS);
     let last = 2 * LEASES_PER_SLICE as i64 + 1;
     let leases = |after: Option<LeaseId>| (after.map_or(1, |id| id.0 + 1)..=last).map(|id| (LeaseId(id), full(5)));
@@ -346,7 +346,7 @@ fn a_leader_goes_on_with_the_remaining_time_of_a_checkpoint_and_the_extension() 
 }
 
 #[test]
-fn a_renewal_waits_until_the_checkpoint_that_it_was_taken_over_with_is_cleared() {
+fn a_renewal_waits_until_an_inherited_checkpoint_is_cleared() {
     let mut clock = checkpointing(&[(1, LeaseTime { ttl_s: 60, remaining_s: 3 })]);
     assert_eq!(clock.renew(LeaseId(1), at_s(2)), Renewal::Checkpointed { clear: true });
     assert_eq!(clock.renew(LeaseId(1), at_s(3)), Renewal::Checkpointed { clear: false }, "it is asked for once");
@@ -381,7 +381,7 @@ fn a_renewal_waits_while_an_older_checkpoint_is_on_its_way() {
 
 /// A revoked lease's checkpoint is applied after another lease has reused its ID: see `Leases::checkpoint`.
 #[test]
-fn the_checkpoint_of_a_former_lease_clears_none_of_its_successors_that_is_on_its_way() {
+fn a_former_leases_checkpoint_does_not_clear_its_successors_checkpoint_in_flight() {
     let mut clock = checkpointing(&[(1, full(5))]);
     assert_eq!(checkpoints(&mut clock, at_s(1)), [(1, 4)]);
     clock.gone(LeaseId(1));
@@ -392,7 +392,7 @@ fn the_checkpoint_of_a_former_lease_clears_none_of_its_successors_that_is_on_its
 }
 
 #[test]
-fn a_checkpoint_that_could_not_be_proposed_comes_again_when_asked_for_and_holds_up_no_renewal() {
+fn a_postponed_checkpoint_is_retried_and_blocks_no_renewal() {
     let mut clock = checkpointing(&[(1, full(5))]);
     assert_eq!(checkpoints(&mut clock, at_s(1)), [(1, 4)]);
     clock.not_checkpointed(LeaseId(1), at_s(2));
@@ -400,7 +400,7 @@ fn a_checkpoint_that_could_not_be_proposed_comes_again_when_asked_for_and_holds_
     assert_eq!(checkpoints(&mut clock, at_s(2)), [(1, 3)]);
     clock.not_checkpointed(LeaseId(1), at_s(3));
     assert_eq!(clock.renew(LeaseId(1), at_s(2)), Renewal::Renewed { ttl_s: 5 });
-    assert_eq!(checkpoints(&mut clock, at_s(2)), [], "and the renewal plans the next one anew");
+    assert_eq!(checkpoints(&mut clock, at_s(2)), [], "and the renewal schedules the next one");
     assert_eq!(checkpoints(&mut clock, at_s(3)), [(1, 4)]);
 }
 
@@ -427,7 +427,7 @@ fn leases_are_known_in_the_order_of_their_deadlines() {
     assert_eq!(order(&clock), [2, 1, 3]);
     clock.gone(LeaseId(1));
     assert_eq!(expired(&mut clock, at_s(3)), [2]);
-    assert_eq!(order(&clock), [2, 3], "it lives until its revoke is applied");
+    assert_eq!(order(&clock), [2, 3], "it exists until its revoke is applied");
     clock.step_down();
     assert!(order(&clock).is_empty());
 }

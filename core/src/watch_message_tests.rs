@@ -28,7 +28,7 @@ fn responses() -> [WatchResponse; 4] {
 }
 
 #[test]
-fn encoded_it_is_the_response() {
+fn a_message_encodes_like_its_watch_response() {
     for response in responses() {
         let message = WatchMessage::from(response.clone());
         assert_eq!(message.encoded_len(), response.encoded_len());

@@ -25,10 +25,10 @@ struct Call {
     /// The name in Rust: `hash_kv` for `HashKV`.
     function_name: String,
     /// The Rust paths of the request and response types, each with whether it is streamed.
-    question: String,
-    asks_often: bool,
-    answer: String,
-    answers_often: bool,
+    request: String,
+    streams_requests: bool,
+    response: String,
+    streams_responses: bool,
 }
 
 impl Service {
@@ -37,9 +37,9 @@ impl Service {
             let (name, is_stream) = message(text);
             (format!("::detcd_core::proto::{package}::{name}"), is_stream)
         };
-        let calls = calls.iter().map(|(name, question, answer)| {
-            let ((question, asks_often), (answer, answers_often)) = (message(question), message(answer));
-            Call { name, function_name: snake(name), question, asks_often, answer, answers_often }
+        let calls = calls.iter().map(|(name, request, response)| {
+            let ((request, streams_requests), (response, streams_responses)) = (message(request), message(response));
+            Call { name, function_name: snake(name), request, streams_requests, response, streams_responses }
         });
         let type_name = name[..1].to_string() + &snake(name)[1..];
         Service { package, name, type_name, calls: calls.collect() }
@@ -87,11 +87,11 @@ impl tonic_build::Method for Call {
     }
 
     fn client_streaming(&self) -> bool {
-        self.asks_often
+        self.streams_requests
     }
 
     fn server_streaming(&self) -> bool {
-        self.answers_often
+        self.streams_responses
     }
 
     fn comment(&self) -> &[String] {
@@ -100,6 +100,6 @@ impl tonic_build::Method for Call {
 
     fn request_response_name(&self, _: &str, _: bool) -> (TokenStream, TokenStream) {
         let path = |message: &str| message.parse().expect("a path is made of tokens");
-        (path(&self.question), path(&self.answer))
+        (path(&self.request), path(&self.response))
     }
 }

@@ -118,7 +118,7 @@ fn run(given: &FlagValues) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fatal(START_FAILED, &format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
-    let outcome = runtime.block_on(live(config, levels));
+    let outcome = runtime.block_on(run_until_signal(config, levels));
     // Do not wait for remaining tasks, such as that of a client that does not read its response.
     runtime.shutdown_background();
     match outcome {
@@ -161,7 +161,7 @@ fn allow_many_files() {
 }
 
 /// Registers for signals, and runs a member until one ends it.
-async fn live(config: Config, levels: Levels) -> Result<Option<Signal>, Failure> {
+async fn run_until_signal(config: Config, levels: Levels) -> Result<Option<Signal>, Failure> {
     let listening =
         |kind| signal(kind).map_err(|error| (START_FAILED, format!("cannot register for signals: {error}")));
     let mut interrupt = listening(SignalKind::interrupt())?;

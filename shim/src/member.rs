@@ -12,7 +12,7 @@ use detcd_core::encryption::{Encryption, EncryptionStatus};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, PeerRejection, Phase, Readiness, Role};
 use detcd_recording::Recorder;
-use detcd_wire::{Manners, Memory, Server};
+use detcd_wire::{ConnectionConfig, Memory, Server};
 use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -167,7 +167,7 @@ impl Member {
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         start_monitors(&config, &keys, &calls, &memory, &metrics)?;
-        let probes = Server::new(Probes::new(plain.clone()), 0, Manners::default(), Arc::clone(&memory));
+        let probes = Server::new(Probes::new(plain.clone()), 0, ConnectionConfig::default(), Arc::clone(&memory));
         // Serve probes at once, so that a liveness probe does not kill a member that is loading. gRPC calls are
         // accepted only afterwards.
         tasks.extend(client_port::all(&host, probe_ports, &[], probes, client_port::probes(), &stops));
@@ -412,11 +412,11 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version:
     let (mut logged_version, mut logged_rejection) = (0, None);
     let mut logged_encryption = EncryptionStatus::default();
     loop {
-        let NodeStatus { phase, leader, unheard, version, encryption, .. } = *status.borrow_and_update();
+        let NodeStatus { phase, leader, unheard: rejection, version, encryption, .. } = *status.borrow_and_update();
         if std::mem::replace(&mut logged_encryption, encryption) != encryption {
             encryption::log_status(encryption);
         }
-        if let Some((peer, why)) = unheard.filter(|_| logged_rejection != unheard) {
+        if let Some((peer, why)) = rejection.filter(|_| logged_rejection != rejection) {
             log_rejection(&published, peer, why);
         }
         if version > logged_version {
@@ -430,7 +430,7 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version:
                 );
             }
         }
-        (logged_version, logged_rejection) = (version, unheard);
+        (logged_version, logged_rejection) = (version, rejection);
         if phase == Phase::Halted {
             return;
         }

@@ -1,4 +1,4 @@
-//! The life of a server process, from its start to the signal or error that ends it.
+//! Runs a server process, from its start to the signal or error that ends it.
 
 use detcd_core::HaltReason;
 
@@ -43,7 +43,7 @@ pub async fn run(
         signal = next_signal() => return Ok(Some(signal)),
     };
     let member = member.map_err(|error| (START_FAILED, error.to_string()))?;
-    let lives = async {
+    let running = async {
         member.ready().await?;
         tracing::info!(urls = urls.join(","), "{READY}");
         for url in &urls {
@@ -63,7 +63,7 @@ pub async fn run(
     };
     let signal = tokio::select! {
         biased;
-        end = lives => return exit_result(end, &advice).map(|()| None),
+        end = running => return exit_result(end, &advice).map(|()| None),
         signal = next_signal() => signal,
     };
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };

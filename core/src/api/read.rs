@@ -214,7 +214,7 @@ mod tests {
     use crate::state_machine::{Command, StateMachine};
 
     #[test]
-    fn leases_come_by_their_ends_as_far_as_these_are_known_and_then_by_id() {
+    fn leases_are_listed_by_deadline_where_known_and_then_by_id() {
         let mut state = StateMachine::default();
         for id in [6, -5, 3] {
             let lease_grant = Some(pb::LeaseGrantRequest { id, ttl: 60 });

@@ -43,7 +43,7 @@ pub struct RangeChunks {
     /// The target size of a chunk, in bytes.
     chunk_bytes: usize,
     /// The number of keys returned so far.
-    given: i64,
+    returned_keys: i64,
     /// The unsent records of a range that had to be sorted as a whole, in reverse order. etcd instead sorts each chunk
     /// and resumes after its last key, which can skip or repeat keys.
     sorted: Option<Selection<Record>>,
@@ -60,7 +60,7 @@ impl RangeChunks {
         chunk_bytes: usize,
     ) -> RangeChunks {
         let chunk_keys = FIRST_CHUNK_KEYS;
-        RangeChunks { view, request, header, chunk_keys, chunk_bytes, given: 0, sorted: None, is_over: false }
+        RangeChunks { view, request, header, chunk_keys, chunk_bytes, returned_keys: 0, sorted: None, is_over: false }
     }
 
     /// Returns the next chunk as the encoder of a `RangeStreamResponse`, or `None` after the last chunk or an error. It
@@ -81,7 +81,7 @@ impl RangeChunks {
     pub fn scans_next(&self, keys_max: usize) -> bool {
         let counting = pb::RangeRequest { count_only: true, ..self.request.clone() };
         // Only the chunk that reaches the limit counts the rest of the range.
-        let is_last = usize::try_from(self.request.limit.saturating_sub(self.given))
+        let is_last = usize::try_from(self.request.limit.saturating_sub(self.returned_keys))
             .is_ok_and(|left| (1..=self.chunk_keys).contains(&left));
         let counts = self.request.count_only || is_last;
         let is_long = || cost(&self.view.store.mvcc, &counting, keys_max).is_ok_and(|keys| keys > keys_max);
@@ -120,18 +120,18 @@ impl RangeChunks {
 
     fn some_keys(&mut self) -> Result<Selection<Record>, Status> {
         let mvcc = &self.view.store.mvcc;
-        let left = if self.request.limit > 0 { self.request.limit - self.given } else { i64::MAX };
+        let left = if self.request.limit > 0 { self.request.limit - self.returned_keys } else { i64::MAX };
         let keys_max = self.chunk_keys.min(usize::try_from(left).unwrap_or(usize::MAX));
         let mut chunk = select_uncounted(mvcc, &self.request, keys_max)?;
         let more = std::mem::take(&mut chunk.more);
-        self.given += chunk.records.len() as i64;
-        self.is_over = !more || self.given == self.request.limit;
+        self.returned_keys += chunk.records.len() as i64;
+        self.is_over = !more || self.returned_keys == self.request.limit;
         if more && let Some(last) = chunk.records.last() {
             self.request.key = after(last.key());
         }
         if self.is_over {
             chunk.more = more;
-            chunk.count = self.given + if more { count(mvcc, &self.request)? } else { 0 };
+            chunk.count = self.returned_keys + if more { count(mvcc, &self.request)? } else { 0 };
         }
         Ok(chunk)
     }

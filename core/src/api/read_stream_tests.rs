@@ -90,7 +90,7 @@ fn chunks_grow_and_shrink_towards_their_size() {
 }
 
 #[test]
-fn a_revision_that_cannot_be_read_is_told_once() {
+fn an_unreadable_revision_fails_the_stream_once() {
     let view = view(3);
     let request = pb::RangeRequest { revision: 50, ..all(0) };
     let mut chunks = RangeChunks::new(view, request, pb::ResponseHeader::default(), 100);

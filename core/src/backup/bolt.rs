@@ -217,7 +217,7 @@ fn head(page: u64, kind: u16, elements: usize, bytes: usize) -> Vec<u8> {
     let mut head = Vec::with_capacity(bytes.next_multiple_of(PAGE_BYTES));
     head.extend(page.to_le_bytes());
     head.extend(kind.to_le_bytes());
-    head.extend(u16::try_from(elements).expect("a page has room for a few hundred").to_le_bytes());
+    head.extend(u16::try_from(elements).expect("a page holds a few hundred at most").to_le_bytes());
     head.extend(short(bytes.div_ceil(PAGE_BYTES) - 1).to_le_bytes());
     head
 }
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_bucket_has_is_found_below_its_root() {
+    fn every_element_of_a_bucket_is_reachable_from_its_root() {
         for count in [0, 1, 2, 300, 50_000] {
             let value = |n: usize| vec![7; if n % 1_000 == 10 { 9_000 } else { n % 90 }];
             check(&(0..count).map(|n| (key(n, 8), value(n))).collect::<Vec<_>>());

@@ -44,7 +44,7 @@ fn an_entry_is_applied_ignored_or_refused_by_what_it_asks_for() {
     assert_eq!(asked(&entry(header.clone())), unknown);
     assert_eq!(asked(&entry(Vec::new())), Ok(false), "a leader's first entry");
     let former = [vec![0x08, 5], field(2, b"PUT"), field(3, b"/0/version"), field(4, b"3.4.0")].concat();
-    assert_eq!(asked(&entry(former)), Ok(false), "how etcd told versions up to 3.5");
+    assert_eq!(asked(&entry(former)), Ok(false), "how etcd published versions up to 3.5");
     let conf_change = |kind| Entry { kind, ..entry(vec![1]) };
     assert_eq!(asked(&conf_change(EntryKind::ConfChange)), Ok(false));
     assert_eq!(asked(&conf_change(EntryKind::ConfChangeV2)), unknown);
@@ -82,7 +82,7 @@ fn an_alarm_was_active_if_the_wal_disarms_it_before_raising_it() {
 }
 
 #[test]
-fn a_short_lease_lives_as_long_as_etcd_lets_it() {
+fn a_short_ttl_is_raised_to_the_minimum_as_in_etcd() {
     let grant = pb::InternalRaftRequest {
         lease_grant: Some(pb::LeaseGrantRequest { id: 7, ttl: 1 }),
         ..pb::InternalRaftRequest::default()
@@ -92,7 +92,7 @@ fn a_short_lease_lives_as_long_as_etcd_lets_it() {
 }
 
 #[test]
-fn revisions_bump_revision_behind_all_that_the_log_had() {
+fn the_revision_bump_applies_after_the_wal_is_replayed() {
     let mut state = StateMachine::genesis(ClusterId(3), &[]);
     for value in ["a", "b"] {
         let put = pb::PutRequest { key: "k".into(), value: value.into(), ..pb::PutRequest::default() };
@@ -101,7 +101,7 @@ fn revisions_bump_revision_behind_all_that_the_log_had() {
     }
     for (mark_compacted, compacted) in [(false, 0), (true, 1_003)] {
         let mut store = Store::clone(&state.view().store);
-        bump_revision(&mut store, Revisions { bump: 1_000, mark_compacted }).expect("there is room");
+        bump_revision(&mut store, Revisions { bump: 1_000, mark_compacted }).expect("it fits");
         let raised = StateMachine::from_store(store);
         assert_eq!((raised.view().revision(), raised.view().compacted()), (1_003, compacted));
         assert_eq!(raised.view().get(&"k".into()), state.view().get(&"k".into()));

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_reads_or_frees_costs_nothing() {
+    fn reads_and_deletions_cost_nothing() {
         let reads = pb::TxnRequest { success: vec![op(Op::RequestRange(Default::default()))], ..Default::default() };
         assert_eq!(of_txn(&reads), 0);
         let frees = pb::InternalRaftRequest { delete_range: Some(Default::default()), ..Default::default() };

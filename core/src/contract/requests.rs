@@ -167,7 +167,7 @@ macro_rules! define {
 
             /// Appends the protobuf encoding of the request to `to`.
             pub fn encode(&self, to: &mut Vec<u8>) {
-                match self { $(Request::$variant(request) => request.encode(to).expect("a vector has room"),)+ }
+                match self { $(Request::$variant(request) => request.encode(to).expect("a `Vec` grows"),)+ }
             }
 
             /// Decodes the request of the RPC `name`. Returns `None` if the name is unknown or the message is
@@ -194,7 +194,7 @@ macro_rules! define {
 
             /// Appends the protobuf encoding of the response to `to`.
             pub fn encode(&self, to: &mut Vec<u8>) {
-                match self { $(Response::$variant(response) => response.encode(to).expect("a vector has room"),)+ }
+                match self { $(Response::$variant(response) => response.encode(to).expect("a `Vec` grows"),)+ }
             }
 
             /// Decodes the response of the RPC `name`. Returns `None` if the name is unknown or the message is

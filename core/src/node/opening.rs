@@ -19,7 +19,7 @@ use crate::snapshot::{
 };
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
-use crate::wal::{Anew, CutTail, Membership, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
+use crate::wal::{CutTail, Membership, Rebuild, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
 use super::abstention::AbstentionMarker;
 use super::deferred::ReadBarrier;
@@ -73,11 +73,11 @@ enum Stage {
 
 impl Stage {
     /// Returns what is known for a rebuild from peers, in case the data that this stage reads is damaged.
-    fn anew(&self) -> Option<Anew> {
+    fn rebuild(&self) -> Option<Rebuild> {
         match self {
-            Stage::Log(recovery) => recovery.anew(),
-            Stage::Checkpoint(loading) => loading.recovered.anew(),
-            Stage::Replay(replay) => replay.recovered.anew(),
+            Stage::Log(recovery) => recovery.rebuild(),
+            Stage::Checkpoint(loading) => loading.recovered.rebuild(),
+            Stage::Replay(replay) => replay.recovered.rebuild(),
             Stage::Writer(_) => None,
         }
     }
@@ -196,7 +196,7 @@ impl Opening {
             Stage::Writer(_) => unreachable!("handled above"),
         };
         if let Err(reason) = fed {
-            self.stage = self.reading.begin_rebuild(self.stage.anew(), reason, out)?;
+            self.stage = self.reading.begin_rebuild(self.stage.rebuild(), reason, out)?;
         }
         self.advance(out)
     }
@@ -295,18 +295,18 @@ impl Reading {
     fn next_stage(&mut self, stage: Stage, out: &mut Outputs) -> Result<Stage, HaltReason> {
         match stage {
             Stage::Log(recovery) => {
-                let anew = recovery.anew();
-                let (recovered, anew) = match recovery.finish() {
+                let rebuild = recovery.rebuild();
+                let (recovered, rebuild) = match recovery.finish() {
                     Ok(recovered) => {
-                        let anew = recovered.anew();
-                        (recovered, anew)
+                        let rebuild = recovered.rebuild();
+                        (recovered, rebuild)
                     }
-                    Err(reason) => return self.begin_rebuild(anew, reason, out),
+                    Err(reason) => return self.begin_rebuild(rebuild, reason, out),
                 };
-                self.after_log(recovered, out).or_else(|reason| self.begin_rebuild(anew, reason, out))
+                self.after_log(recovered, out).or_else(|reason| self.begin_rebuild(rebuild, reason, out))
             }
             Stage::Checkpoint(loading) => {
-                let anew = loading.recovered.anew();
+                let rebuild = loading.recovered.rebuild();
                 let file = checkpoint_name(loading.meta.term, loading.meta.index);
                 let key = loading.loader.key();
                 let loaded = match loading.loader.finish() {
@@ -317,7 +317,7 @@ impl Reading {
                 };
                 let (meta, state) = match loaded {
                     Ok(loaded) => loaded,
-                    Err(error) => return self.begin_rebuild(anew, error.in_file(&file), out),
+                    Err(error) => return self.begin_rebuild(rebuild, error.in_file(&file), out),
                 };
                 let view = state.view();
                 if view.cluster_id() != self.config.cluster_id {
@@ -342,7 +342,7 @@ impl Reading {
     /// Chooses the initial state after the WAL has been read: the newest checkpoint that has a WAL snapshot record, or
     /// else the bootstrap state.
     fn after_log(&mut self, recovered: Recovered, out: &mut Outputs) -> Result<Stage, HaltReason> {
-        if recovered.is_anew() {
+        if recovered.is_rebuilding() {
             return self.open_for_rebuild(recovered);
         }
         (self.config.node_id, self.config.cluster_id) = (recovered.node_id, recovered.cluster_id);
@@ -406,15 +406,17 @@ impl Reading {
     /// elect a leader without this member, or if no watermark bounds the terms in which it may have voted.
     fn begin_rebuild(
         &mut self,
-        anew: Option<Anew>,
+        rebuild: Option<Rebuild>,
         reason: HaltReason,
         out: &mut Outputs,
     ) -> Result<Stage, HaltReason> {
-        let Some(anew) = anew.filter(|_| matches!(reason, HaltReason::Damaged { .. })) else { return Err(reason) };
-        if !self.is_repairable(anew.membership(), anew.conf.as_ref()) {
+        let Some(rebuild) = rebuild.filter(|_| matches!(reason, HaltReason::Damaged { .. })) else {
+            return Err(reason);
+        };
+        if !self.is_repairable(rebuild.membership(), rebuild.conf.as_ref()) {
             return Err(reason);
         }
-        let stage = self.open_for_rebuild(anew.into_recovered())?;
+        let stage = self.open_for_rebuild(rebuild.into_recovered())?;
         out.mark(Mark::BegunAnew);
         out.notes.push(Note::Damaged(reason));
         Ok(stage)
@@ -477,7 +479,7 @@ impl Reading {
 
     /// Returns whether the member is joining or being rebuilt, and has not received anything yet.
     fn begins_with_nothing(&self, recovered: &Recovered) -> bool {
-        (self.config.joins || recovered.is_anew()) && !has_founders(recovered)
+        (self.config.joins || recovered.is_rebuilding()) && !has_founders(recovered)
     }
 
     /// Rejects a data directory that was copied from another member, which would otherwise run twice. The configured
@@ -557,7 +559,7 @@ impl Reading {
         let read_barrier = self.read_barrier_of(&start);
         let is_founding = founds || !begins_with_nothing && self.has_never_served(&start.entries, &state);
         // A member without data does not know the cluster version, and must not write its first snapshot in plaintext.
-        let is_new = is_founding || begins_with_nothing && !(recovered.is_anew() && self.config.holds_version);
+        let is_new = is_founding || begins_with_nothing && !(recovered.is_rebuilding() && self.config.holds_version);
         let keys =
             (self.keyring.key_at(state.as_view().version(), is_new || recovered.is_encrypted()), self.entropy.take());
         let mut writer = Writer::open_encrypted(WalConfig::of(&self.config), recovered.start, keys, &mut self.disk);

@@ -636,7 +636,7 @@ mod tests {
         for id in 1..=3 {
             assert_eq!(loaded.lease(LeaseId(id)), state.view().lease(LeaseId(id)), "lease {id}");
         }
-        assert_eq!(loaded.lease_time(LeaseId(2)).expect("it lives").remaining_s, 4);
+        assert_eq!(loaded.lease_time(LeaseId(2)).expect("it exists").remaining_s, 4);
         loader.feed(trailer).expect("it is whole");
         let (_, restored) = loader.finish().expect("it is complete");
         assert_eq!(restored.digest(), state.digest());

@@ -293,7 +293,7 @@ struct MemberJson {
     name: String,
     #[serde(rename = "clientURLs", default, skip_serializing_if = "Option::is_none")]
     client_urls: Option<Vec<String>>,
-    /// Present in every change of a running cluster, and absent from the bootstrap entries.
+    /// Omitted in the bootstrap entries and in updates of peer URLs.
     #[serde(rename = "isPromote", default, skip_serializing_if = "Option::is_none")]
     is_promote: Option<bool>,
     /// detcd extension: the member that proposed the change.

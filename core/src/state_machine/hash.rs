@@ -60,12 +60,12 @@ pub(crate) fn partial_hashes(mvcc: &Mvcc, revision: Revision) -> impl Iterator<I
 fn append_record(mut crc: u32, record: &Record, buffer: &mut Vec<u8>) -> u32 {
     if let Some(value_crc) = record.value_crc() {
         store_position(record.at(), buffer);
-        mvccpb::KeyValue { lease: 0, ..record.to_key_only() }.encode(buffer).expect("a vector has room");
+        mvccpb::KeyValue { lease: 0, ..record.to_key_only() }.encode(buffer).expect("a `Vec` grows");
         encode_key(VALUE_FIELD, WireType::LengthDelimited, buffer);
         encode_varint(record.value_len() as u64, buffer);
         crc = crc::combine(crc32c::crc32c_append(crc, buffer), value_crc, record.value_len());
         buffer.clear();
-        mvccpb::KeyValue { lease: record.lease(), ..Default::default() }.encode(buffer).expect("a vector has room");
+        mvccpb::KeyValue { lease: record.lease(), ..Default::default() }.encode(buffer).expect("a `Vec` grows");
     } else {
         store_record(record, buffer);
     }
@@ -94,7 +94,7 @@ pub(crate) fn store_record(record: &Record, out: &mut Vec<u8>) -> usize {
     } else {
         record.to_key_value()
     };
-    stored.encode(out).expect("a vector has room");
+    stored.encode(out).expect("a `Vec` grows");
     key_bytes
 }
 

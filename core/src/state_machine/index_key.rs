@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_key_takes_no_more_room_than_a_long_one() {
+    fn an_inline_key_is_no_larger_than_a_heap_key() {
         assert_eq!(size_of::<IndexKey>(), size_of::<Bytes>());
     }
 

@@ -173,7 +173,7 @@ impl Members {
 
 fn member_digest(member: &pb::Member) -> Digest {
     let mut bytes = b"mem1".to_vec();
-    prost::Message::encode(member, &mut bytes).expect("a vector has room");
+    prost::Message::encode(member, &mut bytes).expect("a `Vec` grows");
     Digest::of(&bytes)
 }
 

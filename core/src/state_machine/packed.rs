@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back(
+        fn packed_metadata_round_trips(
             at in position(),
             create_revision in prop_oneof![0..100i64, any::<i64>()],
             version in prop_oneof![0..300i64, any::<i64>()],

@@ -179,7 +179,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_damaged_is_read_as_the_generated_code_reads_it(
+        fn corrupt_entries_decode_as_in_the_generated_code(
             request in request(),
             damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
             cut in any::<prop::sample::Index>(),

@@ -94,8 +94,8 @@ use crate::encryption::Keyring;
 use crate::types::{ClusterId, NodeId};
 
 pub use crate::types::WriteId;
-pub(crate) use recover::{Anew, read_failed};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
+pub(crate) use recover::{Rebuild, read_failed};
 pub(crate) use watermark::Membership;
 pub use watermark::{is_marks_link, is_plaintext, marks_link};
 pub use writer::{Claim, Progress, Writer, WriterStart};

@@ -187,7 +187,7 @@ fn parse_fields(head: &[u8], record_bytes: usize) -> Result<(RecordKind, u32, st
 /// `tail` holds the bytes from `offset` on; the rest of the file, which ends `available_bytes` after `offset`, is
 /// zeros. A crash keeps or loses whole sectors, and the space was zeroed beforehand. So in a torn record, at least one
 /// sector's share is all zeros and the others are as written.
-pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Option<&'static str> {
+pub(super) fn detect_corruption(tail: &[u8], offset: u64, available_bytes: u64) -> Option<&'static str> {
     let is_zero = |bytes: &[u8]| bytes.iter().all(|&byte| byte == 0);
     let first_piece_bytes = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
     let mut field = [0; FRAME_BYTES as usize];
@@ -205,7 +205,7 @@ pub(super) fn detect_corruption(tail: &[u8], offset: u64, room_bytes: u64) -> Op
         return Some("invalid record length");
     }
     let frame_bytes = FRAME_BYTES + record_bytes.next_multiple_of(8);
-    if frame_bytes > room_bytes {
+    if frame_bytes > available_bytes {
         return Some("record extends past the end of the file");
     }
     // The casts are lossless: the frame fits into a file that was read.

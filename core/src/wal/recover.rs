@@ -4,10 +4,10 @@
 //! segment. Anything else is corruption. Corruption before the durability watermark is an error; after the watermark,
 //! the tail is truncated and the loss is reported. See [`super`] for the rules and the call order.
 
-mod anew;
 mod decryption;
 mod evicted;
 mod log;
+mod rebuild;
 mod salvage;
 mod segment_reader;
 
@@ -27,10 +27,10 @@ use super::watermark::{WATERMARK_FILE_BYTES, Watermark, WatermarksRead, read_wat
 use super::writer::{FIRST_SEGMENT, TailStart, WriterStart};
 use super::{WAL_DIR, WalConfig, is_marks_link};
 
-pub(crate) use anew::Anew;
 use decryption::Decryption;
 use evicted::Evicted;
 use log::{LogBuilder, RecordLocation};
+pub(crate) use rebuild::Rebuild;
 use salvage::owner_of;
 pub use salvage::{LogPart, Salvaged, salvage};
 use segment_reader::{SegmentOutcome, SegmentReader};

@@ -75,7 +75,7 @@ pub struct Writer {
     last_id: WriteId,
     issued_id: WriteId,
     durable_id: WriteId,
-    /// The last write that opening the WAL queued. The WAL is open when it is durable.
+    /// The write that opening the WAL queued, if any. The WAL is not open until it is durable.
     open_id: WriteId,
     writes: VecDeque<Write>,
     /// The bytes written since the last fsync was issued. Writes that nobody waits for are not followed by one.
@@ -241,8 +241,8 @@ impl Writer {
             Claim::Replication => self.reserve_bytes() / 2,
             Claim::Relief => self.reserve_bytes() / 4,
         };
-        let room_bytes = self.current.size_bytes - self.current.offset;
-        !self.lacks_space() || room_bytes >= self.pending_bytes + bytes + reserve_bytes
+        let available_bytes = self.current.size_bytes - self.current.offset;
+        !self.lacks_space() || available_bytes >= self.pending_bytes + bytes + reserve_bytes
     }
 
     /// Returns the space reserved in the current segment for when no next segment can be allocated.
@@ -269,7 +269,7 @@ impl Writer {
         snapshot: Option<SnapshotMeta>,
     ) -> WriteId {
         let entries = entries.into_iter();
-        assert!(!self.stopping, "the log is appended to after it was told to stop");
+        assert!(!self.stopping, "append to a WAL that is stopping");
         let hard_state = hard_state.filter(|state| *state != self.appended_state);
         let is_vote = hard_state
             .is_some_and(|state| (state.term, state.vote) != (self.appended_state.term, self.appended_state.vote));
@@ -358,9 +358,9 @@ impl Writer {
     /// assumes.
     fn write_limit_bytes(&self) -> u64 {
         let in_flight_bytes = self.writes.iter().map(|write| write.bytes).sum::<u64>() + self.unsynced_bytes;
-        let room_bytes = self.current.size_bytes - self.current.offset;
+        let available_bytes = self.current.size_bytes - self.current.offset;
         (self.config.write_bytes_max as u64)
-            .min(room_bytes)
+            .min(available_bytes)
             .min(self.config.in_flight_bytes_max().saturating_sub(in_flight_bytes))
     }
 
@@ -402,7 +402,7 @@ impl Writer {
         };
         let bytes = out.len() as u64;
         assert!(bytes > 0, "a write of the log is empty");
-        assert!(bytes <= self.current.size_bytes - self.current.offset, "a write goes beyond the room that was taken");
+        assert!(bytes <= self.current.size_bytes - self.current.offset, "a write exceeds the allocated segment");
         let file = self.current_file();
         let action = DiskAction::Append { file, offset: self.current.offset, bytes: Bytes::from(out) };
         self.issue(OpKind::LogAppend, action, disk);

@@ -209,9 +209,9 @@ impl WatchHub {
 
     /// Sends one progress notification, for a watcher or for the whole stream. No watcher of the stream may be lagging.
     fn send_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Vec<WatchMessage>) {
-        assert!(self.has_arrived(), "progress is told when the cursor has arrived");
+        assert!(self.has_arrived(), "progress is sent only when the cursor has reached the store");
         let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
-        assert!(state.control.is_empty() && state.lagging.is_empty(), "progress is told behind all else");
+        assert!(state.control.is_empty() && state.lagging.is_empty(), "progress is sent after all other responses");
         if let Some(id) = state.progress_due.pop_first() {
             let watcher = &self.watchers[&WatcherKey { stream, id }];
             assert!(!watcher.lagging, "only a synced watcher has made progress");

@@ -32,7 +32,7 @@ impl WatchHub {
             if budget.is_spent() || self.has_arrived() {
                 break;
             }
-            match self.meeting.next() {
+            match self.unmatched.next() {
                 Some(index) => {
                     self.find(index);
                     budget.spend_events(1);
@@ -48,8 +48,8 @@ impl WatchHub {
     /// Moves the cursor to the next revision with events, or to the end of the window if it has none. If the window
     /// ended within the cursor's revision, continues with that one.
     fn move_on(&mut self, view: &StoreView, out: &mut Outputs) {
-        assert!(self.announced.is_empty() && self.meeting.is_empty(), "a revision's watchers are marked first");
-        let first = self.unmet.take().unwrap_or(Position::first_of(self.cursor + 1));
+        assert!(self.announced.is_empty() && self.unmatched.is_empty(), "a revision's watchers are marked first");
+        let first = self.continues_at.take().unwrap_or(Position::first_of(self.cursor + 1));
         if first.revision < view.compacted() {
             out.mark(Mark::WatchedStoreJumped);
             return self.skip_compacted(first.revision, view.compacted());
@@ -59,8 +59,8 @@ impl WatchHub {
         }
         let met = self.live.revision_from(first);
         self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |cached| cached.at.revision);
-        self.unmet = Some(self.live.end()).filter(|end| end.revision == self.cursor);
-        self.meeting = met;
+        self.continues_at = Some(self.live.end()).filter(|end| end.revision == self.cursor);
+        self.unmatched = met;
         assert!((first.revision..=self.head).contains(&self.cursor), "the cursor advances, and not past the store");
     }
 

@@ -104,9 +104,9 @@ pub struct WatchHub {
     /// The watchers that match an event at the cursor, and are not marked as lagging yet.
     announced: VecDeque<Announced>,
     /// The events of the cursor's revision that are not matched against watchers yet, as indexes into `live`.
-    meeting: Range<usize>,
+    unmatched: Range<usize>,
     /// Where the cursor's revision continues, if `live` ends within it.
-    unmet: Option<Position>,
+    continues_at: Option<Position>,
     /// Streams with credit that have something pending.
     ready: RoundRobin<StreamId>,
     /// The next progress tick of each stream that has one.
@@ -140,8 +140,8 @@ impl WatchHub {
             watchers: BTreeMap::new(),
             interests: Interests::default(),
             announced: VecDeque::new(),
-            meeting: 0..0,
-            unmet: None,
+            unmatched: 0..0,
+            continues_at: None,
             ready: RoundRobin::default(),
             ticks: BTreeSet::new(),
             live: Window::default(),
@@ -312,12 +312,15 @@ impl WatchHub {
             let watcher = state.unfinished.as_ref().map(|it| &self.watchers[&WatcherKey { stream, id: it.id }]);
             state.credit > 0 && watcher.is_some_and(|watcher| watcher.next > watcher.created_at)
         };
-        self.unmet.is_some() || self.streams.iter().any(is_collecting)
+        self.continues_at.is_some() || self.streams.iter().any(is_collecting)
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
     fn has_arrived(&self) -> bool {
-        self.cursor == self.head && self.announced.is_empty() && self.meeting.is_empty() && self.unmet.is_none()
+        self.cursor == self.head
+            && self.announced.is_empty()
+            && self.unmatched.is_empty()
+            && self.continues_at.is_none()
     }
 
     /// Returns when [`WatchHub::wake`] should next be called for progress notifications.
@@ -358,7 +361,7 @@ impl WatchHub {
         if self.watchers.is_empty() {
             self.cursor = self.head;
             self.announced.clear();
-            (self.meeting, self.unmet) = (0..0, None);
+            (self.unmatched, self.continues_at) = (0..0, None);
         }
     }
 

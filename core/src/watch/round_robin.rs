@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_has_a_turn_before_anybody_has_a_second_one() {
+    fn every_member_has_a_turn_before_any_has_a_second() {
         let mut turns = RoundRobin::default();
         for member in [5, 1, 3] {
             turns.insert(member);

@@ -216,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_search_through_all_finds(ops in prop::collection::vec((any::<bool>(), span()), 0..200)) {
+        fn lookups_match_a_linear_search(ops in prop::collection::vec((any::<bool>(), span()), 0..200)) {
             let mut map = SpanMap::default();
             let mut model = BTreeMap::new();
             for (number, (put, span)) in ops.into_iter().enumerate() {

@@ -33,7 +33,7 @@ impl Put for Vec<u8> {
     }
 
     fn message(&mut self, message: &impl Message) {
-        message.encode_length_delimited(self).expect("a vector has room");
+        message.encode_length_delimited(self).expect("a `Vec` grows");
     }
 }
 

@@ -96,8 +96,8 @@ impl Directory {
             fs::remove_file(self.path.join(file::name(self.number)))?;
             return Err(io::Error::other("the checkpoint leaves no space for steps; raise --record-max-bytes"));
         }
-        let room = self.bytes_max - self.bytes_with(records);
-        while self.older.values().sum::<u64>() > room {
+        let available_bytes = self.bytes_max - self.bytes_with(records);
+        while self.older.values().sum::<u64>() > available_bytes {
             let number = self.next_to_evict().expect("some have bytes");
             self.older.remove(&number);
             match fs::remove_file(self.path.join(file::name(number))) {
@@ -127,13 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_starts_leave_what_led_to_them() {
+    fn failed_starts_do_not_evict_the_segments_that_led_to_them() {
         let path = tempfile::tempdir().expect("a folder");
         let after = |starts: &[bool], bytes: usize| {
             for serves in starts {
                 let mut folder = Directory::open(path.path().into(), None, 4_500).expect("it is free");
-                serves.then(|| folder.serves()).transpose().expect("there is room");
-                folder.block(&vec![1; bytes]).expect("there is room");
+                serves.then(|| folder.serves()).transpose().expect("it fits");
+                folder.block(&vec![1; bytes]).expect("it fits");
             }
             file::segments(path.path()).expect("it is there").into_iter().map(|it| it.0).collect::<Vec<_>>()
         };

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_inputs_that_a_healthy_member_never_has_come_back_too() {
+    fn error_inputs_round_trip() {
         let by = |caller| Input::Stream { stream: StreamId(2), op: StreamOp::RequestBy(caller, Default::default()) };
         let done = |result| Input::DiskDone { op: DiskOp(u64::MAX), result };
         for input in [

@@ -24,8 +24,7 @@ use crate::encryption::{self, KeySource, Keys};
 use crate::runtime::host::Host;
 use crate::users::hash_imported_password;
 
-/// The size of the SHA-256 at the end of a backup. Its presence shows in the file size, which is then no multiple of a
-/// page.
+/// The size of the SHA-256 at the end of a backup. The file size shows whether it is there: see `check`.
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
 const READ_BYTES: usize = 64 << 10;

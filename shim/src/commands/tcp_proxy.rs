@@ -1,5 +1,5 @@
 //! `detcd gateway`: a TCP proxy that spreads client connections over the members, like `etcd gateway`. It forwards
-//! bytes without interpreting them. The JSON gateway is unrelated and lives in `grpc/gateway`.
+//! bytes without interpreting them. The JSON gateway is unrelated: see `grpc/gateway`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_reach_the_members_in_turn_and_not_those_that_are_away() {
+    async fn clients_are_spread_round_robin_over_reachable_members() {
         let (away, away_url) = free().await;
         drop(away);
         let (index, listen) = free().await;

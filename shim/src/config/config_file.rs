@@ -217,7 +217,7 @@ snapshot-count: 10000
     }
 
     #[test]
-    fn what_decides_who_gets_in_counts_in_its_group_too() {
+    fn access_control_fields_apply_inside_their_sections_too() {
         let group = "{cert-file: c, key-file: k, trusted-ca-file: a, client-cert-auth: true, allowed-cn: [member]}";
         let given = read_text(&format!("peer-transport-security: {group}\nstrange: 1\n"));
         let tls = Config::new(&given).expect("a member").peer_tls;

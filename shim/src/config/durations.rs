@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_reads_is_read() {
+    fn durations_that_go_accepts_are_accepted() {
         let table = [
             ("0", 0),
             ("10ms", 10_000_000),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_go_refuses_is_refused() {
+    fn durations_that_go_rejects_are_rejected() {
         for text in ["", "1", "-1s", "s", ".s", "1.2.3s", "1x", "1 s", "300y", "9999999h", "1h 2m", "+"] {
             assert_eq!(parse(text), None, "{text}");
         }

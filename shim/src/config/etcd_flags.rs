@@ -197,7 +197,7 @@ mod tests {
     use crate::config::flags::FLAGS;
 
     #[test]
-    fn each_flag_is_either_ours_or_only_taken() {
+    fn no_flag_is_both_implemented_and_unsupported() {
         let names: Vec<&str> = all().map(|flag| flag.name).collect();
         for (index, name) in names.iter().enumerate() {
             assert!(!names[..index].contains(name), "--{name} is there twice");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_asks_for_nothing_is_no_matter() {
+    fn neutral_values_request_no_feature() {
         let asks = |name: &str, value: &str| find(name).expect("a flag of etcd's").requests_feature(value);
         for (name, nothing, something) in [
             ("enable-v2", "0", "true"),

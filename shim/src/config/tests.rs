@@ -37,7 +37,7 @@ fn the_name_decides_folder_and_cluster() {
 }
 
 #[test]
-fn every_flag_reaches_its_place() {
+fn every_flag_sets_its_config_field() {
     let line = "--name b --data-dir /d --listen-peer-urls http://0.0.0.0:11 --listen-client-urls http://127.0.0.1:12 \
         --advertise-client-urls http://c:12 --initial-advertise-peer-urls http://b:11 \
         --initial-cluster a=http://a:1,b=http://b:11,a=http://a:0 --initial-cluster-state existing \
@@ -183,7 +183,7 @@ fn the_flags_of_kubeadm_make_a_member() {
 }
 
 #[test]
-fn what_clients_may_do_is_as_the_flags_say() {
+fn client_limits_follow_the_flags() {
     let manners = |line: &str| config(line).expect(line).manners;
     assert_eq!(manners(""), Manners::default());
     let line = "--max-concurrent-streams 7 --grpc-keepalive-min-time 1s --grpc-keepalive-interval 0 \

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn one_listens_on_addresses_and_not_on_names() {
+    fn listen_urls_need_addresses_and_not_names() {
         assert!(Url::parse_list_to_bind("http://localhost:1,http://0.0.0.0:2,http://[::]:3").is_ok());
         assert!(matches!(Url::parse_list_to_bind("http://example.com:1"), Err(UrlError::NotLocal(_))));
         assert_eq!(Url::parse_list_to_bind(" , "), Err(UrlError::Empty));

@@ -88,7 +88,7 @@ impl Disk {
     /// Queues an action without blocking. Its result, or the error from starting a worker, goes to the `done` callback.
     pub fn issue(&mut self, op: DiskOp, action: DiskAction) {
         match self.worker_for(worker_key(&action)) {
-            Ok(worker) => self.workers[worker].send((op, action)).expect("a worker lives as long as its sender"),
+            Ok(worker) => self.workers[worker].send((op, action)).expect("a worker runs as long as its sender exists"),
             Err(error) => (self.done)(op, Err(DiskError::Io(format!("cannot start a disk thread: {error}")))),
         }
     }

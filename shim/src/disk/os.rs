@@ -169,10 +169,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_fill_the_room_where_a_file_system_cannot_reserve_it() {
+    fn zeros_are_written_where_a_file_system_cannot_reserve_space() {
         let file = tempfile::tempfile().expect("a temporary file");
         FileExt::write_all_at(&file, b"old", 0).expect("written");
-        write_zeros(&file, 3, 200_000).expect("room");
+        write_zeros(&file, 3, 200_000).expect("it fits");
         assert_eq!(file.metadata().expect("metadata").len(), 200_000);
         let mut bytes = vec![1; 200_000];
         FileExt::read_exact_at(&file, &mut bytes, 0).expect("read");

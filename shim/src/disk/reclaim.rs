@@ -90,11 +90,11 @@ mod tests {
     use crate::runtime::tasks::block_on;
 
     #[test]
-    fn whoever_settles_finds_the_room_of_large_files_given_back() {
+    fn settling_waits_until_the_space_of_large_files_is_freed() {
         let reclaimer = SpaceReclaimer::new(Host::start());
         let files: Vec<File> = (0..3).map(|_| tempfile::tempfile().expect("a temporary file")).collect();
         for file in &files {
-            file.set_len(5 * PIECE_BYTES + 1).expect("room");
+            file.set_len(5 * PIECE_BYTES + 1).expect("it fits");
             reclaimer.reclaim(Box::new(file.try_clone().expect("a second handle")));
         }
         block_on(reclaimer.wait_idle());
@@ -109,7 +109,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let (name, copy) = (folder.path().join("name"), folder.path().join("copy"));
         let file = File::create(&name).expect("a file");
-        file.set_len(2 * PIECE_BYTES).expect("room");
+        file.set_len(2 * PIECE_BYTES).expect("it fits");
         std::fs::hard_link(&name, &copy).expect("a second name");
         std::fs::remove_file(&name).expect("removed");
         let reclaimer = SpaceReclaimer::new(Host::start());

@@ -42,7 +42,7 @@ impl Bench {
 const DONE: Result<DiskReply, DiskError> = Ok(DiskReply::Done);
 
 #[test]
-fn what_is_written_reads_back_under_the_name_it_got() {
+fn written_bytes_read_back_after_a_rename() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut bench = Bench::new(&folder.path().join("data"));
     let (a, b): (Arc<str>, Arc<str>) = ("member/wal/a".into(), "member/wal/b".into());
@@ -166,7 +166,7 @@ fn a_data_directory_is_private_and_for_one_process() {
 }
 
 #[test]
-fn what_a_member_was_told_of_its_cluster_is_kept() {
+fn the_member_list_of_a_join_is_saved() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("data");
     assert_eq!(DataDir::introduction(&path).expect("nothing"), None);
@@ -182,7 +182,7 @@ fn what_a_member_was_told_of_its_cluster_is_kept() {
 }
 
 #[test]
-fn files_behind_a_link_are_listed_and_strangers_beside_the_folders_are_not() {
+fn files_behind_a_symlink_are_listed_and_those_outside_the_member_folders_are_not() {
     let temp = tempfile::tempdir().expect("a directory");
     let (data, elsewhere) = (temp.path().join("data"), temp.path().join("fast"));
     drop(DataDir::open(&data).expect("a data directory"));

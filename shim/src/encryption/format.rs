@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_told_from_random_keys() {
+    fn text_is_distinguished_from_random_keys() {
         let appearance = |bytes: &[u8]| parse(bytes).expect("it has 32 bytes").1;
         let json = br#"{"errors":["permission denied"]}"#;
         let utf16: Vec<u8> = "\u{feff}access denied\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -47,7 +47,7 @@ mod tests {
     use crate::grpc::status::to_grpc;
 
     #[tokio::test]
-    async fn answers_end_with_an_error_or_for_a_reason() {
+    async fn a_stream_ends_at_its_first_error_or_when_aborted() {
         let answers = || tokio_stream::iter([Ok(1), Err(to_grpc(Error::NoLeader)), Ok(2)]);
         let all: Vec<_> = Abortable::new(answers(), std::future::pending()).collect().await;
         assert_eq!(all, [Ok(1), Err(to_grpc(Error::NoLeader))]);

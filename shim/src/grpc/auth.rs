@@ -221,7 +221,7 @@ impl Services {
     }
 
     /// Replaces the plaintext password in a `UserAdd` request with its bcrypt hash.
-    pub(super) async fn hash_first_password(
+    pub(super) async fn hash_user_add_password(
         &self,
         metadata: &CallMetadata,
         request: &mut pb::AuthUserAddRequest,
@@ -235,7 +235,7 @@ impl Services {
 
     /// Replaces the plaintext password in a `UserChangePassword` request with its bcrypt hash. As in etcd, an empty
     /// password leaves the client's `hashed_password` as it is.
-    pub(super) async fn hash_next_password(
+    pub(super) async fn hash_changed_password(
         &self,
         metadata: &CallMetadata,
         request: &mut pb::AuthUserChangePasswordRequest,

@@ -36,7 +36,7 @@ impl CallStats {
     }
 
     /// Counts a gateway request. As in etcd, its API version is unknown.
-    pub fn count_gateway_request(&self, asks: detcd_wire::Asks) {
+    pub fn count_gateway_request(&self, asks: detcd_wire::RequestCount) {
         self.counted.count_version(b"unknown", asks);
     }
 

@@ -11,7 +11,11 @@ use crate::config::urls::Url;
 impl Services {
     /// Validates and sorts the peer URLs of a new member, and assigns its ID. The ID includes the current time in
     /// nanoseconds, so it differs from that of any earlier member with these URLs, even one that was just removed.
-    pub(super) async fn name_member(&self, _: &CallMetadata, request: &mut pb::MemberAddRequest) -> Result<(), Status> {
+    pub(super) async fn assign_member_id(
+        &self,
+        _: &CallMetadata,
+        request: &mut pb::MemberAddRequest,
+    ) -> Result<(), Status> {
         request.peer_ur_ls = sorted(&request.peer_ur_ls)?;
         let time = self.calls.host().calendar_nanos().to_string();
         request.id = ids::member_id(request.peer_ur_ls.iter().map(String::as_str), &time).0;

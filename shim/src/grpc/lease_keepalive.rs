@@ -15,7 +15,7 @@ use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent keepalives per stream. They share one round of leadership confirmation, which
 /// matters for a client that renews thousands of leases at once.
-const TOGETHER_MAX: usize = 256;
+const CONCURRENT_MAX: usize = 256;
 
 impl Services {
     /// Answers keepalive requests in order, until the client closes the stream or a request fails.
@@ -28,7 +28,7 @@ impl Services {
         let (services, of_each) = (Arc::clone(&self), metadata.clone());
         let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(of_each.clone(), request));
         // The requests end without an error only if the client has closed its side.
-        let answers = answers.buffered(TOGETHER_MAX).map_ok(Part::Message).chain(stream::iter([Ok(Part::Finished)]));
+        let answers = answers.buffered(CONCURRENT_MAX).map_ok(Part::Message).chain(stream::iter([Ok(Part::Finished)]));
         Ok(Abortable::new(answers, async move { self.cut_off(&metadata).await }))
     }
 

@@ -39,7 +39,7 @@ impl Services {
         let (caller, answer) = oneshot::channel();
         // The task is detached, so that it can clean up after this call is canceled.
         let services = Arc::clone(&self);
-        self.calls.host().spawn_detached(async move { hold(&services, &metadata, conversation, caller).await });
+        self.calls.host().spawn_detached(async move { drive(&services, &metadata, conversation, caller).await });
         tokio::select! {
             biased;
             // The sender is dropped without a result only when the runtime shuts down.
@@ -80,7 +80,7 @@ impl Services {
 }
 
 /// Drives a conversation until it completes or its caller disconnects, and cleans up in the latter case.
-async fn hold<C: Conversation>(
+async fn drive<C: Conversation>(
     services: &Services,
     metadata: &CallMetadata,
     mut conversation: C,
@@ -89,12 +89,12 @@ async fn hold<C: Conversation>(
     let mut ask = conversation.begin();
     // Once the caller's transaction has succeeded, cleanup runs with the member's own identity: the caller was
     // authorized for the key, but its token may expire while it waits.
-    let mut has_entered = false;
+    let mut is_enqueued = false;
     loop {
         ask = match ask {
             Ask::Done(result) => {
                 if caller.send(result).is_err() {
-                    clean_up(services, metadata, has_entered, conversation.leave(), no_call()).await;
+                    clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;
                 }
                 return;
             }
@@ -103,17 +103,17 @@ async fn hold<C: Conversation>(
                 tokio::select! {
                     biased;
                     result = &mut call => match result {
-                        Err(why) if why.refuses_caller() && has_entered => {
-                            clean_up(services, metadata, has_entered, conversation.leave(), no_call()).await;
+                        Err(why) if why.refuses_caller() && is_enqueued => {
+                            clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;
                             return drop(caller.send(Err(why)));
                         }
                         result => {
-                            has_entered |= matches!(result, Ok(Response::Txn(_)));
+                            is_enqueued |= matches!(result, Ok(Response::Txn(_)));
                             conversation.answered(result)
                         }
                     },
                     () = caller.closed() => {
-                        return clean_up(services, metadata, has_entered, conversation.leave(), call).await;
+                        return clean_up(services, metadata, is_enqueued, conversation.leave(), call).await;
                     }
                 }
             }
@@ -125,7 +125,7 @@ async fn hold<C: Conversation>(
                         received = watching.next() => received,
                         () = caller.closed() => {
                             drop(watching);
-                            return clean_up(services, metadata, has_entered, conversation.leave(), no_call()).await;
+                            return clean_up(services, metadata, is_enqueued, conversation.leave(), no_call()).await;
                         }
                     };
                     match received.map(|response| conversation.watched(response)) {

@@ -139,7 +139,7 @@ impl Services {
     }
 
     /// Decodes a request. A large one, which may have 100,000 operations, is decoded on a blocking thread.
-    async fn read<M: Message + Default + 'static>(&self, message: Bytes) -> Result<M, Status> {
+    async fn decode_request<M: Message + Default + 'static>(&self, message: Bytes) -> Result<M, Status> {
         match message.len() <= SHORT_BYTES_MAX {
             true => decode(message),
             false => self.calls.spawn_blocking(|| decode(message), ()).await,

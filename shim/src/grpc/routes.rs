@@ -8,7 +8,7 @@ use detcd_core::api::{self, Request, Response};
 use detcd_core::locks;
 use detcd_core::proto::v3lockpb;
 use detcd_wire::grpc::{Status, decode};
-use detcd_wire::{Answers, Asks, Body, Call, Messages, Method, Reply, Report, Service};
+use detcd_wire::{Body, Call, CallResponse, Messages, Method, Reply, Report, RequestCount, Service};
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
 use tokio::sync::watch::Receiver;
@@ -28,10 +28,10 @@ use crate::runtime::calls::Answered;
 use crate::runtime::host::Task;
 
 /// The implementation of a method: unary (`One`), server-streaming (`Stream`) or bidirectional (`Many`).
-enum Answering {
-    One(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
-    Stream(fn(Arc<Services>, CallMetadata, Bytes) -> Answers),
-    Many(fn(Arc<Services>, CallMetadata, Messages) -> Answers),
+enum Implementation {
+    One(fn(Arc<Services>, CallMetadata, Bytes) -> CallResponse),
+    Stream(fn(Arc<Services>, CallMetadata, Bytes) -> CallResponse),
+    Many(fn(Arc<Services>, CallMetadata, Messages) -> CallResponse),
 }
 
 /// A unary method that the node serves, such as `Put`: decodes the request, submits it as `Request::$name`, and returns
@@ -40,12 +40,12 @@ macro_rules! node {
     ($name:ident) => {
         node!($name, |_, _, _| std::future::ready(Ok(())))
     };
-    ($name:ident, $ready:expr) => {
-        Answering::One(|services, metadata, message| {
-            Answers::one(async move {
+    ($name:ident, $prepare:expr) => {
+        Implementation::One(|services, metadata, message| {
+            CallResponse::one(async move {
                 let mut observed = services.measure(&metadata, stringify!($name), message.clone());
-                let mut request = services.read(message).await?;
-                $ready(&services, &metadata, &mut request).await?;
+                let mut request = services.decode_request(message).await?;
+                $prepare(&services, &metadata, &mut request).await?;
                 services.admit(&metadata).await?;
                 let result = services.call(&metadata, observed.submit(Request::$name(request))).await;
                 match observed.finish(result).map_err(to_grpc)? {
@@ -61,10 +61,10 @@ macro_rules! node {
 /// response, which `large_reads` then plans and encodes.
 macro_rules! keys {
     ($name:ident) => {
-        Answering::One(|services, metadata, message| {
-            Answers::One(Box::pin(async move {
+        Implementation::One(|services, metadata, message| {
+            CallResponse::One(Box::pin(async move {
                 let mut observed = services.measure(&metadata, stringify!($name), message.clone());
-                let request = services.read(message).await?;
+                let request = services.decode_request(message).await?;
                 services.admit(&metadata).await?;
                 let unread = 'unread: {
                     let result = match services.call_for(&metadata, observed.submit(Request::$name(request))).await {
@@ -87,10 +87,10 @@ macro_rules! keys {
 
 /// A unary Lock or Election method. `$new` builds its state machine from the request.
 macro_rules! conversation {
-    ($about:expr) => {
-        Answering::One(|services, metadata, message| {
+    ($new:expr) => {
+        Implementation::One(|services, metadata, message| {
             services.count_call(&metadata, &message);
-            Answers::one(async move { services.converse(metadata, $about(decode(message)?)).await })
+            CallResponse::one(async move { services.converse(metadata, $new(decode(message)?)).await })
         })
     };
 }
@@ -98,9 +98,9 @@ macro_rules! conversation {
 /// A unary method that a function of [`Services`] implements, because it is not a single request to the node.
 macro_rules! answer {
     ($answer:expr) => {
-        Answering::One(|services, metadata, message| {
+        Implementation::One(|services, metadata, message| {
             services.count_call(&metadata, &message);
-            Answers::one(async move { $answer(services, metadata, decode(message)?).await })
+            CallResponse::one(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
 }
@@ -108,8 +108,8 @@ macro_rules! answer {
 /// A server-streaming method that a function of [`Services`] implements.
 macro_rules! stream {
     ($answer:expr) => {
-        Answering::Stream(|services, metadata, message| {
-            Answers::many(async move { $answer(services, metadata, decode(message)?).await })
+        Implementation::Stream(|services, metadata, message| {
+            CallResponse::many(async move { $answer(services, metadata, decode(message)?).await })
         })
     };
 }
@@ -120,39 +120,41 @@ pub struct Row {
     pub path: &'static str,
     /// The path after `/v3/` in the JSON gateway, or empty if the gateway does not serve the method.
     pub gateway: &'static str,
-    answering: Answering,
+    implementation: Implementation,
 }
 
 impl Row {
     /// Returns whether the client sends one request message or a stream.
-    pub fn asks(&self) -> Asks {
-        match self.answering {
-            Answering::One(_) | Answering::Stream(_) => Asks::Once,
-            Answering::Many(_) => Asks::Often,
+    pub fn asks(&self) -> RequestCount {
+        match self.implementation {
+            Implementation::One(_) | Implementation::Stream(_) => RequestCount::Once,
+            Implementation::Many(_) => RequestCount::Often,
         }
     }
 
     /// Calls a method that takes one request message. Panics if the method is client-streaming.
-    pub fn one(&self, services: Arc<Services>, metadata: CallMetadata, message: Bytes) -> Answers {
-        match &self.answering {
-            Answering::One(answer) => answer(services, metadata, message),
-            Answering::Stream(answer) => {
+    pub fn one(&self, services: Arc<Services>, metadata: CallMetadata, message: Bytes) -> CallResponse {
+        match &self.implementation {
+            Implementation::One(answer) => answer(services, metadata, message),
+            Implementation::Stream(answer) => {
                 let stats = StreamStats::new(self, &services, &metadata, &message);
                 stats.count_responses(answer(services, metadata, message))
             }
-            Answering::Many(_) => unreachable!("this method was not found to take one message"),
+            Implementation::Many(_) => unreachable!("this method was not found to take one message"),
         }
     }
 
     /// Calls a client-streaming method. Panics for any other method.
-    pub fn many(&self, services: Arc<Services>, metadata: CallMetadata, messages: Messages) -> Answers {
-        match &self.answering {
-            Answering::Many(answer) => {
+    pub fn many(&self, services: Arc<Services>, metadata: CallMetadata, messages: Messages) -> CallResponse {
+        match &self.implementation {
+            Implementation::Many(answer) => {
                 let stats = StreamStats::new(self, &services, &metadata, &Bytes::new());
                 let messages = stats.count_requests(messages);
                 stats.count_responses(answer(services, metadata, messages))
             }
-            Answering::One(_) | Answering::Stream(_) => unreachable!("this method was not found to take many messages"),
+            Implementation::One(_) | Implementation::Stream(_) => {
+                unreachable!("this method was not found to take many messages")
+            }
         }
     }
 }
@@ -166,12 +168,14 @@ pub static METHODS: [Row; 52] = [
     row(
         "/etcdserverpb.Lease/LeaseKeepAlive",
         "lease/keepalive",
-        Answering::Many(|services, metadata, messages| Answers::many(services.keep_alive(metadata, messages))),
+        Implementation::Many(|services, metadata, messages| {
+            CallResponse::many(services.keep_alive(metadata, messages))
+        }),
     ),
     row(
         "/etcdserverpb.Watch/Watch",
         "watch",
-        Answering::Many(|services, metadata, messages| Answers::many(services.watch(metadata, messages))),
+        Implementation::Many(|services, metadata, messages| CallResponse::many(services.watch(metadata, messages))),
     ),
     row("/etcdserverpb.KV/DeleteRange", "kv/deleterange", keys!(DeleteRange)),
     row("/etcdserverpb.KV/Compact", "kv/compaction", node!(Compact)),
@@ -181,7 +185,7 @@ pub static METHODS: [Row; 52] = [
     row("/etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive", node!(LeaseTimeToLive)),
     row("/etcdserverpb.Lease/LeaseLeases", "lease/leases", node!(LeaseLeases)),
     row("/etcdserverpb.Cluster/MemberList", "cluster/member/list", node!(MemberList)),
-    row("/etcdserverpb.Cluster/MemberAdd", "cluster/member/add", node!(MemberAdd, Services::name_member)),
+    row("/etcdserverpb.Cluster/MemberAdd", "cluster/member/add", node!(MemberAdd, Services::assign_member_id)),
     row("/etcdserverpb.Cluster/MemberRemove", "cluster/member/remove", node!(MemberRemove)),
     row("/etcdserverpb.Cluster/MemberUpdate", "cluster/member/update", node!(MemberUpdate, Services::check_update)),
     row("/etcdserverpb.Cluster/MemberPromote", "cluster/member/promote", node!(MemberPromote)),
@@ -197,14 +201,14 @@ pub static METHODS: [Row; 52] = [
     row("/etcdserverpb.Auth/Authenticate", "auth/authenticate", answer!(Services::authenticate)),
     row("/etcdserverpb.Auth/AuthEnable", "auth/enable", node!(AuthEnable)),
     row("/etcdserverpb.Auth/AuthDisable", "auth/disable", node!(AuthDisable)),
-    row("/etcdserverpb.Auth/UserAdd", "auth/user/add", node!(UserAdd, Services::hash_first_password)),
+    row("/etcdserverpb.Auth/UserAdd", "auth/user/add", node!(UserAdd, Services::hash_user_add_password)),
     row("/etcdserverpb.Auth/UserGet", "auth/user/get", node!(UserGet)),
     row("/etcdserverpb.Auth/UserList", "auth/user/list", node!(UserList)),
     row("/etcdserverpb.Auth/UserDelete", "auth/user/delete", node!(UserDelete)),
     row(
         "/etcdserverpb.Auth/UserChangePassword",
         "auth/user/changepw",
-        node!(UserChangePassword, Services::hash_next_password),
+        node!(UserChangePassword, Services::hash_changed_password),
     ),
     row("/etcdserverpb.Auth/UserGrantRole", "auth/user/grant", node!(UserGrantRole)),
     row("/etcdserverpb.Auth/UserRevokeRole", "auth/user/revoke", node!(UserRevokeRole)),
@@ -224,14 +228,16 @@ pub static METHODS: [Row; 52] = [
     row(
         "/grpc.health.v1.Health/Check",
         "",
-        Answering::One(|services, _, message| Answers::one(async move { services.check_health(&decode(message)?) })),
+        Implementation::One(|services, _, message| {
+            CallResponse::one(async move { services.check_health(&decode(message)?) })
+        }),
     ),
     row("/grpc.health.v1.Health/List", "", answer!(Services::list_health)),
     row("/grpc.health.v1.Health/Watch", "", stream!(Services::watch_health)),
 ];
 
-const fn row(path: &'static str, gateway: &'static str, answering: Answering) -> Row {
-    Row { path, gateway, answering }
+const fn row(path: &'static str, gateway: &'static str, implementation: Implementation) -> Row {
+    Row { path, gateway, implementation }
 }
 
 /// The gateway paths of the methods that the metrics count as writes.
@@ -261,7 +267,8 @@ impl Routes {
         metrics: &Metrics,
     ) -> Routes {
         let methods = METHODS.iter().map(|row| {
-            let (many, is_stream) = (row.asks() == Asks::Often, matches!(row.answering, Answering::Stream(_)));
+            let (many, is_stream) =
+                (row.asks() == RequestCount::Often, matches!(row.implementation, Implementation::Stream(_)));
             let (streams, writes) = ((many, many || is_stream), WRITES.contains(&row.gateway));
             MethodInfo { path: row.path, streams, writes }
         });
@@ -292,9 +299,9 @@ impl Routes {
     }
 
     /// Serves a gRPC call with `serve`, unless the console's origin check rejects it as a cross-site browser request.
-    fn call(&self, call: Call, serve: impl FnOnce(&Row, Arc<Services>, CallMetadata) -> Answers) -> Answers {
+    fn call(&self, call: Call, serve: impl FnOnce(&Row, Arc<Services>, CallMetadata) -> CallResponse) -> CallResponse {
         if let Some(Err(status)) = self.console.as_ref().map(|console| console.origins.check_call(&call)) {
-            return Answers::refused(status);
+            return CallResponse::refused(status);
         }
         self.stats.count_client_version(&call);
         serve(&METHODS[call.method.number], Arc::clone(&self.services), CallMetadata::from(call))
@@ -340,11 +347,11 @@ impl Service for Routes {
         Ok(Method { number, asks: row.asks() })
     }
 
-    fn one(&self, call: Call, message: Bytes) -> Answers {
+    fn one(&self, call: Call, message: Bytes) -> CallResponse {
         self.call(call, |row, services, metadata| row.one(services, metadata, message))
     }
 
-    fn many(&self, call: Call, messages: Messages) -> Answers {
+    fn many(&self, call: Call, messages: Messages) -> CallResponse {
         self.call(call, |row, services, metadata| row.many(services, metadata, messages))
     }
 

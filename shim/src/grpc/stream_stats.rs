@@ -9,7 +9,7 @@ use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::api::Request;
 use detcd_wire::grpc::Status;
-use detcd_wire::{Answers, Many, Messages, Part};
+use detcd_wire::{CallResponse, Many, Messages, Part};
 use futures_util::{Stream, TryStreamExt};
 
 use super::request_log::{LARGE_RESPONSE, LARGE_RESPONSE_BYTES};
@@ -69,9 +69,9 @@ impl StreamStats {
     }
 
     /// Counts the responses of the call as they are sent.
-    pub(super) fn count_responses(self, answers: Answers) -> Answers {
+    pub(super) fn count_responses(self, answers: CallResponse) -> CallResponse {
         match answers {
-            Answers::Many(beginning) => Answers::Many(Box::pin(async move {
+            CallResponse::Many(beginning) => CallResponse::Many(Box::pin(async move {
                 let answers = beginning.await?;
                 Ok(Many::new(Counted(answers, self)))
             })),

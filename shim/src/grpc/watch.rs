@@ -38,7 +38,7 @@ const AUDIT_KEYS_MAX: usize = 64;
 /// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
 const WHOLE_PIECES_MAX: usize = 4;
 
-/// State that a stream's request task and response side share. It lives as long as the stream, which may outlive the
+/// State that a stream's request task and response side share. It exists as long as the stream, which may outlive the
 /// request task.
 #[derive(Default)]
 struct StreamState {

@@ -67,7 +67,7 @@ mod tests {
 
     /// The worst case: the maximum number of streams each get their share, and no client reads.
     #[test]
-    fn clients_that_never_read_hold_up_a_bounded_sum() {
+    fn the_credit_of_clients_that_never_read_is_bounded() {
         let sum: u64 = (1..=65_536).map(share_bytes).sum();
         assert!(sum < 7 * TOTAL_BYTES, "{sum}");
     }

@@ -89,7 +89,9 @@ impl<S: Service> Serving<S> {
                 accepted = self.host.accept(&port.listener) => accepted,
             };
             match accepted {
-                Ok((stream, address)) => self.attend(port.acceptor.clone(), is_for_grpc, stream, address, permit).await,
+                Ok((stream, address)) => {
+                    self.spawn_connection(port.acceptor.clone(), is_for_grpc, stream, address, permit).await
+                }
                 Err(error) => {
                     if let Some(more) = self.refused.allow(self.host.now()) {
                         let advice = "check the limit on open files";
@@ -102,7 +104,7 @@ impl<S: Service> Serving<S> {
     }
 
     /// Spawns the task that performs a client's handshake and then serves its connection.
-    async fn attend(
+    async fn spawn_connection(
         self: &Arc<Self>,
         acceptor: Acceptor,
         is_for_grpc: bool,

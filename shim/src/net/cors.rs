@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_the_list_may_read_answers() {
+    fn allowed_origins_may_read_responses() {
         let access = Access { origins: vec!["http://page".into()], ..Access::default() };
         let allowed = |access: &Access, origin| {
             let mut fields = HeaderMap::new();

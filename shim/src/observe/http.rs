@@ -172,7 +172,7 @@ mod tests {
     use crate::runtime::fake_node::FakeNode;
 
     #[tokio::test]
-    async fn a_full_disk_is_told_unless_want_of_space_is_left_out() {
+    async fn a_full_disk_is_reported_unless_nospace_is_excluded() {
         let fake = FakeNode::new(1);
         fake.fill_disk();
         for excluded in [&[][..], &["CORRUPT"]] {

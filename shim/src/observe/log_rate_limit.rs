@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_in_a_second_tells_how_many_were_kept_back() {
+    fn one_line_per_second_is_logged_with_the_number_suppressed() {
         let (limiter, second) = (LogRateLimiter::default(), 1_000_000_000);
         let allow = |nanos| limiter.allow(Instant::from_nanos(nanos));
         assert_eq!([allow(0), allow(1), allow(second - 1), allow(second)], [Some(0), None, None, Some(2)]);

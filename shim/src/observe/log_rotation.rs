@@ -316,7 +316,7 @@ mod tests {
         let written = [b"a1\n", b"b2\n", b"c3\n"].map(|line| write_line(&mut free, line, &mut is_in_line).is_ok());
         assert_eq!(written, [true, false, false]);
         free = after;
-        write_line(&mut free, b"d44\n", &mut is_in_line).expect("there is room again");
+        write_line(&mut free, b"d44\n", &mut is_in_line).expect("it fits again");
         assert_eq!(&disk, b"a1\nb2\nd44\n");
     }
 }

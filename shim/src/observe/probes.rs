@@ -30,8 +30,8 @@ enum Check {
 }
 
 const LIVEZ: &str = "/livez";
-const LIVES: &[Check] = &[Check::SerializableRead];
-const IS_READY: &[Check] =
+const LIVEZ_CHECKS: &[Check] = &[Check::SerializableRead];
+const READYZ_CHECKS: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 impl Check {
@@ -65,7 +65,7 @@ impl Check {
 
 /// Adds the `/livez` and `/readyz` routes to `router`.
 pub fn with_probes(mut router: Router<Arc<Calls>>, metrics: &Metrics) -> Router<Arc<Calls>> {
-    for (path, checks) in [(LIVEZ, LIVES), ("/readyz", IS_READY)] {
+    for (path, checks) in [(LIVEZ, LIVEZ_CHECKS), ("/readyz", READYZ_CHECKS)] {
         let probe = move |checks: &'static [Check]| {
             let metrics = metrics.clone();
             any(move |State(calls): State<Arc<Calls>>, RawQuery(query): RawQuery, method: plain::Method| async move {
@@ -87,7 +87,7 @@ pub fn with_probes(mut router: Router<Arc<Calls>>, metrics: &Metrics) -> Router<
 /// Runs the checks that `query` does not exclude. A member that is loading or catching up passes `/livez` and fails the
 /// other endpoints.
 async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], query: &str) -> Response {
-    let is_left_out = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
+    let is_excluded = |check: &Check| parameters(query).any(|part| part == ("exclude", check.name()));
     let status = calls.status();
     let is_behind = status.readiness == Readiness::CatchingUp && status.phase.takes_part();
     let not_yet = match status.phase {
@@ -96,8 +96,8 @@ async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], que
         _ if is_behind => Some("the member is catching up to the state it served before its restart"),
         _ => None,
     };
-    let (mut told, mut is_well) = (String::new(), true);
-    for check in checks.iter().filter(|check| !is_left_out(check)) {
+    let (mut report, mut is_healthy) = (String::new(), true);
+    for check in checks.iter().filter(|check| !is_excluded(check)) {
         let result = match not_yet {
             Some(_) if path == LIVEZ => Ok(()),
             Some(why) => Err(why.to_string()),
@@ -105,22 +105,22 @@ async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], que
         };
         metrics.record_probe(path.trim_start_matches('/'), check.name(), result.is_ok());
         match result {
-            Ok(()) => told.push_str(&format!("[+]{} ok\n", check.name())),
+            Ok(()) => report.push_str(&format!("[+]{} ok\n", check.name())),
             Err(why) => {
-                is_well = false;
-                told.push_str(&format!("[-]{} failed: {why}\n", check.name()));
+                is_healthy = false;
+                report.push_str(&format!("[-]{} failed: {why}\n", check.name()));
             }
         }
     }
-    if !is_well {
+    if !is_healthy {
         match not_yet {
-            Some(_) => tracing::debug!(path, reason = told, "Health check error"),
-            None => limited!(1, error, path, reason = told, "Health check error"),
+            Some(_) => tracing::debug!(path, reason = report, "Health check error"),
+            None => limited!(1, error, path, reason = report, "Health check error"),
         }
-        return answer(StatusCode::SERVICE_UNAVAILABLE, told + "\n");
+        return answer(StatusCode::SERVICE_UNAVAILABLE, report + "\n");
     }
     let is_verbose = parameters(query).any(|(name, _)| name == "verbose");
-    answer(StatusCode::OK, if is_verbose { told + "ok\n" } else { "ok\n".into() })
+    answer(StatusCode::OK, if is_verbose { report + "ok\n" } else { "ok\n".into() })
 }
 
 /// The service behind `--listen-metrics-urls`. It serves plain HTTP and rejects all gRPC methods.

@@ -79,9 +79,10 @@ impl Inbound {
                     let (inbound, acceptor, slot) =
                         (Arc::clone(&self), port.acceptor.clone(), handshakes.enter().await);
                     self.host.spawn_detached(async move {
-                        let meeting = async { inbound.meet(acceptor.admit(stream, from, Http::Two).await?.0).await };
+                        let handshake =
+                            async { inbound.handshake(acceptor.admit(stream, from, Http::Two).await?.0).await };
                         // A peer that closes the connection itself was not rejected, so that is not logged.
-                        if let Err(error) = slot.run(meeting).await
+                        if let Err(error) = slot.run(handshake).await
                             && error.kind() != io::ErrorKind::UnexpectedEof
                             && let Some(more) = inbound.rejected.allow(inbound.host.now())
                         {
@@ -98,7 +99,7 @@ impl Inbound {
     }
 
     /// Performs the handshake of an incoming connection, and starts to receive its frames if it is accepted.
-    async fn meet(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
+    async fn handshake(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
         let hello = read_hello(&mut stream).await?;
         let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
@@ -128,7 +129,7 @@ impl Inbound {
                 "ignored streaming request; ID mismatch: member {} dialled {}, but this is {local}",
                 hello.from, hello.to
             )),
-            HandshakeStatus::Members => unreachable!("told above"),
+            HandshakeStatus::Members => unreachable!("handled above"),
             HandshakeStatus::Removed | HandshakeStatus::NotAMember => {
                 Some(format!("rejected stream from remote peer because it was removed: stop member {}", hello.from))
             }
@@ -189,8 +190,8 @@ impl Inbound {
 
     /// Records the URLs that a peer announced, unless the membership already lists them.
     fn record_peer_urls(&self, view: &StoreView, peer: NodeId, urls: Vec<Url>) {
-        let said: Vec<String> = urls.iter().map(Url::to_string).collect();
-        let is_known = view.members().any(|member| member.id == peer.0 && member.peer_ur_ls == said);
+        let announced: Vec<String> = urls.iter().map(Url::to_string).collect();
+        let is_known = view.members().any(|member| member.id == peer.0 && member.peer_ur_ls == announced);
         self.newcomers.send_if_modified(|newcomers| {
             if is_known {
                 return newcomers.remove(&peer).is_some();

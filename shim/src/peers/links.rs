@@ -93,8 +93,8 @@ impl Links {
         wanted.retain(|peer, _| !view.has_removed(*peer));
         for member in view.members() {
             let mut urls = parse(member.id, &member.peer_ur_ls);
-            let said = wanted.remove(&NodeId(member.id)).unwrap_or_default();
-            urls.extend(said.into_iter().filter(|url| !member.peer_ur_ls.contains(&url.to_string())));
+            let announced = wanted.remove(&NodeId(member.id)).unwrap_or_default();
+            urls.extend(announced.into_iter().filter(|url| !member.peer_ur_ls.contains(&url.to_string())));
             wanted.insert(NodeId(member.id), urls);
             self.outboxes.counted.set_known(local, NodeId(member.id), true);
         }

@@ -193,7 +193,7 @@ impl Queue {
         let Some(stream) = self.stream.clone() else { return true };
         self.bytes = 0;
         for frame in self.frames.drain(..) {
-            self.out.words().extend_from_slice(&prefix(&frame));
+            self.out.buffer().extend_from_slice(&prefix(&frame));
             self.out.body(frame);
         }
         let written = self.write_out(&mut Shared(&stream));

@@ -148,7 +148,7 @@ async fn what_one_member_queues_the_other_one_receives() {
 }
 
 #[tokio::test]
-async fn foreigners_are_refused_with_the_reason() {
+async fn foreign_peers_are_refused_with_the_reason() {
     let bench = bench().await;
     let table = [
         (Hello { cluster: ClusterId(7), from: A, to: B }, HandshakeStatus::OtherCluster),
@@ -165,12 +165,12 @@ async fn foreigners_are_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_not_known_yet_says_where_it_listens_and_is_heard() {
+async fn an_unknown_member_announces_its_urls_and_is_accepted() {
     is_introduced([B]).await;
 }
 
 #[tokio::test]
-async fn a_member_that_is_not_reached_where_it_is_known_to_listen_says_where_it_does() {
+async fn a_member_unreachable_at_its_listed_urls_announces_its_current_ones() {
     is_introduced([A, B]).await;
 }
 
@@ -195,7 +195,7 @@ async fn is_introduced(members: impl IntoIterator<Item = NodeId>) {
 }
 
 #[tokio::test]
-async fn a_member_that_was_removed_is_told_so() {
+async fn a_removed_member_learns_of_its_removal_in_the_handshake() {
     let bench = bench().await;
     let mut state = StateMachine::genesis(CLUSTER, &[]);
     for (index, (node_id, action)) in (1..).zip([
@@ -214,7 +214,7 @@ async fn a_member_that_was_removed_is_told_so() {
 }
 
 #[tokio::test]
-async fn who_wants_to_join_is_told_who_is_there() {
+async fn a_joining_member_gets_the_member_list() {
     let bench = bench().await;
     let list = introduction(&Dialer::plain(&bench.host), &bench.url).await.expect("an answer");
     assert_eq!(list.header.expect("a header").cluster_id, CLUSTER.0);
@@ -269,7 +269,7 @@ async fn frames_that_wait_for_the_node_count_whichever_connection_they_came_on()
 }
 
 #[tokio::test]
-async fn a_lost_link_is_told_and_dialled_again() {
+async fn a_lost_link_is_reported_and_dialled_again() {
     let host = Host::start();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = Url::parse(&format!("http://{}", listener.local_addr().expect("an address"))).expect("a URL");
@@ -288,7 +288,7 @@ async fn a_lost_link_is_told_and_dialled_again() {
 }
 
 #[tokio::test]
-async fn a_link_that_works_stays_when_a_member_is_to_listen_elsewhere_and_leads_there_next() {
+async fn a_working_link_survives_a_url_change_and_redials_the_new_url() {
     let host = Host::start();
     let (old, new) = (TcpListener::bind("127.0.0.1:0").await, TcpListener::bind("127.0.0.1:0").await);
     let (old, new) = (old.expect("a free port"), new.expect("a free port"));
@@ -310,7 +310,7 @@ async fn a_link_that_works_stays_when_a_member_is_to_listen_elsewhere_and_leads_
 }
 
 #[tokio::test]
-async fn what_a_connection_does_not_take_at_once_follows_in_order() {
+async fn frames_that_the_socket_does_not_accept_at_once_follow_in_order() {
     let bench = bench().await;
     let (near, outboxes) = (Arc::new(Inbox::default()), Outboxes::default());
     let link = dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), outboxes.to(B), Arc::clone(&near));
@@ -371,7 +371,7 @@ impl std::io::Write for Log {
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_dropped_with_a_word() {
+fn an_oversized_frame_is_dropped_and_logged() {
     let outboxes = Outboxes::default();
     let outbox = outboxes.to(A);
     outbox.open();

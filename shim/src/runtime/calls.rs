@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_of_clients_that_went_away_keep_their_places_until_the_node_knows() {
+    async fn cancelled_calls_keep_their_permits_until_the_node_has_seen_the_cancellation() {
         let fake = FakeNode::new(3);
         let request = || Request::Status(Default::default());
         for _ in 0..10 {
@@ -349,7 +349,7 @@ mod tests {
             let free = || (fake.calls.long_reads_free.available_permits(), fake.calls.calls_free.available_permits());
             assert_eq!(free(), (LONG_READS_MAX - 1, 0), "the read still has to run");
             finish.send(()).expect("it waits for this");
-            busy.await.expect("no panic").expect("told to finish");
+            busy.await.expect("no panic").expect("it was released");
             // The only blocking thread runs jobs in order, so the read has finished when this has.
             tokio::task::spawn_blocking(|| {}).await.expect("no panic");
             assert_eq!(free(), (LONG_READS_MAX, 1));
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_waits_keeps_no_room_for_its_request() {
+    async fn the_future_of_a_pending_call_does_not_store_its_request() {
         let fake = FakeNode::new(1);
         let call = fake.calls.call(Caller::Nobody, Request::Status(Default::default()));
         assert!(matches!(fake.take()[..], [Item::Call { .. }]), "the node has it already");
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answered_call_is_not_cancelled_and_frees_its_place() {
+    async fn an_answered_call_is_not_cancelled_and_releases_its_permit() {
         let fake = FakeNode::new(1);
         for _ in 0..3 {
             let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Status(Default::default())));

@@ -26,9 +26,9 @@ use crate::runtime::environment::{self, Environment, Limit};
 pub use crate::runtime::tasks::Task;
 
 /// The TCP keepalive idle time, and the interval between probes, as in etcd.
-const SILENCE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The listen backlog. The kernel reduces it to `net.core.somaxconn`, which is what Go asks for.
-const WAITING_MAX: u32 = 65_535;
+const LISTEN_BACKLOG: u32 = 65_535;
 /// How long data may stay unacknowledged by the other end before a connection counts as broken.
 const USER_TIMEOUT_MS: u32 = 5_000;
 /// How long one address of a name may take before the next is dialled as well (RFC 8305).
@@ -211,13 +211,13 @@ impl Host {
             return environment.listen(address).map(Listener::Simulated);
         }
         if address.ip().is_unspecified()
-            && let Ok(listener) = listen_everywhere(address.port())
+            && let Ok(listener) = listen_dual_stack(address.port())
         {
             return Ok(Listener::Network(listener));
         }
         let listener = TcpListener::bind(address).await?;
         // `bind` sets a backlog of 128, which clients overflow when they all reconnect at once.
-        rustix::net::listen(&listener, WAITING_MAX.cast_signed())?;
+        rustix::net::listen(&listener, LISTEN_BACKLOG.cast_signed())?;
         Ok(Listener::Network(listener))
     }
 
@@ -256,14 +256,14 @@ impl Host {
             Listener::Network(listener) => listener.accept().await?,
             Listener::Socket(listener) => return Ok((Stream::Right(Either::Left(listener.accept().await?.0)), None)),
             Listener::Simulated(listener) => {
-                let (socket, from) = poll_fn(|context| listener.poll_accept(context, SILENCE)).await;
+                let (socket, from) = poll_fn(|context| listener.poll_accept(context, KEEPALIVE_INTERVAL)).await;
                 return Ok((Stream::Right(Either::Right(socket)), Some(from)));
             }
         };
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
-        sockopt::set_tcp_keepidle(&stream, SILENCE)?;
-        sockopt::set_tcp_keepintvl(&stream, SILENCE)?;
+        sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         // On a dual-stack socket, an IPv4 client has an IPv4-mapped IPv6 address. Convert it back.
         Ok((Stream::Left(stream), Some(SocketAddr::new(from.ip().to_canonical(), from.port()))))
     }
@@ -329,10 +329,10 @@ async fn connect_tcp(address: SocketAddr, source: Option<IpAddr>) -> io::Result<
 }
 
 /// Listens on all IPv4 and IPv6 addresses. Fails if the host has no IPv6.
-fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
     sockopt::set_ipv6_v6only(&socket, false)?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
-    socket.listen(WAITING_MAX)
+    socket.listen(LISTEN_BACKLOG)
 }

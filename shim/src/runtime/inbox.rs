@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_taker_is_woken_by_the_first_item() {
+    fn a_blocked_consumer_is_woken_by_the_first_item() {
         let inbox = Arc::new(Inbox::default());
         let taker = Arc::clone(&inbox);
         let thread = std::thread::spawn(move || {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_an_answer_learns_that_the_inbox_is_closed() {
+    fn closing_the_inbox_closes_pending_reply_channels() {
         let inbox = Inbox::default();
         let permits = Arc::new(Semaphore::new(2));
         let call = || {

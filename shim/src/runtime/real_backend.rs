@@ -20,7 +20,7 @@ use crate::runtime::inbox::{Inbox, Item};
 const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Peer messages are batched over at most this many steps before a flush, so that no heartbeat waits for long.
-const STEPS_TOGETHER_MAX: u32 = 32;
+const STEPS_PER_FLUSH_MAX: u32 = 32;
 
 /// The [`IoBackend`] that connects the node's thread to real disks and sockets.
 pub struct RealBackend {
@@ -81,7 +81,7 @@ impl IoBackend for RealBackend {
     fn stepped(&mut self, _: &[Note], _: &NodeStatus, _: &StoreView) {
         if let Some(steps) = &mut self.unsent {
             *steps += 1;
-            if *steps == STEPS_TOGETHER_MAX {
+            if *steps == STEPS_PER_FLUSH_MAX {
                 self.flush();
             }
         }

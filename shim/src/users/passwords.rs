@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn floods_from_many_addresses_leave_places_for_others() {
+    async fn floods_from_many_addresses_leave_slots_for_others() {
         let passwords = Passwords { threads: 1, ..Passwords::new(Host::start(), 4) };
         let login = |host: u8, name| Box::pin(passwords.in_turn(Some(IpAddr::from([127, 0, 0, host])), name, || ()));
         let _busy = passwords.join(Queue::All).expect("a place").acquire_owned().await;

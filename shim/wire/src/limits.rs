@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allowance_comes_back_with_time() {
+    fn tokens_refill_over_time() {
         let mut limit = RateLimit::new(3, 10);
         let second = Duration::from_secs(1);
         let taken = |limit: &mut RateLimit, now| (0..20).take_while(|_| limit.take(now)).count();

@@ -68,7 +68,7 @@ impl Usage {
     }
 
     /// Returns whether the budget is exhausted and this connection holds more than its equal share.
-    pub(crate) fn is_too_much(&self) -> bool {
+    pub(crate) fn exceeds_share(&self) -> bool {
         let memory = &self.memory;
         memory.held_bytes() > memory.bytes_max
             && self.bytes > memory.bytes_max / memory.connections.load(Ordering::Relaxed).max(1)
@@ -87,15 +87,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_hoards_has_to_give_way_and_the_others_have_their_share() {
+    fn only_a_connection_above_its_share_is_limited() {
         let memory = Memory::new(1_000_000);
         let [mut hoarder, mut modest] = [(); 2].map(|()| Usage::new(&memory));
         hoarder.set(1_000_000);
-        assert!(!hoarder.is_too_much(), "nobody else wants it");
+        assert!(!hoarder.exceeds_share(), "nobody else wants it");
         modest.set(300_000);
-        assert_eq!((hoarder.is_too_much(), modest.is_too_much()), (true, false));
+        assert_eq!((hoarder.exceeds_share(), modest.exceeds_share()), (true, false));
         hoarder.set(600_000);
-        assert!(!hoarder.is_too_much());
+        assert!(!hoarder.exceeds_share());
         modest.set(100_000);
         modest.set(101_000);
         drop(hoarder);

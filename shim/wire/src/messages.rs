@@ -105,7 +105,7 @@ impl MessageSender {
 
     /// Accounts for `bytes` more received bytes, and returns how many bytes of flow-control window can be given back to
     /// the client now. If the queue is too long, returns 0 and wakes `writer` when it has drained.
-    pub(crate) fn room(&mut self, bytes: usize, writer: &Waker) -> usize {
+    pub(crate) fn release_window(&mut self, bytes: usize, writer: &Waker) -> usize {
         self.withheld += bytes;
         let mut state = self.shared.lock();
         if state.bytes > WAITING_BYTES_MAX {
@@ -176,28 +176,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_does_not_take_messages_gets_no_more_room() {
+    fn the_window_is_withheld_while_the_service_does_not_read() {
         let held = Arc::new(AtomicUsize::new(0));
         let (mut sender, mut messages) = channel(Arc::clone(&held));
         let message = Bytes::from(vec![0; 100_000]);
-        let mut room = 0;
+        let mut window = 0;
         for _ in 0..5 {
             sender.put(message.clone());
-            room += sender.room(message.len(), Waker::noop());
+            window += sender.release_window(message.len(), Waker::noop());
         }
-        assert_eq!(room, 200_000, "the third is more than may wait");
+        assert_eq!(window, 200_000, "the third is more than may wait");
         assert!(held.load(Ordering::Relaxed) > 500_000);
         for _ in 0..4 {
             assert!(messages.next().now_or_never().is_some());
         }
-        assert_eq!(sender.room(0, Waker::noop()), 300_000);
+        assert_eq!(sender.release_window(0, Waker::noop()), 300_000);
         drop(messages);
         sender.put(message);
         assert_eq!(held.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn the_end_is_told_behind_the_messages_and_once() {
+    fn the_end_is_reported_once_after_the_messages() {
         let held = Arc::new(AtomicUsize::new(0));
         let (sender, mut messages) = channel(Arc::clone(&held));
         assert!(messages.next().now_or_never().is_none());

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, Bytes};
 
 /// Shorter bodies are copied into the buffer, which is cheaper than a separate I/O slice.
-const WORTH_A_PIECE_BYTES: usize = 2 << 10;
+const COPY_BELOW_BYTES: usize = 2 << 10;
 /// An empty buffer shrinks to this capacity.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of I/O slices in one vectored write.
@@ -50,7 +50,7 @@ impl Outgoing {
 
     /// Queues `bytes`. Short ones are copied; long ones are kept by reference.
     pub fn body(&mut self, bytes: Bytes) {
-        if bytes.len() < WORTH_A_PIECE_BYTES {
+        if bytes.len() < COPY_BELOW_BYTES {
             self.buffer.extend_from_slice(&bytes);
         } else {
             self.body_bytes += bytes.len();
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_do_not_pile_up_behind_a_slow_client() {
+    fn written_bytes_do_not_accumulate_with_a_slow_client() {
         let mut outgoing = Outgoing::default();
         for _ in 0..1_000 {
             outgoing.buffer().extend([1; 1_000]);

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused() {
+    fn malformed_request_headers_are_rejected() {
         assert!(request(&HEAD).is_some());
         let wrong: [(&str, &str); 9] = [
             (":path", "/b"),

@@ -231,7 +231,7 @@ impl Client {
     /// Returns the next frame on stream 1.
     async fn response_frame(&mut self) -> (Head, Vec<u8>) {
         loop {
-            let (head, payload) = self.frame().await.expect("the connection lives");
+            let (head, payload) = self.frame().await.expect("the connection is open");
             if head.stream == 1 {
                 return (head, payload);
             }
@@ -254,11 +254,11 @@ impl Client {
         Some((head, payload))
     }
 
-    /// Reads a response, and returns its body and its header blocks as text.
+    /// Reads a response, and returns its body and its trailers as text.
     async fn answer(&mut self, stream: u32) -> (Vec<u8>, String) {
         let mut body = Vec::new();
         loop {
-            let (head, payload) = self.frame().await.expect("the connection lives");
+            let (head, payload) = self.frame().await.expect("the connection is open");
             assert_ne!(head.kind, kind::GOAWAY, "{}", String::from_utf8_lossy(&payload));
             match head.kind {
                 _ if head.stream != stream => {}
@@ -273,7 +273,7 @@ impl Client {
     }
 
     /// Waits for the server's GOAWAY, and returns its debug data.
-    async fn goodbye(mut self) -> String {
+    async fn goaway(mut self) -> String {
         let mut last = String::new();
         while let Some((head, payload)) = self.frame().await {
             if head.kind == kind::GOAWAY {
@@ -315,7 +315,7 @@ async fn a_call_is_answered_and_reported() {
 }
 
 #[tokio::test]
-async fn who_calls_is_known_and_what_is_not_there_is_named_at_once() {
+async fn the_peer_is_known_and_unknown_methods_fail_immediately() {
     let served = Served::new();
     let mut client = served.client().await;
     let stream = client.call("/echo/Whose", b"", &[]).await;
@@ -330,7 +330,7 @@ async fn who_calls_is_known_and_what_is_not_there_is_named_at_once() {
 }
 
 #[tokio::test]
-async fn a_message_that_cannot_be_ends_a_stream_behind_those_before_it() {
+async fn an_invalid_message_ends_a_stream_after_the_earlier_ones() {
     let served = Served::new();
     let mut client = served.client().await;
     let stream = client.begin("/echo/Many", &[]).await;
@@ -365,7 +365,7 @@ async fn messages_of_a_stream_come_back_one_by_one() {
 }
 
 #[tokio::test]
-async fn what_is_no_call_goes_to_the_same_place_on_every_version_of_http() {
+async fn plain_requests_reach_the_service_on_every_http_version() {
     let served = Served::new();
     let mut client = served.client().await;
     let head = [(":method", "POST"), (":scheme", "http"), (":path", "/plain?a=b"), (":authority", "a,b:1")];
@@ -413,7 +413,7 @@ async fn a_deadline_does_not_truncate_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_when_its_client_stops_waiting_or_does_not_want_it_any_more() {
+async fn a_call_ends_on_its_deadline_or_on_cancellation() {
     let served = Served::new();
     let mut client = served.client().await;
     let late = client.call("/echo/Never", b"", &[("grpc-timeout", "50m")]).await;
@@ -430,7 +430,7 @@ async fn a_call_ends_when_its_client_stops_waiting_or_does_not_want_it_any_more(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_stops_finishes_what_was_begun() {
+async fn a_stopping_server_finishes_calls_in_progress() {
     let served = Served::new();
     let mut client = served.client().await;
     let stream = client.call("/echo/Never", b"", &[("grpc-timeout", "5S")]).await;
@@ -451,7 +451,7 @@ async fn a_server_that_stops_finishes_what_was_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_say_what_it_has_begun_has_to_go() {
+async fn a_client_that_stalls_in_a_preface_or_frame_is_disconnected() {
     let served = Served::new();
     let mut good = served.client().await;
     // Nothing, half a preface, and half an HTTP/1 request.
@@ -471,13 +471,13 @@ async fn who_does_not_say_what_it_has_begun_has_to_go() {
         if words.is_empty() {
             client.write_headers(&[0, 0, 100, 77]).await;
         }
-        assert_eq!(client.goodbye().await, "timed out waiting for the rest of a frame");
+        assert_eq!(client.goaway().await, "timed out waiting for the rest of a frame");
     }
     good.is_served().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_always_amid_some_words_and_goes_on_is_served() {
+async fn a_client_that_is_always_mid_frame_but_progresses_is_served() {
     let served = Served::new();
     let mut client = served.client().await;
     let ping = framed(kind::PING, 0, 0, b"and then");
@@ -493,7 +493,7 @@ async fn who_is_always_amid_some_words_and_goes_on_is_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_is_asked_for_a_sign_of_life() {
+async fn an_idle_client_is_sent_a_keepalive_ping() {
     let served = Served::new();
     let mut client = served.client().await;
     client.is_served().await;
@@ -548,7 +548,7 @@ async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hol
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_has_to_go_when_others_need_the_memory() {
+async fn a_client_that_does_not_read_is_disconnected_when_memory_is_short() {
     let served = Served::new();
     let mut modest = served.client().await;
     // This client reads from the socket, but never sends a WINDOW_UPDATE.
@@ -564,21 +564,21 @@ async fn a_client_that_takes_nothing_has_to_go_when_others_need_the_memory() {
 }
 
 #[tokio::test]
-async fn who_asks_too_often_is_told_in_words_that_grpcs_libraries_know() {
+async fn excessive_pings_get_a_goaway_with_too_many_pings() {
     let served = Served::new();
     let mut client = served.client().await;
     client.is_served().await;
     client.write_headers(&framed(kind::PING, 0, 0, b"are you ").repeat(5)).await;
-    assert_eq!(client.goodbye().await, "too_many_pings");
+    assert_eq!(client.goaway().await, "too_many_pings");
 }
 
 /// The stream buffers writes until it is flushed, as TLS does when the socket is full.
 #[tokio::test]
-async fn what_a_stream_keeps_until_it_is_flushed_arrives() {
+async fn bytes_that_the_transport_buffers_are_flushed() {
     let server =
         Server::new(Echo::default(), MESSAGE_BYTES_MAX, ConnectionConfig::default(), Memory::new(MEMORY_BYTES_MAX));
     let (mut near, far) = tokio::io::duplex(1 << 16);
-    near.write_all(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await.expect("there is room");
+    near.write_all(&[&PREFACE[..], &framed(kind::SETTINGS, 0, 0, &[])].concat()).await.expect("it fits");
     let far = tokio::io::BufWriter::new(far);
     tokio::select! {
         served = server.serve(far, Peer::default(), std::future::pending()) => panic!("{served:?}"),

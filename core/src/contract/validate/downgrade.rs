@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_that_nothing_older_reads_the_data_and_there_is_never_anything_to_cancel() {
+    fn enabling_a_downgrade_is_rejected_and_there_is_none_to_cancel() {
         assert_eq!(asked(1, "3.6"), Err(Status::DowngradeNotPossible));
         assert_eq!(asked(1, "3.5"), Err(Status::InvalidDowngradeTarget));
         assert_eq!(asked(2, "anything"), Ok(()));

@@ -69,7 +69,7 @@ fn sort_options_must_exist() {
 }
 
 #[test]
-fn what_is_ignored_must_not_be_given() {
+fn ignore_value_and_ignore_lease_reject_a_value_or_lease() {
     let value = pb::PutRequest { ignore_value: true, value: bytes("v"), ..put("a") };
     assert_eq!(check(Request::Put(value)), Err(Status::ValueProvided));
     let lease = pb::PutRequest { ignore_lease: true, lease: 1, ..put("a") };

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::{HASHES_ARE_TOLD_SINCE, NodeConfig};
+use crate::config::{HASH_EXCHANGE_SINCE, NodeConfig};
 use crate::effect::{HaltReason, Note, Outputs};
 use crate::mark::Mark;
 use crate::node::clients::Clients;
@@ -167,7 +167,7 @@ fn members(view: &StoreView) -> impl Iterator<Item = NodeId> + '_ {
 
 /// Returns whether there are other members, and the cluster version supports hash requests.
 fn can_compare(view: &StoreView) -> bool {
-    members(view).nth(1).is_some() && view.version() >= HASHES_ARE_TOLD_SINCE
+    members(view).nth(1).is_some() && view.version() >= HASH_EXCHANGE_SINCE
 }
 
 impl Store {

@@ -6,7 +6,7 @@
 //! different digest at that index reports it. The leader then runs a corruption check, which raises the CORRUPT alarm.
 //! This costs almost nothing, because every member already has the digest after each entry.
 
-use crate::config::HASHES_ARE_TOLD_SINCE;
+use crate::config::HASH_EXCHANGE_SINCE;
 use crate::digest::Digest;
 use crate::effect::Outputs;
 use crate::node::context::NodeContext;
@@ -65,7 +65,7 @@ impl Store {
     /// `None`.
     pub(crate) fn send_state_digest(&self, ctx: &NodeContext, log: &Log, to: Option<NodeId>, out: &mut Outputs) {
         let view = self.state.as_view();
-        if !log.consensus.is_leader() || view.version() < HASHES_ARE_TOLD_SINCE {
+        if !log.consensus.is_leader() || view.version() < HASH_EXCHANGE_SINCE {
             return;
         }
         let Digest(state) = self.state.digest();

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn with_one_token_too_many_the_one_goes_that_was_not_used_for_longest() {
+    fn a_full_token_set_evicts_the_least_recently_used() {
         let hash = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
         let token = |number| Token { hash: hash(number), user: "app".into(), used: LogIndex(number) };
         let (mut tokens, most) = (Tokens::default(), TOKENS_MAX as u64);

@@ -18,14 +18,14 @@ impl Machine {
         let entry = pb::InternalRaftRequest { alarm: Some(request), ..Default::default() };
         let Ok(Response::Alarm(response)) = self.request(entry) else { panic!("alarms are always answered") };
         assert_eq!(response.header.unwrap().revision, self.machine.view().revision());
-        told(response.alarms)
+        pairs(response.alarms)
     }
 
     fn alarms(&self, kind: pb::AlarmType) -> Vec<(u64, pb::AlarmType)> {
         let Ok(Response::Alarm(response)) = self.read(&ReadRequest::Alarm(alarm(AlarmAction::Get, 9, kind))) else {
             panic!("alarms can always be listed");
         };
-        told(response.alarms)
+        pairs(response.alarms)
     }
 
     fn quota_reached(&mut self, quota_bytes: i64, cost_bytes: i64) {
@@ -47,12 +47,12 @@ impl Machine {
     }
 }
 
-fn told(alarms: Vec<pb::AlarmMember>) -> Vec<(u64, pb::AlarmType)> {
+fn pairs(alarms: Vec<pb::AlarmMember>) -> Vec<(u64, pb::AlarmType)> {
     alarms.into_iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
 }
 
 #[test]
-fn alarms_are_put_on_listed_and_put_off() {
+fn alarms_are_activated_listed_and_deactivated() {
     use pb::AlarmType::{Corrupt, None, Nospace};
     let mut machine = Machine::new();
     assert_eq!(machine.alarm(AlarmAction::Activate, 1, None), [], "there is no alarm of no kind");
@@ -68,7 +68,7 @@ fn alarms_are_put_on_listed_and_put_off() {
 }
 
 #[test]
-fn without_space_only_what_adds_nothing_passes() {
+fn under_nospace_only_requests_that_add_no_data_succeed() {
     let mut machine = Machine::new();
     machine.put("k", "v");
     machine.grant(5, 60).unwrap();

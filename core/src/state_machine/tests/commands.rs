@@ -71,7 +71,7 @@ fn a_put_read_from_its_entry_is_applied_as_it_is_as_a_request() {
 }
 
 #[test]
-fn what_cannot_be_decoded_is_an_error_and_never_a_panic() {
+fn undecodable_entries_are_errors_and_never_panic() {
     let nonsense = Bytes::from_static(b"\xff\xff\xff nonsense");
     for kind in [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2] {
         assert!(Command::decode(kind, &nonsense).is_err(), "{kind:?}");
@@ -121,7 +121,7 @@ fn bootstrap_entries_have_etcds_encoding() {
 }
 
 #[test]
-fn what_adds_no_data_is_told_from_what_puts_anywhere() {
+fn a_command_adds_data_if_any_branch_has_a_put() {
     use pb::request_op::Request;
     let op = |request| pb::RequestOp { request: Some(request) };
     let deleting = || op(Request::RequestDeleteRange(delete("a", "")));

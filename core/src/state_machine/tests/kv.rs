@@ -84,7 +84,7 @@ fn deleting_nothing_makes_no_revision() {
 }
 
 #[test]
-fn a_key_created_anew_starts_at_version_one() {
+fn a_recreated_key_starts_at_version_one() {
     let mut machine = three();
     machine.delete("a", "");
     machine.put("a", "5");

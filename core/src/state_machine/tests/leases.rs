@@ -57,7 +57,7 @@ fn revoking_a_lease_without_keys_makes_no_revision() {
 }
 
 #[test]
-fn a_key_hangs_on_the_lease_of_its_last_put_only() {
+fn a_key_is_attached_only_to_the_lease_of_its_last_put() {
     let mut machine = Machine::new();
     machine.grant(5, 60).unwrap();
     machine.grant(6, 60).unwrap();
@@ -122,18 +122,18 @@ impl Machine {
 }
 
 #[test]
-fn a_checkpoint_changes_what_remains_of_leases_that_there_are_and_no_revision() {
+fn a_checkpoint_sets_the_remaining_ttl_of_existing_leases_and_makes_no_revision() {
     let mut machine = Machine::new();
     machine.grant(5, 60).unwrap();
     machine.grant(6, 60).unwrap();
     let (fresh, seen) = (machine.machine.view(), machine.machine.applied());
     let changes = machine.checkpoint(seen, &[(5, 17), (7, 3), (6, 60), (6, -1)]);
-    let told = |id, remaining_s| LeaseChange::Checkpointed { id: LeaseId(id), remaining_s };
-    assert_eq!(changes, [told(5, 17), told(6, 0), told(6, 0)], "there is no 7, and 6 has its full time at most");
+    let change = |id, remaining_s| LeaseChange::Checkpointed { id: LeaseId(id), remaining_s };
+    assert_eq!(changes, [change(5, 17), change(6, 0), change(6, 0)], "there is no 7, and 6 has its full time at most");
     assert_eq!((machine.remaining_s(5), machine.remaining_s(6)), (17, 0));
     assert_eq!(machine.machine.view().revision(), 1);
     let checkpointed = machine.machine.digest();
-    assert_eq!(machine.checkpoint(seen, &[(5, 0)]), [told(5, 0)]);
+    assert_eq!(machine.checkpoint(seen, &[(5, 0)]), [change(5, 0)]);
     assert_eq!(machine.remaining_s(5), 0);
     assert_ne!(machine.machine.digest(), checkpointed);
     assert_eq!(machine.machine.view().store.leases.digest(), fresh.store.leases.digest());
@@ -165,5 +165,5 @@ fn leases_are_checkpointed_whatever_alarms_are_on() {
     assert_eq!(machine.remaining_s(5), 9);
     let lease_checkpoint = Some(pb::LeaseCheckpointRequest::default());
     let entry = pb::InternalRaftRequest { lease_checkpoint, ..Default::default() };
-    assert!(Command::from(entry).adds_no_data(), "nor whether there is room");
+    assert!(Command::from(entry).adds_no_data(), "nor whether there is disk space");
 }

@@ -10,7 +10,7 @@ fn a_watcher_gets_the_events_of_its_key_from_now_on() {
     bench.put("b", "2");
     bench.put("a", "3");
     bench.delete("a");
-    assert_eq!(bench.told(), ["0@2 created", "0@4 4:a=3", "0@5 5:-a"]);
+    assert_eq!(bench.sent(), ["0@2 created", "0@4 4:a=3", "0@5 5:-a"]);
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn a_past_start_is_replayed_and_includes_its_revision() {
     }
     bench.create(watch_from("a", 3));
     bench.put("a", "4");
-    assert_eq!(bench.told(), ["0@4 created", "0@4 3:a=2 4:a=3", "0@5 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@4 created", "0@4 3:a=2 4:a=3", "0@5 5:a=4"]);
 }
 
 #[test]
@@ -44,11 +44,11 @@ fn a_future_start_is_silent_until_it_is_reached() {
     bench.ask_for_progress();
     bench.pass(Duration::from_secs(3));
     bench.put("a", "2");
-    assert_eq!(bench.told(), ["0@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created"]);
     bench.put("a", "3");
-    assert_eq!(bench.told(), ["0@4 4:a=3"]);
+    assert_eq!(bench.sent(), ["0@4 4:a=3"]);
     bench.ask_for_progress();
-    assert_eq!(bench.told(), ["-1@4"]);
+    assert_eq!(bench.sent(), ["-1@4"]);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_revision_is_never_split() {
     bench.open(STREAM, PLENTY);
     bench.create(WatchCreateRequest { range_end: bytes_of("\0"), ..watch_from("", 1) });
     bench.settle();
-    assert_eq!(bench.told(), ["0@3 created", "0@2 2:a=1 2:b=1 2:c=1", "0@3 3:b=2 3:d=2"]);
+    assert_eq!(bench.sent(), ["0@3 created", "0@2 2:a=1 2:b=1 2:c=1", "0@3 3:b=2 3:d=2"]);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn ids_count_up_from_zero_and_skip_those_in_use() {
     }
     bench.cancel(0);
     bench.create(watch("a"));
-    assert_eq!(bench.told(), ["1@1 created", "0@1 created", "2@1 created", "0@1 canceled", "3@1 created"]);
+    assert_eq!(bench.sent(), ["1@1 created", "0@1 created", "2@1 created", "0@1 canceled", "3@1 created"]);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_create_that_fails_says_why_and_leaves_the_stream_up() {
     bench.create(watch_from("a", -1));
     bench.put("a", "1");
     assert_eq!(
-        bench.told(),
+        bench.sent(),
         [
             "5@1 created",
             "-1@1 created canceled 'mvcc: duplicate watch ID provided on the WatchStream'",
@@ -104,13 +104,13 @@ fn a_compacted_start_is_created_and_then_canceled_with_the_compacted_revision() 
     bench.create(watch_from("a", 3));
     bench.create(watch_from("a", 4));
     assert_eq!(
-        bench.told(),
+        bench.sent(),
         ["0@5 created", "0@0 canceled compacted=4", "1@5 created", "1@5 4:a=3 5:a=4"],
         "the compacted revision itself can be watched"
     );
     bench.cancel(0);
     bench.cancel(0);
-    assert_eq!(bench.told(), ["0@5 canceled"], "its client may wait for that, and once is enough");
+    assert_eq!(bench.sent(), ["0@5 canceled"], "its client may wait for that, and once is enough");
 }
 
 #[test]
@@ -122,10 +122,10 @@ fn the_id_of_a_watcher_that_a_compaction_ended_can_be_used_again() {
     bench.compact(4);
     bench.create(WatchCreateRequest { watch_id: 7, ..watch_from("a", 3) });
     bench.create(WatchCreateRequest { watch_id: 7, ..watch_from("a", 5) });
-    assert_eq!(bench.told(), ["7@5 created", "7@0 canceled compacted=4", "7@5 created", "7@5 5:a=4"]);
+    assert_eq!(bench.sent(), ["7@5 created", "7@0 canceled compacted=4", "7@5 created", "7@5 5:a=4"]);
     bench.cancel(7);
     bench.cancel(7);
-    assert_eq!(bench.told(), ["7@5 canceled"], "the new one alone is there to be canceled");
+    assert_eq!(bench.sent(), ["7@5 canceled"], "the new one alone is there to be canceled");
 }
 
 /// `scenarios/bugs/compact-eats-tombstone`.
@@ -140,7 +140,7 @@ fn a_deletion_at_the_compacted_revision_can_be_watched() {
         bench.put("b", "");
     }
     bench.create(watch_from("a", 4));
-    assert_eq!(bench.told(), ["0@104 created", "0@104 4:-a"]);
+    assert_eq!(bench.sent(), ["0@104 created", "0@104 4:-a"]);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn canceling_is_confirmed_and_an_unknown_id_is_not_answered() {
     bench.cancel(0);
     bench.cancel(0);
     bench.put("a", "1");
-    assert_eq!(bench.told(), ["0@1 created", "0@1 canceled"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@1 canceled"]);
 }
 
 #[test]
@@ -162,10 +162,10 @@ fn previous_values_come_to_those_who_ask_and_only_where_there_is_one() {
     bench.put("a", "2");
     bench.delete("a");
     bench.put("a", "3");
-    assert_eq!(bench.told(), ["0@1 created", "0@2 2:a=1", "0@3 3:a=2(was 1)", "0@4 4:-a(was 2)", "0@5 5:a=3"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@2 2:a=1", "0@3 3:a=2(was 1)", "0@4 4:-a(was 2)", "0@5 5:a=3"]);
     bench.compact(4);
     bench.create(WatchCreateRequest { prev_kv: true, ..watch_from("a", 4) });
-    assert_eq!(bench.told(), ["1@5 created", "1@5 4:-a 5:a=3"], "what is compacted away is absent");
+    assert_eq!(bench.sent(), ["1@5 created", "1@5 4:-a 5:a=3"], "what is compacted away is absent");
 }
 
 #[test]
@@ -179,8 +179,8 @@ fn filters_take_out_puts_or_deletions_and_what_is_left_empty_is_not_sent() {
     });
     bench.put("a", "1");
     bench.delete("a");
-    let told = bench.told();
-    assert_eq!(told[3..], ["1@2 2:a=1", "0@3 3:-a"]);
+    let sent = bench.sent();
+    assert_eq!(sent[3..], ["1@2 2:a=1", "0@3 3:-a"]);
 }
 
 #[test]
@@ -192,9 +192,9 @@ fn ranges_mean_what_they_mean_elsewhere() {
     for key in ["a", "b", "c", "d"] {
         bench.put(key, "");
     }
-    let told = bench.told();
+    let sent = bench.sent();
     assert_eq!(
-        told[3..],
+        sent[3..],
         ["2@2 2:a=", "0@3 3:b=", "2@3 3:b=", "0@4 4:c=", "1@4 4:c=", "2@4 4:c=", "1@5 5:d=", "2@5 5:d="]
     );
 }
@@ -205,14 +205,14 @@ fn nothing_is_sent_without_credit_and_one_batch_may_overdraw() {
     bench.open(STREAM, 0);
     bench.create(watch("a"));
     bench.put("a", "1");
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.sent(), [""; 0]);
     bench.credit(STREAM, 1);
-    assert_eq!(bench.told(), ["0@1 created"], "as of when it was asked for");
+    assert_eq!(bench.sent(), ["0@1 created"], "as of when it was asked for");
     bench.put("a", "2");
     bench.credit(STREAM, 1);
-    assert_eq!(bench.told(), [""; 0], "the credit is still overdrawn");
+    assert_eq!(bench.sent(), [""; 0], "the credit is still overdrawn");
     bench.credit(STREAM, 100);
-    assert_eq!(bench.told(), ["0@3 2:a=1 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@3 2:a=1 3:a=2"]);
 }
 
 /// `scenarios/bugs/slow-watcher-skips-compacted`.
@@ -221,16 +221,16 @@ fn a_slow_watcher_whose_position_is_compacted_is_canceled_and_not_moved_on() {
     let mut bench = Bench::new();
     bench.open(STREAM, 1);
     bench.create(watch("a"));
-    assert_eq!(bench.told(), ["0@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created"]);
     for value in ["1", "2", "3"] {
         bench.put("a", value);
     }
     bench.compact(3);
     bench.put("a", "4");
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.sent(), [""; 0]);
     bench.credit(STREAM, PLENTY);
     bench.put("a", "5");
-    assert_eq!(bench.told(), ["0@0 canceled compacted=3"]);
+    assert_eq!(bench.sent(), ["0@0 canceled compacted=3"]);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_synced_watcher_is_not_hurt_by_a_compaction() {
     }
     bench.compact(4);
     bench.put("a", "1");
-    assert_eq!(bench.told(), ["0@1 created", "0@5 5:a=1"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@5 5:a=1"]);
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn a_slow_watcher_is_not_hurt_by_a_compaction_before_its_next_event() {
     bench.put("a", "3");
     bench.compact(4);
     bench.credit(STREAM, PLENTY);
-    assert_eq!(bench.told(), ["0@1 created", "0@4 4:a=3"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@4 4:a=3"]);
 }
 
 /// The hub handles an installed snapshot like any other new state (`scenarios/bugs/watch-time-travel`,
@@ -265,14 +265,14 @@ fn after_a_snapshot_a_watcher_gets_what_it_contains_and_nothing_twice() {
     let mut bench = Bench::with_stream();
     bench.create(watch("a"));
     bench.put("a", "1");
-    assert_eq!(bench.told(), ["0@1 created", "0@2 2:a=1"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@2 2:a=1"]);
     bench.put_silently("a", "2");
     bench.put_silently("b", "3");
     bench.put_silently("a", "4");
     bench.applied();
-    assert_eq!(bench.told(), ["0@5 3:a=2 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@5 3:a=2 5:a=4"]);
     bench.put("a", "5");
-    assert_eq!(bench.told(), ["0@6 6:a=5"]);
+    assert_eq!(bench.sent(), ["0@6 6:a=5"]);
 }
 
 /// `scenarios/bugs/slow-watcher-skips-compacted` and `watchers-deaf-after-snapshot`.
@@ -286,31 +286,31 @@ fn after_a_snapshot_that_compacted_what_was_not_seen_watchers_are_canceled() {
     }
     bench.compact_silently(4);
     bench.applied();
-    assert_eq!(bench.told(), ["0@1 created", "1@1 created", "0@0 canceled compacted=4", "1@5 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@1 created", "1@1 created", "0@0 canceled compacted=4", "1@5 5:a=4"]);
 }
 
 /// `scenarios/bugs/watch-register-gap`.
 #[test]
-fn a_watcher_created_between_apply_and_telling_misses_nothing() {
+fn a_watcher_created_between_apply_and_notification_misses_nothing() {
     let mut bench = Bench::with_stream();
     bench.put_silently("a", "1");
     bench.create(watch("a"));
     bench.put_silently("a", "2");
     bench.create(watch_from("a", 2));
     bench.applied();
-    assert_eq!(bench.told(), ["0@2 created", "1@3 created", "0@3 3:a=2", "1@3 2:a=1 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@2 created", "1@3 created", "0@3 3:a=2", "1@3 2:a=1 3:a=2"]);
 }
 
 #[test]
-fn progress_of_the_stream_is_told_when_all_its_watchers_are_synced() {
+fn stream_progress_is_sent_when_all_its_watchers_are_synced() {
     let mut bench = Bench::with_stream();
     bench.ask_for_progress();
-    assert_eq!(bench.told(), [""; 0], "there is nobody to tell it about");
+    assert_eq!(bench.sent(), [""; 0], "there is nobody to tell it about");
     bench.create(watch("a"));
     bench.create(watch("b"));
     bench.put("c", "");
     bench.ask_for_progress();
-    assert_eq!(bench.told(), ["0@1 created", "1@1 created", "-1@2"]);
+    assert_eq!(bench.sent(), ["0@1 created", "1@1 created", "-1@2"]);
 }
 
 /// `scenarios/bugs/progress-overtakes-events`.
@@ -324,29 +324,29 @@ fn progress_does_not_overtake_events() {
         bench.ask_for_progress();
     }
     bench.put("a", "2");
-    assert_eq!(bench.told(), ["0@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created"]);
     bench.credit(STREAM, PLENTY);
-    assert_eq!(bench.told(), ["0@3 2:a=1 3:a=2", "-1@3"]);
+    assert_eq!(bench.sent(), ["0@3 2:a=1 3:a=2", "-1@3"]);
 }
 
 #[test]
-fn a_watcher_that_asked_for_it_is_told_progress_when_it_had_no_events() {
+fn an_idle_watcher_with_progress_notify_gets_progress_notifications() {
     let interval = Duration::from_secs(10);
     let mut bench = Bench::with(WatchHub::new(1 << 20, interval));
     bench.open(STREAM, PLENTY);
     bench.create(WatchCreateRequest { progress_notify: true, ..watch("a") });
     bench.create(watch("a"));
-    assert_eq!(bench.told(), ["0@1 created", "1@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created", "1@1 created"]);
     let first = bench.hub.next_wakeup().expect("a tick is planned");
     assert!(first >= bench.now + interval && first <= bench.now + interval + interval / 10);
     bench.put("b", "");
     bench.pass(interval * 11 / 10);
-    assert_eq!(bench.told(), ["0@2"]);
+    assert_eq!(bench.sent(), ["0@2"]);
     bench.put("a", "");
     bench.pass(interval * 11 / 10);
-    assert_eq!(bench.told(), ["0@3 3:a=", "1@3 3:a="], "events were just sent");
+    assert_eq!(bench.sent(), ["0@3 3:a=", "1@3 3:a="], "events were just sent");
     bench.pass(interval * 11 / 10);
-    assert_eq!(bench.told(), ["0@3"]);
+    assert_eq!(bench.sent(), ["0@3"]);
     bench.cancel(0);
     assert_eq!(bench.hub.next_wakeup(), None);
 }
@@ -360,13 +360,13 @@ fn progress_is_owed_once_however_long_the_client_does_not_read() {
         bench.put("b", "");
         bench.pass(Duration::from_secs(2));
     }
-    assert_eq!(bench.told(), ["0@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created"]);
     bench.credit(STREAM, PLENTY);
-    assert_eq!(bench.told(), ["0@11"]);
+    assert_eq!(bench.sent(), ["0@11"]);
 }
 
 #[test]
-fn a_long_message_is_cut_in_pieces_for_those_who_allow_it() {
+fn a_long_response_is_fragmented_for_watchers_that_allow_it() {
     let mut bench = Bench::with(WatchHub::new(1 << 20, Duration::from_secs(600)).with_fragment_bytes(120));
     bench.open(STREAM, PLENTY);
     bench.create(WatchCreateRequest { fragment: true, ..watch_span("", "\0") });
@@ -383,7 +383,7 @@ fn a_long_message_is_cut_in_pieces_for_those_who_allow_it() {
         format!("0@3 2:c={long} 3:d="),
         format!("1@3 2:a={long} 2:b={long} 2:c={long} 3:d="),
     ];
-    assert_eq!(bench.told(), expected);
+    assert_eq!(bench.sent(), expected);
 }
 
 #[test]

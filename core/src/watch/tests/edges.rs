@@ -6,18 +6,18 @@ use super::*;
 
 /// A snapshot that is compacted exactly at the cursor's next revision loses no event.
 #[test]
-fn a_compaction_up_to_the_next_revision_takes_nothing_from_anybody() {
+fn a_compaction_at_the_next_revision_cancels_no_watcher() {
     let mut bench = Bench::with_stream();
     bench.create(watch("a"));
     bench.put_silently("a", "1");
     bench.put_silently("a", "2");
     bench.compact_silently(2);
     bench.applied();
-    assert_eq!(bench.told(), ["0@1 created", "0@3 2:a=1 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@3 2:a=1 3:a=2"]);
 }
 
 #[test]
-fn who_waits_for_the_compacted_revision_itself_gets_it_after_a_snapshot() {
+fn a_watcher_at_the_compacted_revision_gets_it_after_a_snapshot() {
     let mut bench = Bench::with_stream();
     bench.create(watch_from("a", 4));
     for value in ["1", "2", "3", "4"] {
@@ -25,7 +25,7 @@ fn who_waits_for_the_compacted_revision_itself_gets_it_after_a_snapshot() {
     }
     bench.compact_silently(4);
     bench.applied();
-    assert_eq!(bench.told(), ["0@1 created", "0@5 4:a=3 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@5 4:a=3 5:a=4"]);
 }
 
 /// Contract, section 1.2: only watchers without events get a progress notification.
@@ -36,15 +36,15 @@ fn events_make_the_progress_that_is_owed_superfluous() {
     bench.create(WatchCreateRequest { progress_notify: true, ..watch("a") });
     bench.pass(Duration::from_secs(2));
     bench.put("a", "");
-    assert_eq!(bench.told(), ["0@1 created"]);
+    assert_eq!(bench.sent(), ["0@1 created"]);
     bench.credit(STREAM, PLENTY);
-    assert_eq!(bench.told(), ["0@2 2:a="]);
+    assert_eq!(bench.sent(), ["0@2 2:a="]);
 }
 
 /// The proposer rejects this. If it were in the log, the value from before the deletion must not become the previous
 /// value.
 #[test]
-fn a_key_created_anew_in_the_revision_of_its_deletion_has_no_previous_value() {
+fn a_key_recreated_in_the_revision_of_its_deletion_has_no_previous_value() {
     let mut bench = Bench::with_stream();
     bench.put("a", "1");
     bench.create(WatchCreateRequest { prev_kv: true, ..watch("a") });
@@ -55,7 +55,7 @@ fn a_key_created_anew_in_the_revision_of_its_deletion_has_no_previous_value() {
     let txn = pb::TxnRequest { success, ..Default::default() };
     bench.apply(pb::InternalRaftRequest { txn: Some(txn), ..Default::default() });
     bench.applied();
-    assert_eq!(bench.told(), ["0@2 created", "0@3 3:-a(was 1) 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@2 created", "0@3 3:-a(was 1) 3:a=2"]);
 }
 
 /// Returns the responses that a watcher with `fragment` gets for three events in one revision.

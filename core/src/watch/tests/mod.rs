@@ -151,7 +151,7 @@ impl Bench {
     }
 
     /// Takes what was pushed to the only stream, as short lines.
-    fn told(&mut self) -> Vec<String> {
+    fn sent(&mut self) -> Vec<String> {
         self.responses().iter().map(line).collect()
     }
 }

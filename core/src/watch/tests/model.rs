@@ -17,7 +17,7 @@ enum Op {
     /// A compaction this many revisions before the current one.
     Compact(i64),
     /// Notify the hub of what was applied. After several entries, this acts like a snapshot.
-    Tell,
+    Notify,
     Open(u64),
     Close(u64),
     Credit(u64, u64),
@@ -56,7 +56,7 @@ fn op() -> impl Strategy<Value = Op> {
             .prop_map(|(keys, length)| Op::Put(keys.into_iter().collect(), length)),
         3 => (0..6u8).prop_map(Op::Delete),
         1 => (0..8i64).prop_map(Op::Compact),
-        8 => Just(Op::Tell),
+        8 => Just(Op::Notify),
         2 => (0..STREAMS).prop_map(Op::Open),
         1 => (0..STREAMS).prop_map(Op::Close),
         8 => (0..STREAMS, credit).prop_map(|(stream, bytes)| Op::Credit(stream, bytes)),
@@ -125,7 +125,7 @@ struct World {
     clients: BTreeMap<u64, (StreamId, Client)>,
     opened: u64,
     /// The revision up to which the hub has seen the events.
-    told: Revision,
+    notified: Revision,
     /// The newest compaction that removed events before the hub had seen them.
     jumped: Revision,
 }
@@ -135,7 +135,14 @@ impl World {
         let hub = WatchHub::new(batch_bytes, Duration::from_secs(1))
             .with_fragment_bytes(fragment_bytes)
             .with_slice_events(slice_events);
-        World { bench: Bench::with(hub), history: Vec::new(), clients: BTreeMap::new(), opened: 0, told: 1, jumped: 0 }
+        World {
+            bench: Bench::with(hub),
+            history: Vec::new(),
+            clients: BTreeMap::new(),
+            opened: 0,
+            notified: 1,
+            jumped: 0,
+        }
     }
 
     fn revision(&self) -> Revision {
@@ -167,7 +174,7 @@ impl World {
                 self.record();
             }
             Op::Compact(back) => self.compact(self.revision() - back),
-            Op::Tell => self.bench.applied(),
+            Op::Notify => self.bench.applied(),
             Op::Open(slot) => self.open(slot),
             Op::Close(slot) => {
                 if let Some((stream, _)) = self.clients.remove(&slot) {
@@ -202,7 +209,7 @@ impl World {
     fn compact(&mut self, revision: Revision) {
         if revision > self.bench.machine.view().compacted() {
             self.bench.compact_silently(revision);
-            if self.told + 1 < revision {
+            if self.notified + 1 < revision {
                 self.jumped = revision;
             }
             let is_between_slices = self.bench.hub.has_work();
@@ -262,7 +269,7 @@ impl World {
                 self.response(slot, response);
             }
         }
-        self.told = self.bench.hub.cursor.max(1);
+        self.notified = self.bench.hub.cursor.max(1);
     }
 
     fn spend(&mut self, slot: u64, batch: &[WatchResponse]) {
@@ -327,7 +334,7 @@ impl World {
         for slot in 0..STREAMS {
             self.run(Op::Credit(slot, PLENTY));
         }
-        self.run(Op::Tell);
+        self.run(Op::Notify);
         for slot in 0..STREAMS {
             self.run(Op::Progress(slot));
         }

@@ -79,7 +79,7 @@ fn ten_thousand_watchers_of_their_own_keys_cost_only_those_whose_keys_change() {
     }
     bench.out.clear();
     bench.put("key-04711", "1");
-    assert_eq!(bench.told(), ["4711@2 2:key-04711=1"]);
+    assert_eq!(bench.sent(), ["4711@2 2:key-04711=1"]);
     for round in 0..2_000 {
         bench.put(&format!("key-{:05}", round * 3), "2");
         let [response] = &bench.responses()[..] else { panic!("one watcher has one event") };
@@ -116,8 +116,8 @@ fn with_a_put_half_announced() -> Bench {
     bench.out.clear();
     bench.put("a", "1");
     let (_, lagging) = bench.hub.watchers();
-    let told = bench.responses().len();
-    assert!(told > 0 && told + lagging <= 5_000, "more than a slice: {told} are told, {lagging} will be");
+    let sent = bench.responses().len();
+    assert!(sent > 0 && sent + lagging <= 5_000, "more than a slice: {sent} are notified, {lagging} will be");
     assert!(bench.hub.has_work());
     bench
 }
@@ -126,13 +126,13 @@ fn with_a_put_half_announced() -> Bench {
 fn an_event_of_ten_thousand_watchers_is_announced_in_slices() {
     let mut bench = with_a_put_half_announced();
     bench.ask_for_progress();
-    let mut rest: Vec<_> = bench.told();
+    let mut rest: Vec<_> = bench.sent();
     bench.settle();
-    rest.extend(bench.told());
-    assert_eq!(rest.pop(), Some("-1@2".to_owned()), "progress is told behind all events");
+    rest.extend(bench.sent());
+    assert_eq!(rest.pop(), Some("-1@2".to_owned()), "progress is sent after all events");
     assert!(rest.iter().all(|line| line.ends_with("@2 2:a=1")), "{rest:?}");
     let ids: std::collections::BTreeSet<_> = rest.iter().collect();
-    assert_eq!(ids.len(), rest.len(), "nobody is told twice");
+    assert_eq!(ids.len(), rest.len(), "no watcher is notified twice");
     assert!(ids.contains(&"9999@2 2:a=1".to_owned()));
 }
 
@@ -147,36 +147,36 @@ fn a_revision_of_many_events_is_announced_event_by_event() {
     bench.out.clear();
     let keys: Vec<String> = (0..1_000).map(|number| format!("a{number:04}")).collect();
     bench.put_together_silently(&keys.iter().map(String::as_str).collect::<Vec<_>>(), "v");
-    let mut told = Vec::new();
+    let mut sent = Vec::new();
     loop {
         let goes_on = bench.hub.pump(&bench.machine.view(), &Bench::header(), bench.now, &mut bench.out);
         assert!(bench.hub.announced.len() <= 1_000, "{} are listed", bench.hub.announced.len());
-        told.extend(bench.responses());
+        sent.extend(bench.responses());
         if !goes_on {
             break;
         }
     }
-    assert_eq!(told.len(), 1_000);
-    assert!(told.iter().all(|response| response.events.len() == 1_000), "a revision is not split");
+    assert_eq!(sent.len(), 1_000);
+    assert!(sent.iter().all(|response| response.events.len() == 1_000), "a revision is not split");
 }
 
 #[test]
-fn who_leaves_or_comes_while_an_event_is_announced_is_not_told() {
+fn a_watcher_canceled_or_created_while_an_event_is_announced_does_not_get_it() {
     let mut bench = with_a_put_half_announced();
     bench.cancel(9_999);
     bench.create(WatchCreateRequest { watch_id: 9_999, ..watch("a") });
     bench.cancel(9_998);
     bench.create(WatchCreateRequest { watch_id: 9_998, ..watch_from("a", 2) });
     bench.settle();
-    let told = bench.told();
-    let of = |id: &str| told.iter().filter(|line| line.starts_with(id)).map(String::as_str).collect::<Vec<_>>();
+    let sent = bench.sent();
+    let of = |id: &str| sent.iter().filter(|line| line.starts_with(id)).map(String::as_str).collect::<Vec<_>>();
     assert_eq!(of("9999@"), ["9999@2 canceled", "9999@2 created"]);
     assert_eq!(of("9998@"), ["9998@2 canceled", "9998@2 created", "9998@2 2:a=1"]);
     assert_eq!(of("9997@"), ["9997@2 2:a=1"]);
 }
 
 #[test]
-fn progress_is_not_told_before_the_cursor_has_seen_all_that_was_applied() {
+fn progress_is_not_sent_before_the_cursor_reaches_the_applied_revision() {
     let mut bench = Bench::with_stream();
     bench.create(watch("b"));
     for _ in 0..10_000 {
@@ -185,10 +185,10 @@ fn progress_is_not_told_before_the_cursor_has_seen_all_that_was_applied() {
     bench.put_silently("b", "1");
     bench.out.clear();
     bench.ask_for_progress();
-    assert_eq!(bench.told(), [""; 0], "the event of its key is not found yet");
+    assert_eq!(bench.sent(), [""; 0], "the event of its key is not found yet");
     assert!(bench.hub.has_work());
     bench.settle();
-    assert_eq!(bench.told(), ["0@10002 10002:b=1", "-1@10002"]);
+    assert_eq!(bench.sent(), ["0@10002 10002:b=1", "-1@10002"]);
 }
 
 /// Returns a hub with slices of 100 events, and one stream.
@@ -268,7 +268,7 @@ fn a_compaction_of_a_partly_read_revision_cancels_its_watchers() {
     bench.put_silently("other", "");
     bench.compact(4);
     bench.settle();
-    assert_eq!(bench.told(), ["0@0 canceled compacted=4", "1@0 canceled compacted=4"]);
+    assert_eq!(bench.sent(), ["0@0 canceled compacted=4", "1@0 canceled compacted=4"]);
 }
 
 #[test]
@@ -276,5 +276,5 @@ fn a_canceled_watcher_gets_no_part_of_a_large_revision() {
     let mut bench = with_a_large_deletion();
     bench.cancel(0);
     bench.settle();
-    assert_eq!(bench.told(), ["0@3 canceled", "1@3 3:-a1999"]);
+    assert_eq!(bench.sent(), ["0@3 canceled", "1@3 3:-a1999"]);
 }

@@ -48,7 +48,7 @@ fn joins(others: &[&str], own_url: &str) -> Config {
 }
 
 #[tokio::test]
-async fn one_who_lags_does_not_keep_a_member_from_joining() {
+async fn a_lagging_peer_does_not_keep_a_member_from_joining() {
     let (host, _) = Zone::host(&[]);
     // The first peer still lists the former member that had this URL.
     let (lags, _lags) = knows(&host, &[(1, "other1", "http://a:1"), (7, "gone", OWN_URL)]).await;

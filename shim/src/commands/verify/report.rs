@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_damage_is_told_with_its_place_and_what_becomes_of_it() {
+    fn each_kind_of_damage_is_reported_with_its_location_and_consequence() {
         let found = inspect(&Listing::default(), &Default::default(), &|_, _, _| Err(DiskError::NoSpace));
         let examined = Examined { found, problem: None, doubt: None };
         let report = |problem| Report { problem: Some(problem), ..Report::new(Path::new("m1.etcd"), &examined) };

@@ -39,12 +39,12 @@ fn the_command_line_wins_over_the_environment() {
 }
 
 #[test]
-fn variables_that_name_no_flag_are_told() {
+fn unknown_environment_variables_are_reported() {
     assert_eq!(given("", &[("ETCD_CERT_FOLDER", "x")]).unknown_variables, ["ETCD_CERT_FOLDER"]);
 }
 
 #[test]
-fn flags_of_etcd_that_are_not_done_are_told() {
+fn unsupported_etcd_flags_are_reported() {
     let ignored = |line: &str, environment: &[(&str, &str)]| {
         given(line, environment).ignored.iter().map(|flag| flag.name).collect::<Vec<_>>()
     };
@@ -55,7 +55,7 @@ fn flags_of_etcd_that_are_not_done_are_told() {
 }
 
 #[test]
-fn flags_that_nobody_knows_end_the_start() {
+fn unknown_flags_fail_the_start() {
     for line in ["--certificate x", "--quota-backend-kib=1", "-wat", "--name m1 --nope"] {
         assert_eq!(error(line).exit_status(), 2, "{line}");
         assert!(matches!(error(line), FlagsError::Unknown(_)), "{line}");

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_write_numbers_and_names_as_they_like() {
+    fn requests_accept_all_spellings_of_numbers_and_names() {
         let expected = pb::RangeRequest { key: "foo".into(), limit: 5, sort_order: 2, ..Default::default() };
         for text in [
             r#"{"key":"Zm9v","limit":"5","sort_order":"DESCEND"}"#,
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_etcds_names_in_the_order_of_their_numbers() {
+    fn responses_have_etcds_field_names_in_tag_order() {
         let response = |path: &str, reply: &dyn Reply| {
             String::from_utf8(Translation::of(path).expect(path).response(reply)).expect("JSON")
         };

@@ -15,7 +15,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use detcd_core::{Instant, api};
 use detcd_wire::grpc::{self, Code, Status};
-use detcd_wire::{Answers, Asks, Body, Many, Messages, Method, Part, Peer, Pieces, Reply, Report, catching_panics};
+use detcd_wire::{
+    Body, CallResponse, Many, Messages, Method, Part, Peer, Pieces, Reply, Report, RequestCount, catching_panics,
+};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;
 use http::{HeaderName, Request, StatusCode, header};
@@ -41,7 +43,7 @@ const COMMON_NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 const JSON: (HeaderName, &str) = (header::CONTENT_TYPE, "application/json");
 /// The timeout of a call that has none, and the upper limit of all timeouts.
-const FOR_EVER: Duration = Duration::from_secs(86_400 * 365);
+const TIMEOUT_MAX: Duration = Duration::from_secs(86_400 * 365);
 
 /// Serves JSON requests under `/v3/`.
 pub struct Gateway {
@@ -278,12 +280,12 @@ impl Gateway {
         let mut call = self.begin(head)?;
         let guard = call.guard.clone();
         let text = match guard.clone().run(self.start(&mut call, body)).await {
-            Ok((Answers::Many(beginning), _)) => {
+            Ok((CallResponse::Many(beginning), _)) => {
                 let parts = guard.run(beginning).await.unwrap_or_else(Many::failed);
                 let stream = JsonStream { gateway: self, call, parts: Some(parts), long: None };
                 return Ok(JsonResponse::Stream(Box::new(stream)));
             }
-            Ok((Answers::One(answer), rest)) => {
+            Ok((CallResponse::One(answer), rest)) => {
                 let answer = guard.clone().run(async {
                     tokio::select! {
                         biased;
@@ -318,10 +320,10 @@ impl Gateway {
     }
 
     /// Calls the method. Also returns the rest of the request body, which a unary method does not read.
-    async fn start(&self, call: &mut GatewayCall, body: Body) -> Result<(Answers, Requests), Status> {
+    async fn start(&self, call: &mut GatewayCall, body: Body) -> Result<(CallResponse, Requests), Status> {
         let mut requests = requests(body, call.translation.clone(), self.bodies.clone()).boxed();
         let (services, metadata) = (Arc::clone(&self.services), call.metadata.clone());
-        if call.row.asks() == Asks::Often {
+        if call.row.asks() == RequestCount::Often {
             return Ok((call.row.many(services, metadata, Messages::new(requests)), stream::empty().boxed()));
         }
         let request = requests.next().await.transpose()?.unwrap_or_default();
@@ -351,14 +353,14 @@ async fn discard(mut rest: Requests) -> std::convert::Infallible {
 
 /// Parses a `Grpc-Timeout` header. Unlike over gRPC, it may have more than eight digits, and 0 means no timeout.
 fn timeout(text: &[u8]) -> Result<Duration, Status> {
-    let Some((unit, digits)) = text.split_last() else { return Ok(FOR_EVER) };
+    let Some((unit, digits)) = text.split_last() else { return Ok(TIMEOUT_MAX) };
     let count = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u64>().ok());
     let Some((count, unit)) = count.zip(grpc::timeout(&[b'1', *unit])) else {
         let message = format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
         return Err(Status::new(Code::InvalidArgument, message));
     };
     let nanos = u64::try_from(unit.as_nanos() * u128::from(count)).ok().filter(|nanos| *nanos > 0);
-    Ok(nanos.map_or(FOR_EVER, Duration::from_nanos).min(FOR_EVER))
+    Ok(nanos.map_or(TIMEOUT_MAX, Duration::from_nanos).min(TIMEOUT_MAX))
 }
 
 fn fields() -> [(HeaderName, &'static str); 2] {

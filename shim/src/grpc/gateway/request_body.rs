@@ -212,7 +212,7 @@ mod tests {
 
     use axum::response::IntoResponse;
     use detcd_wire::limits::STALL_TIMEOUT;
-    use detcd_wire::{Answers, Call, Manners, Memory, Messages, Method, Peer, Server, Service};
+    use detcd_wire::{Call, CallResponse, Manners, Memory, Messages, Method, Peer, Server, Service};
     use futures_util::{StreamExt, stream};
     use http_body::Frame;
     use http_body_util::StreamBody;
@@ -231,18 +231,18 @@ mod tests {
             Err(Status::unknown_method(path, false))
         }
 
-        fn one(&self, _: Call, _: Bytes) -> Answers {
+        fn one(&self, _: Call, _: Bytes) -> CallResponse {
             unreachable!("there is no method")
         }
 
-        fn many(&self, _: Call, _: Messages) -> Answers {
+        fn many(&self, _: Call, _: Messages) -> CallResponse {
             unreachable!("there is no method")
         }
 
         fn plain(&self, _: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
             let mut text = vec![b'a'; ANSWER_BYTES];
             text.truncate(ANSWER_BYTES / 2);
-            std::future::ready(crate::observe::http::boxed(self.0.hold(text).expect("there is room").into_response()))
+            std::future::ready(crate::observe::http::boxed(self.0.hold(text).expect("it fits").into_response()))
         }
 
         fn waits_for_slow_readers(&self) -> bool {
@@ -258,7 +258,7 @@ mod tests {
         let http2 = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], settings, get].concat();
         for (version, request) in [("HTTP/2", http2), ("HTTP/1.1", http1)] {
             let bodies = Bodies::new(Arc::clone(&FakeNode::new(1).calls), 1_000);
-            let _others = bodies.reserve(TEXT_BYTES_MAX / 2).expect("there is room");
+            let _others = bodies.reserve(TEXT_BYTES_MAX / 2).expect("it fits");
             let held = || TEXT_BYTES_MAX / 2 - bodies.free.available_permits();
             let server = Server::new(LongAnswers(bodies.clone()), 1_000, Manners::default(), Memory::new(usize::MAX));
             let (mut client, socket) = tokio::io::duplex(4 << 10);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_end_where_their_last_bracket_is_and_not_in_texts() {
+    fn objects_end_at_their_closing_bracket_outside_strings() {
         let text = br#" {"a":{"b":"}\"}"},"c":[{}]}{} nonsense"#;
         let mut scanner = JsonScanner::default();
         let ends: Vec<usize> = (0..text.len()).filter(|at| scanner.advance(text[*at])).collect();
@@ -284,7 +284,7 @@ mod tests {
 
     /// Trailing whitespace is not charged to the budget, and does not start the timeout.
     #[tokio::test]
-    async fn only_what_is_not_whole_takes_room() {
+    async fn only_incomplete_objects_are_charged_to_the_budget() {
         let pieces = ["{} ", "{}\n", "\n", "\r\n {}{", "}"];
         let frames = stream::iter(pieces.map(|piece| Ok(Frame::data(Bytes::from(piece)))));
         let bodies = Bodies::new(Arc::clone(&FakeNode::new(1).calls), 1_000);
@@ -304,7 +304,7 @@ mod tests {
         });
         assert_eq!(texts.count().await, 4);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);
-        let answer = bodies.hold(vec![0; 10]).expect("there is room");
+        let answer = bodies.hold(vec![0; 10]).expect("it fits");
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX - 10);
         drop(answer);
         assert_eq!(bodies.free.available_permits(), TEXT_BYTES_MAX);

@@ -171,7 +171,7 @@ fn none() -> etcd::ResponseOp {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_while_it_waits_takes_its_key_back() {
+async fn a_client_that_disconnects_while_waiting_has_its_key_deleted() {
     let fake = FakeNode::new(2);
     let locked = lock(&fake);
     enters(&fake).await;
@@ -187,7 +187,7 @@ async fn a_client_that_goes_away_while_it_waits_takes_its_key_back() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_while_it_enters_takes_its_key_back_when_that_is_known() {
+async fn a_client_that_disconnects_while_its_key_is_created_has_it_deleted_afterwards() {
     let fake = FakeNode::new(2);
     let locked = lock(&fake);
     let (_, waiting) = call(&fake).await;
@@ -199,7 +199,7 @@ async fn a_client_that_goes_away_while_it_enters_takes_its_key_back_when_that_is
 }
 
 #[tokio::test]
-async fn a_member_that_stops_ends_the_wait_with_its_own_words() {
+async fn a_stopping_member_ends_the_wait_with_its_own_status() {
     let fake = FakeNode::new(2);
     let locked = lock(&fake);
     enters(&fake).await;
@@ -217,7 +217,7 @@ async fn a_member_that_stops_ends_the_wait_with_its_own_words() {
 }
 
 #[tokio::test]
-async fn other_errors_of_the_store_have_no_code_and_keep_their_words() {
+async fn other_errors_have_the_code_unknown_and_keep_their_message() {
     let fake = FakeNode::new(2);
     let locked = lock(&fake);
     let (_, waiting) = call(&fake).await;
@@ -227,7 +227,7 @@ async fn other_errors_of_the_store_have_no_code_and_keep_their_words() {
 }
 
 #[tokio::test]
-async fn without_a_free_stream_it_does_not_wait_and_takes_its_key_back() {
+async fn without_a_free_watch_stream_the_lock_fails_and_its_key_is_deleted() {
     let fake = FakeNode::new(2);
     let all = u32::try_from(fake.calls.streams_free.available_permits()).expect("few");
     let taken = Arc::clone(&fake.calls.streams_free).acquire_many_owned(all).await.expect("never closed");
@@ -268,7 +268,7 @@ async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_mem
     let kv = KeyValue { key: "e/1".into(), mod_revision: 4, ..Default::default() };
     let found = etcd::RangeResponse { header, kvs: vec![kv.clone()], ..Default::default() };
     waiting.answer(Answer::Reply(Ok(Response::Range(found))));
-    assert_eq!(received.next().await.expect("told").expect("no error").kv, Some(kv.clone()));
+    assert_eq!(received.next().await.expect("a response").expect("no error").kv, Some(kv.clone()));
     let mut opened = items(&fake).await;
     while opened.len() < 3 {
         opened.extend(items(&fake).await);
@@ -283,7 +283,7 @@ async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_mem
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert!(fake.take().len() <= 1, "nobody has read yet");
     for revision in 10..20 {
-        let kv = received.next().await.expect("told").expect("no error").kv.expect("a key");
+        let kv = received.next().await.expect("a response").expect("no error").kv.expect("a key");
         assert_eq!(kv.mod_revision, revision);
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -294,7 +294,7 @@ async fn an_observer_gives_credit_back_as_its_client_reads_and_ends_with_the_mem
     let back: u64 = fake.take().iter().map(credit).sum();
     assert!((360_000..501_000).contains(&back), "{back}");
     pushes.send(Pushed::End(Status::Stopped)).expect("it listens");
-    let error = received.next().await.expect("told").expect_err("the member stops");
+    let error = received.next().await.expect("a response").expect_err("the member stops");
     assert_eq!((error.code, &error.message[..]), (grpc::Code::Unavailable, "etcdserver: server stopped"));
     assert!(received.next().await.is_none());
 }

@@ -19,7 +19,7 @@ fn open(fake: &FakeNode) -> (Responses, mpsc::UnboundedSender<Pushed>, oneshot::
 }
 
 #[tokio::test]
-async fn a_stream_that_the_node_ends_gives_what_came_before_and_then_the_reason() {
+async fn a_stream_that_the_node_ends_yields_earlier_responses_and_then_the_status() {
     let fake = FakeNode::new(1);
     let (mut responses, pushes, _end) = open(&fake);
     pushes.send(Pushed::Batch(vec![WatchMessage::default()])).expect("the stream listens");
@@ -41,7 +41,7 @@ async fn a_node_that_is_gone_ends_its_streams() {
 }
 
 #[tokio::test]
-async fn a_stream_whose_requests_end_it_says_why() {
+async fn a_stream_that_its_request_task_ends_yields_the_status() {
     let fake = FakeNode::new(1);
     let (mut responses, _pushes, end) = open(&fake);
     end.send(status::to_grpc(api::Status::NoLeader)).expect("the stream listens");

@@ -27,7 +27,7 @@ fn credits(items: &[Item], opened: StreamId) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn credit_comes_back_only_for_what_was_taken_and_to_the_byte() {
+async fn credit_is_returned_for_exactly_the_bytes_read() {
     let fake = FakeNode::new(1);
     let (mut opened, pushes, first) = open(&fake);
     let batch: Vec<_> = (0..20).map(|_| response(100_000)).collect();
@@ -45,7 +45,7 @@ async fn credit_comes_back_only_for_what_was_taken_and_to_the_byte() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_is_closed_and_its_place_is_free_when_the_node_knows() {
+async fn a_dropped_stream_keeps_its_permit_until_the_node_has_closed_it() {
     let fake = FakeNode::new(1);
     let free = fake.calls.streams_free.available_permits();
     let (opened, _pushes, _) = open(&fake);

@@ -4,7 +4,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 use detcd_wire::grpc::Code;
-use detcd_wire::{Asks, Call, Report};
+use detcd_wire::{Call, Report, RequestCount};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
 
 use super::{Metrics, add, counter, counters, histograms};
@@ -26,7 +26,7 @@ pub struct CallMetrics {
     methods: Vec<MethodCounters>,
     received: IntCounter,
     sent: IntCounter,
-    /// The number of writes that are known to have failed.
+    /// The number of writes that ended with `Unavailable` or `DeadlineExceeded`.
     failed: IntCounter,
     /// The latencies of range requests, for failure and success.
     ranges: [Histogram; 2],
@@ -132,8 +132,8 @@ impl CallMetrics {
     }
 
     /// Counts a request under this API version.
-    pub fn count_version(&self, version: &[u8], asks: Asks) {
-        let kind = usize::from(asks == Asks::Often);
+    pub fn count_version(&self, version: &[u8], asks: RequestCount) {
+        let kind = usize::from(asks == RequestCount::Often);
         let versions = self.versions.read().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, counters)) = versions.iter().find(|(known, _)| known == version) {
             return counters[kind].inc();

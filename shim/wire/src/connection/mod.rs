@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 pub use self::receiving::Event;
 use self::receiving::Expected;
-use self::sending::Rest;
+use self::sending::AfterBody;
 use crate::frame::{self, Reason, flag, kind, setting};
 use crate::hpack::{Decoder, Encoder};
 use crate::limits::{
@@ -25,14 +25,14 @@ use crate::limits::{
 use crate::outgoing::Outgoing;
 
 /// The initial flow-control window of a connection and of a stream, in both directions (RFC 9113, section 6.9.2).
-const FIRST_WINDOW_BYTES: u32 = 65_535;
+const INITIAL_WINDOW_BYTES: u32 = 65_535;
 /// The largest flow-control window that the protocol allows.
 const WINDOW_BYTES_MAX: i64 = (1 << 31) - 1;
 /// The highest possible stream ID.
-const LAST_STREAM: u32 = (1 << 31) - 1;
+const STREAM_ID_MAX: u32 = (1 << 31) - 1;
 /// How many closed streams are remembered, so that frames that were in flight when the server reset one are ignored
 /// instead of being treated as errors.
-const REMEMBERED: usize = 256;
+const CLOSED_STREAMS_MAX: usize = 256;
 /// The payload of the PING that follows the first GOAWAY. Its acknowledgement shows that the client has seen the
 /// GOAWAY.
 const DRAIN_PING: [u8; 8] = *b"draining";
@@ -74,15 +74,16 @@ struct Stream {
     /// Whether the client has sent END_STREAM.
     is_request_complete: bool,
     /// How many more bytes the client may send on this stream.
-    receivable: i64,
+    receive_window: i64,
+    /// Consumed bytes that no WINDOW_UPDATE has returned to the client yet.
     taken: u32,
     /// How many bytes of the request's `content-length` have not arrived yet, if it has that header.
     announced: Option<u64>,
     /// How many more bytes the server may send on this stream.
-    sendable: i64,
+    send_window: i64,
     /// Response body data that is not in the write buffer yet.
     waiting: VecDeque<Bytes>,
-    rest: Rest,
+    rest: AfterBody,
     /// Whether the stream is in the connection's send queue.
     is_queued: bool,
 }
@@ -94,7 +95,7 @@ pub struct Connection {
     expected: Expected,
     partial: Vec<u8>,
     /// How many prefaces, frames and header blocks have been parsed. See [`Connection::incomplete_input`].
-    said: u64,
+    parsed_items: u64,
     reader: Decoder,
     encoder: Encoder,
     streams: BTreeMap<u32, Stream>,
@@ -102,11 +103,11 @@ pub struct Connection {
     last: u32,
     /// Recently closed streams, each with whether the server closed it while the client could still be sending.
     ended: VecDeque<(u32, bool)>,
-    receivable: i64,
+    receive_window: i64,
     taken: u32,
-    sendable: i64,
+    send_window: i64,
     /// The send window of a new stream: the client's SETTINGS_INITIAL_WINDOW_SIZE.
-    first_sendable: i64,
+    initial_send_window: i64,
     /// The round-robin queue of streams that have body data to send. It may contain IDs of closed streams.
     queue: VecDeque<u32>,
     /// The total size of all streams' `waiting` data.
@@ -139,7 +140,7 @@ impl Pings {
 
     /// Records a ping, and returns whether the client must be disconnected. `pause_min` is the minimum interval between
     /// pings, or `None` if no stream is open.
-    fn is_too_much(&mut self, now: Duration, pause_min: Option<Duration>) -> bool {
+    fn is_violation(&mut self, now: Duration, pause_min: Option<Duration>) -> bool {
         let last = self.last.replace(now);
         if std::mem::take(&mut self.is_excused) || self.is_unlimited {
             self.strikes = 0;
@@ -164,16 +165,16 @@ impl Connection {
             config,
             expected: Expected::Preface,
             partial: Vec::new(),
-            said: 0,
+            parsed_items: 0,
             reader: Decoder::default(),
             encoder: Encoder::default(),
             streams: BTreeMap::new(),
             last: 0,
             ended: VecDeque::new(),
-            receivable: CONNECTION_WINDOW_BYTES.into(),
+            receive_window: CONNECTION_WINDOW_BYTES.into(),
             taken: 0,
-            sendable: FIRST_WINDOW_BYTES.into(),
-            first_sendable: FIRST_WINDOW_BYTES.into(),
+            send_window: INITIAL_WINDOW_BYTES.into(),
+            initial_send_window: INITIAL_WINDOW_BYTES.into(),
             queue: VecDeque::new(),
             waiting_bytes: 0,
             out: Outgoing::default(),
@@ -183,11 +184,11 @@ impl Connection {
             pings: Pings::default(),
             sent_body_bytes: 0,
         };
-        connection.greet();
+        connection.write_settings();
         connection
     }
 
-    fn greet(&mut self) {
+    fn write_settings(&mut self) {
         let small = |number: usize| u32::try_from(number).expect("limits are small");
         let mut settings = Vec::new();
         for (number, value) in [
@@ -199,7 +200,7 @@ impl Connection {
             settings.extend_from_slice(&value.to_be_bytes());
         }
         frame::write(self.out.buffer(), kind::SETTINGS, 0, 0, &settings);
-        let more = CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES;
+        let more = CONNECTION_WINDOW_BYTES - INITIAL_WINDOW_BYTES;
         frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     }
 
@@ -227,7 +228,7 @@ impl Connection {
     /// changes from one such item to the next, so the caller can time out a client that stalls on the same one.
     pub fn incomplete_input(&self) -> Option<u64> {
         let is_partial = !matches!(self.expected, Expected::Head | Expected::Body { .. }) || !self.partial.is_empty();
-        is_partial.then_some(self.said)
+        is_partial.then_some(self.parsed_items)
     }
 
     /// Turns off the keepalive enforcement policy, so that every ping is answered.
@@ -245,7 +246,7 @@ impl Connection {
     pub fn drain(&mut self) {
         if self.draining == Draining::No {
             self.draining = Draining::Announced;
-            self.write_goaway(LAST_STREAM, Reason::NoError, "");
+            self.write_goaway(STREAM_ID_MAX, Reason::NoError, "");
             frame::write(self.out.buffer(), kind::PING, 0, 0, &DRAIN_PING);
         }
     }
@@ -261,8 +262,8 @@ impl Connection {
     }
 
     /// Handles a PING acknowledgement. If it is that of the shutdown PING, sends the final GOAWAY.
-    fn on_ping_ack(&mut self, said: &[u8]) {
-        if self.draining == Draining::Announced && said == DRAIN_PING {
+    fn on_ping_ack(&mut self, payload: &[u8]) {
+        if self.draining == Draining::Announced && payload == DRAIN_PING {
             self.draining = Draining::Acknowledged;
             self.write_goaway(self.last, Reason::NoError, "");
         }
@@ -281,7 +282,7 @@ impl Connection {
     /// Closes the stream, if it is open, and queues a RST_STREAM frame with `reason`.
     pub fn reset(&mut self, stream: u32, reason: Reason) {
         if self.remove(stream).is_some() {
-            self.forget(stream, true);
+            self.remember_closed(stream, true);
         }
         frame::write(self.out.buffer(), kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
@@ -289,15 +290,15 @@ impl Connection {
     fn remove(&mut self, number: u32) -> Option<Stream> {
         let stream = self.streams.remove(&number)?;
         self.waiting_bytes -= stream.waiting.iter().map(Bytes::len).sum::<usize>();
-        if self.queue.len() > 2 * self.streams.len() + REMEMBERED {
+        if self.queue.len() > 2 * self.streams.len() + CLOSED_STREAMS_MAX {
             self.queue.retain(|number| self.streams.contains_key(number));
         }
         Some(stream)
     }
 
     /// Adds a stream to the recently closed ones. `is_early` means that the client may still be sending on it.
-    fn forget(&mut self, stream: u32, is_early: bool) {
-        if self.ended.len() == REMEMBERED {
+    fn remember_closed(&mut self, stream: u32, is_early: bool) {
+        if self.ended.len() == CLOSED_STREAMS_MAX {
             self.ended.pop_front();
         }
         self.ended.push_back((stream, is_early));
@@ -306,7 +307,7 @@ impl Connection {
     /// Closes a stream whose response is complete.
     fn finish(&mut self, number: u32) {
         if let Some(stream) = self.remove(number) {
-            self.forget(number, !stream.is_request_complete);
+            self.remember_closed(number, !stream.is_request_complete);
             if !stream.is_request_complete {
                 // Ask the client to stop sending the request (RFC 9113, section 8.1).
                 frame::write(self.out.buffer(), kind::RST_STREAM, 0, number, &(Reason::NoError as u32).to_be_bytes());
@@ -320,7 +321,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&number).filter(|stream| !stream.is_request_complete) else { return };
         stream.taken += u32::try_from(bytes).expect("no more than a window");
         if stream.taken >= STREAM_WINDOW_BYTES / 2 {
-            stream.receivable += i64::from(stream.taken);
+            stream.receive_window += i64::from(stream.taken);
             let taken = std::mem::take(&mut stream.taken);
             frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, number, &taken.to_be_bytes());
         }

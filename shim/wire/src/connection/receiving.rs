@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::sending::Rest;
+use super::sending::AfterBody;
 use super::{Connection, Draining, Failure, Stream, WINDOW_BYTES_MAX, protocol_error};
 use crate::frame::{self, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, PREFACE, Reason, flag, kind, setting};
 use crate::hpack::Field;
@@ -16,7 +16,7 @@ pub(super) enum Expected {
     /// The connection preface, [`PREFACE`].
     Preface,
     /// The header of the first frame, which must be SETTINGS.
-    Greeting,
+    FirstSettings,
     /// A frame header.
     Head,
     /// The payload of a frame other than DATA or CONTINUATION.
@@ -28,7 +28,7 @@ pub(super) enum Expected {
     /// The header of a CONTINUATION frame, for this incomplete header block.
     Fields(Fields),
     /// The payload of that CONTINUATION frame.
-    MoreFields(Fields, Head),
+    ContinuationPayload(Fields, Head),
 }
 
 /// A header block that is still waiting for CONTINUATION frames.
@@ -68,7 +68,7 @@ pub enum Event<'a> {
     },
 }
 
-type Happened<'a> = Result<Option<Event<'a>>, Failure>;
+type ReceiveResult<'a> = Result<Option<Event<'a>>, Failure>;
 
 fn size_error(why: &'static str) -> Failure {
     Failure { reason: Reason::FrameSizeError, why }
@@ -78,7 +78,7 @@ fn window_error(why: &'static str) -> Failure {
     Failure { reason: Reason::FlowControlError, why }
 }
 
-fn too_much(why: &'static str) -> Failure {
+fn enhance_your_calm(why: &'static str) -> Failure {
     Failure { reason: Reason::EnhanceYourCalm, why }
 }
 
@@ -96,10 +96,10 @@ impl Connection {
     /// # Errors
     /// Returns a connection error if the client violates the protocol or a limit. Pass it to [`Connection::fail`], and
     /// close the connection.
-    pub fn receive<'a>(&mut self, now: Duration, input: &mut &'a [u8]) -> Happened<'a> {
+    pub fn receive<'a>(&mut self, now: Duration, input: &mut &'a [u8]) -> ReceiveResult<'a> {
         loop {
             if let Expected::Body { .. } = self.expected {
-                match self.piece_of_body(input) {
+                match self.read_data(input) {
                     Some(event) => return Ok(Some(event)),
                     None if input.is_empty() => return Ok(None),
                     None => continue,
@@ -107,8 +107,8 @@ impl Connection {
             }
             let length = match &self.expected {
                 Expected::Preface => PREFACE.len(),
-                Expected::Greeting | Expected::Head | Expected::Fields(_) => HEAD_BYTES,
-                Expected::Payload(head) | Expected::MoreFields(_, head) => head.length,
+                Expected::FirstSettings | Expected::Head | Expected::Fields(_) => HEAD_BYTES,
+                Expected::Payload(head) | Expected::ContinuationPayload(_, head) => head.length,
                 Expected::Padding(_) | Expected::Body { .. } => 1,
             };
             // Parse in place if `input` has all `length` bytes. Otherwise collect them in `partial`.
@@ -127,7 +127,7 @@ impl Connection {
                 self.next(now, &whole)?
             };
             if let Expected::Head | Expected::Body { .. } = self.expected {
-                self.said += 1;
+                self.parsed_items += 1;
             }
             if event.is_some() {
                 return Ok(event);
@@ -135,11 +135,11 @@ impl Connection {
         }
     }
 
-    fn next(&mut self, now: Duration, whole: &[u8]) -> Happened<'static> {
+    fn next(&mut self, now: Duration, whole: &[u8]) -> ReceiveResult<'static> {
         match std::mem::replace(&mut self.expected, Expected::Head) {
-            Expected::Preface if whole == PREFACE => self.expected = Expected::Greeting,
+            Expected::Preface if whole == PREFACE => self.expected = Expected::FirstSettings,
             Expected::Preface => return Err(protocol_error("invalid HTTP/2 connection preface")),
-            Expected::Greeting => {
+            Expected::FirstSettings => {
                 let head = head_of(whole)?;
                 if head.kind != kind::SETTINGS || head.has(flag::ACK) {
                     return Err(protocol_error("the first frame must be SETTINGS"));
@@ -161,9 +161,9 @@ impl Connection {
                 if head.kind != kind::CONTINUATION || head.stream != fields.stream {
                     return Err(protocol_error("expected a CONTINUATION frame"));
                 }
-                self.expected = Expected::MoreFields(fields, head);
+                self.expected = Expected::ContinuationPayload(fields, head);
             }
-            Expected::MoreFields(mut fields, head) => {
+            Expected::ContinuationPayload(mut fields, head) => {
                 fields.block.extend_from_slice(whole);
                 fields.frames += 1;
                 return self.gather(now, fields, head.has(flag::END_HEADERS));
@@ -182,9 +182,9 @@ impl Connection {
     }
 
     /// Resets a stream because of a stream error. Too many of these are a connection error.
-    fn refuse(&mut self, now: Duration, stream: u32, reason: Reason) -> Happened<'static> {
+    fn refuse(&mut self, now: Duration, stream: u32, reason: Reason) -> ReceiveResult<'static> {
         if !self.resets.take(now) {
-            return Err(too_much("too many stream errors"));
+            return Err(enhance_your_calm("too many stream errors"));
         }
         let was_open = self.streams.contains_key(&stream);
         self.reset(stream, reason);
@@ -192,29 +192,31 @@ impl Connection {
     }
 
     fn idle_frame(&mut self, now: Duration) -> Result<(), Failure> {
-        self.idle_frames.take(now).then_some(()).ok_or(too_much("too many control or empty frames"))
+        self.idle_frames.take(now).then_some(()).ok_or(enhance_your_calm("too many control or empty frames"))
     }
 
-    fn begin_body(&mut self, now: Duration, head: Head, padding: Option<u8>) -> Happened<'static> {
+    fn begin_body(&mut self, now: Duration, head: Head, padding: Option<u8>) -> ReceiveResult<'static> {
         let number = head.stream;
-        let (filling, before) = padding.map_or((0, 0), |padding| (usize::from(padding), 1));
-        let left =
-            head.length.checked_sub(filling + before).ok_or(protocol_error("padding exceeds the frame length"))?;
+        let (padding_bytes, before) = padding.map_or((0, 0), |padding| (usize::from(padding), 1));
+        let left = head
+            .length
+            .checked_sub(padding_bytes + before)
+            .ok_or(protocol_error("padding exceeds the frame length"))?;
         let length = i64::try_from(head.length).expect("frames are short");
-        self.receivable -= length;
-        if self.receivable < 0 {
+        self.receive_window -= length;
+        if self.receive_window < 0 {
             return Err(window_error("connection flow-control window exceeded"));
         }
         // Return the connection window on receipt, not on consumption, so that a stalled stream cannot block the
         // others.
         self.taken += u32::try_from(length).expect("frames are short");
         if self.taken >= CONNECTION_WINDOW_BYTES / 2 {
-            self.receivable += i64::from(self.taken);
+            self.receive_window += i64::from(self.taken);
             let taken = std::mem::take(&mut self.taken).to_be_bytes();
             frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, 0, &taken);
         }
         let is_last = head.has(flag::END_STREAM);
-        self.expected = Expected::Body { stream: number, left, padding: filling, is_last };
+        self.expected = Expected::Body { stream: number, left, padding: padding_bytes, is_last };
         let Some(stream) = self.streams.get_mut(&number) else {
             return match self.is_late(number) {
                 None => Err(protocol_error("DATA on an idle stream")),
@@ -222,10 +224,10 @@ impl Connection {
                 Some(false) => self.refuse(now, number, Reason::StreamClosed),
             };
         };
-        stream.receivable -= length;
+        stream.receive_window -= length;
         let wrong = match () {
             () if stream.is_request_complete => Some(Reason::StreamClosed),
-            () if stream.receivable < 0 => Some(Reason::FlowControlError),
+            () if stream.receive_window < 0 => Some(Reason::FlowControlError),
             () => match &mut stream.announced {
                 Some(announced) => {
                     let rest = announced.checked_sub(left as u64);
@@ -239,7 +241,7 @@ impl Connection {
             return self.refuse(now, number, reason);
         }
         stream.is_request_complete = is_last;
-        self.taken(number, filling + before);
+        self.taken(number, padding_bytes + before);
         if left == 0 && !is_last {
             self.idle_frame(now)?;
         }
@@ -247,12 +249,12 @@ impl Connection {
     }
 
     /// Consumes the available bytes of the current DATA frame, and returns them as an event if the stream is open.
-    fn piece_of_body<'a>(&mut self, input: &mut &'a [u8]) -> Option<Event<'a>> {
+    fn read_data<'a>(&mut self, input: &mut &'a [u8]) -> Option<Event<'a>> {
         let Expected::Body { stream, left, padding, is_last } = &mut self.expected else { return None };
         let (bytes, rest) = input.split_at(input.len().min(*left));
         *left -= bytes.len();
         let (stream, is_whole, is_last) = (*stream, *left == 0, *is_last && *left == 0);
-        let mut tells = !bytes.is_empty();
+        let mut has_event = !bytes.is_empty();
         *input = rest;
         if is_whole {
             let skipped = input.len().min(*padding);
@@ -260,18 +262,18 @@ impl Connection {
             *input = &input[skipped..];
             if *padding > 0 {
                 // The end of the request is reported only after all padding has arrived.
-                if !tells {
+                if !has_event {
                     return None;
                 }
                 return self.streams.contains_key(&stream).then_some(Event::Body { stream, bytes, is_last: false });
             }
             self.expected = Expected::Head;
-            tells |= is_last;
+            has_event |= is_last;
         }
-        (tells && self.streams.contains_key(&stream)).then_some(Event::Body { stream, bytes, is_last })
+        (has_event && self.streams.contains_key(&stream)).then_some(Event::Body { stream, bytes, is_last })
     }
 
-    fn frame(&mut self, now: Duration, head: Head, payload: &[u8]) -> Happened<'static> {
+    fn frame(&mut self, now: Duration, head: Head, payload: &[u8]) -> ReceiveResult<'static> {
         let on_connection = matches!(head.kind, kind::SETTINGS | kind::PING | kind::GOAWAY);
         let on_stream = matches!(head.kind, kind::HEADERS | kind::PRIORITY | kind::RST_STREAM | kind::CONTINUATION);
         if on_connection && head.stream != 0 || on_stream && head.stream == 0 {
@@ -297,9 +299,9 @@ impl Connection {
                 }
                 if head.has(flag::ACK) {
                     self.on_ping_ack(payload);
-                } else if self.pings.is_too_much(now, self.ping_pause_min()) {
+                } else if self.pings.is_violation(now, self.ping_pause_min()) {
                     // gRPC clients recognize this exact text, and then ping less often.
-                    return Err(too_much("too_many_pings"));
+                    return Err(enhance_your_calm("too_many_pings"));
                 } else {
                     self.acknowledge(kind::PING, payload);
                 }
@@ -321,7 +323,7 @@ impl Connection {
         (!self.streams.is_empty()).then_some(self.config.ping_pause_min)
     }
 
-    fn canceled(&mut self, now: Duration, stream: u32, payload: &[u8]) -> Happened<'static> {
+    fn canceled(&mut self, now: Duration, stream: u32, payload: &[u8]) -> ReceiveResult<'static> {
         if payload.len() != 4 {
             return Err(size_error("RST_STREAM must have 4 bytes"));
         }
@@ -331,9 +333,9 @@ impl Connection {
         if self.remove(stream).is_none() {
             return Ok(None);
         }
-        self.forget(stream, false);
+        self.remember_closed(stream, false);
         if !self.resets.take(now) {
-            return Err(too_much("too many requests were canceled"));
+            return Err(enhance_your_calm("too many requests were canceled"));
         }
         Ok(Some(Event::Canceled { stream }))
     }
@@ -352,7 +354,7 @@ impl Connection {
             match u16::from_be_bytes([*n1, *n2]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.table(value.try_into().unwrap_or(usize::MAX)),
                 setting::ENABLE_PUSH if value > 1 => return Err(protocol_error("ENABLE_PUSH must be 0 or 1")),
-                setting::INITIAL_WINDOW_SIZE => self.first_window(value.into())?,
+                setting::INITIAL_WINDOW_SIZE => self.set_initial_window(value.into())?,
                 setting::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                     return Err(protocol_error("MAX_FRAME_SIZE is out of range"));
                 }
@@ -364,14 +366,14 @@ impl Connection {
     }
 
     /// Applies the client's SETTINGS_INITIAL_WINDOW_SIZE. The send windows of open streams change by the difference.
-    fn first_window(&mut self, bytes: i64) -> Result<(), Failure> {
+    fn set_initial_window(&mut self, bytes: i64) -> Result<(), Failure> {
         if bytes > WINDOW_BYTES_MAX {
             return Err(window_error("flow-control window overflow"));
         }
-        let more = bytes - std::mem::replace(&mut self.first_sendable, bytes);
+        let more = bytes - std::mem::replace(&mut self.initial_send_window, bytes);
         for (number, stream) in &mut self.streams {
-            stream.sendable += more;
-            if stream.sendable > WINDOW_BYTES_MAX {
+            stream.send_window += more;
+            if stream.send_window > WINDOW_BYTES_MAX {
                 return Err(window_error("flow-control window overflow"));
             }
             stream.queue(*number, &mut self.queue);
@@ -379,32 +381,32 @@ impl Connection {
         Ok(())
     }
 
-    fn window(&mut self, now: Duration, number: u32, payload: &[u8]) -> Happened<'static> {
+    fn window(&mut self, now: Duration, number: u32, payload: &[u8]) -> ReceiveResult<'static> {
         let more = frame::number(payload).filter(|_| payload.len() == 4);
         let more = i64::from(more.ok_or(size_error("WINDOW_UPDATE must have 4 bytes"))? & 0x7fff_ffff);
         if number == 0 {
-            self.sendable += more;
+            self.send_window += more;
             return match more {
                 0 => Err(protocol_error("WINDOW_UPDATE with an increment of 0")),
-                _ if self.sendable > WINDOW_BYTES_MAX => Err(window_error("flow-control window overflow")),
+                _ if self.send_window > WINDOW_BYTES_MAX => Err(window_error("flow-control window overflow")),
                 _ => Ok(None),
             };
         }
         let Some(stream) = self.streams.get_mut(&number) else {
             return if number > self.last { Err(protocol_error("WINDOW_UPDATE on an idle stream")) } else { Ok(None) };
         };
-        stream.sendable += more;
+        stream.send_window += more;
         if more == 0 {
             return self.refuse(now, number, Reason::ProtocolError);
         }
-        if stream.sendable > WINDOW_BYTES_MAX {
+        if stream.send_window > WINDOW_BYTES_MAX {
             return self.refuse(now, number, Reason::FlowControlError);
         }
         stream.queue(number, &mut self.queue);
         Ok(None)
     }
 
-    fn headers(&mut self, now: Duration, head: Head, mut block: &[u8]) -> Happened<'static> {
+    fn headers(&mut self, now: Duration, head: Head, mut block: &[u8]) -> ReceiveResult<'static> {
         if head.has(flag::PADDED) {
             let (padding, rest) = block.split_first().ok_or(protocol_error("missing pad length"))?;
             let length = rest.len().checked_sub(usize::from(*padding));
@@ -421,24 +423,30 @@ impl Connection {
         }
         let is_last = head.has(flag::END_STREAM);
         if head.has(flag::END_HEADERS) {
-            return self.whole_fields(now, head.stream, is_last, block);
+            return self.decode_header_block(now, head.stream, is_last, block);
         }
         let fields = Fields { stream: head.stream, is_last, block: block.to_vec(), frames: 1 };
         self.gather(now, fields, false)
     }
 
-    fn gather(&mut self, now: Duration, fields: Fields, is_whole: bool) -> Happened<'static> {
+    fn gather(&mut self, now: Duration, fields: Fields, is_whole: bool) -> ReceiveResult<'static> {
         if fields.block.len() > FIELDS_BYTES_MAX || fields.frames > FIELDS_FRAMES_MAX {
-            return Err(too_much("header block too large"));
+            return Err(enhance_your_calm("header block too large"));
         }
         if is_whole {
-            return self.whole_fields(now, fields.stream, fields.is_last, &fields.block);
+            return self.decode_header_block(now, fields.stream, fields.is_last, &fields.block);
         }
         self.expected = Expected::Fields(fields);
         Ok(None)
     }
 
-    fn whole_fields(&mut self, now: Duration, number: u32, is_last: bool, block: &[u8]) -> Happened<'static> {
+    fn decode_header_block(
+        &mut self,
+        now: Duration,
+        number: u32,
+        is_last: bool,
+        block: &[u8],
+    ) -> ReceiveResult<'static> {
         let broken = |_| Failure { reason: Reason::CompressionError, why: "invalid HPACK header block" };
         let fields = self.reader.read(block, FIELDS_BYTES_MAX).map_err(broken)?;
         if let Some(stream) = self.streams.get_mut(&number) {
@@ -466,7 +474,7 @@ impl Connection {
         }
         self.last = number;
         if self.draining == Draining::Acknowledged {
-            self.forget(number, true);
+            self.remember_closed(number, true);
             return Ok(None);
         }
         self.begin(now, number, is_last, fields.map(Request::new))
@@ -480,9 +488,9 @@ impl Connection {
         number: u32,
         is_last: bool,
         request: Option<Option<Request>>,
-    ) -> Happened<'static> {
+    ) -> ReceiveResult<'static> {
         if self.streams.len() >= self.config.streams_max {
-            self.forget(number, true);
+            self.remember_closed(number, true);
             return self.refuse(now, number, Reason::RefusedStream);
         }
         let announced = match request.iter().flatten().next().and_then(|request| request.field("content-length")) {
@@ -491,12 +499,12 @@ impl Connection {
         };
         let stream = Stream {
             is_request_complete: is_last,
-            receivable: STREAM_WINDOW_BYTES.into(),
+            receive_window: STREAM_WINDOW_BYTES.into(),
             taken: 0,
             announced: announced.flatten(),
-            sendable: self.first_sendable,
+            send_window: self.initial_send_window,
             waiting: VecDeque::new(),
-            rest: Rest::Unknown,
+            rest: AfterBody::Unknown,
             is_queued: false,
         };
         let is_wrong = announced.is_none() || is_last && stream.announced.is_some_and(|left| left > 0);

@@ -11,7 +11,7 @@ use crate::limits::UNSENT_BYTES_MAX;
 
 /// What to send on a stream once its waiting body data is sent.
 #[derive(Debug)]
-pub(super) enum Rest {
+pub(super) enum AfterBody {
     /// The response has not ended yet, so more data may follow.
     Unknown,
     /// END_STREAM, without trailers.
@@ -23,7 +23,7 @@ pub(super) enum Rest {
 impl Stream {
     /// Adds the stream to the send queue if it has data and an open send window, and is not queued already.
     pub(super) fn queue(&mut self, number: u32, queue: &mut VecDeque<u32>) {
-        if !self.is_queued && !self.waiting.is_empty() && self.sendable > 0 {
+        if !self.is_queued && !self.waiting.is_empty() && self.send_window > 0 {
             self.is_queued = true;
             queue.push_back(number);
         }
@@ -73,10 +73,10 @@ impl Connection {
 
     /// Returns whether `bytes` bytes of body can be sent on stream `number` right now, in one DATA frame.
     pub fn has_room(&self, number: u32, bytes: usize) -> bool {
-        let room = |window: i64| i64::try_from(bytes).is_ok_and(|bytes| bytes <= window);
+        let fits = |window: i64| i64::try_from(bytes).is_ok_and(|bytes| bytes <= window);
         bytes <= PAYLOAD_BYTES_MAX
-            && room(self.sendable)
-            && self.streams.get(&number).is_some_and(|stream| stream.waiting.is_empty() && room(stream.sendable))
+            && fits(self.send_window)
+            && self.streams.get(&number).is_some_and(|stream| stream.waiting.is_empty() && fits(stream.send_window))
     }
 
     /// Queues one DATA frame, whose payload `write` appends directly to the write buffer. Check
@@ -86,8 +86,8 @@ impl Connection {
     /// Panics unless `write` appends exactly `bytes` bytes.
     pub fn piece(&mut self, number: u32, bytes: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
-        let length = i64::try_from(bytes).expect("there is room for it");
-        (stream.sendable, self.sendable) = (stream.sendable - length, self.sendable - length);
+        let length = i64::try_from(bytes).expect("it fits the send window");
+        (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
         self.sent_body_bytes += bytes as u64;
         self.pings.is_excused = true;
         let out = self.out.buffer();
@@ -111,7 +111,8 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         if !stream.waiting.is_empty() {
             let copy = |(name, value): &(&[u8], &[u8])| (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
-            stream.rest = fields.map_or(Rest::Nothing, |fields| Rest::Fields(fields.iter().map(copy).collect()));
+            stream.rest =
+                fields.map_or(AfterBody::Nothing, |fields| AfterBody::Fields(fields.iter().map(copy).collect()));
             return;
         }
         match fields {
@@ -136,12 +137,12 @@ impl Connection {
     /// Moves pending body data into the write buffer, round-robin across streams, until flow control or the buffer's
     /// limit stops it. Calls `sent` with each stream whose pending data is now exhausted.
     pub fn send(&mut self, mut sent: impl FnMut(u32)) {
-        while !self.is_full() && self.sendable > 0 {
+        while !self.is_full() && self.send_window > 0 {
             let Some(number) = self.queue.pop_front() else { return };
             let Some(stream) = self.streams.get_mut(&number) else { continue };
             stream.is_queued = false;
-            let window = usize::try_from(stream.sendable.min(self.sendable)).unwrap_or_default();
-            let is_only = stream.waiting.len() == 1 && matches!(stream.rest, Rest::Nothing);
+            let window = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or_default();
+            let is_only = stream.waiting.len() == 1 && matches!(stream.rest, AfterBody::Nothing);
             let Some(first) = stream.waiting.front_mut().filter(|_| window > 0) else { continue };
             let length = first.len().min(window).min(PAYLOAD_BYTES_MAX);
             let flags = if is_only && length == first.len() { flag::END_STREAM } else { 0 };
@@ -154,15 +155,15 @@ impl Connection {
                 stream.waiting.pop_front();
             }
             let length = i64::try_from(length).expect("short");
-            (stream.sendable, self.sendable) = (stream.sendable - length, self.sendable - length);
+            (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
             stream.queue(number, &mut self.queue);
             if !stream.waiting.is_empty() {
                 continue;
             }
-            match std::mem::replace(&mut stream.rest, Rest::Unknown) {
-                Rest::Unknown => {}
-                Rest::Nothing => self.finish(number),
-                Rest::Fields(fields) => {
+            match std::mem::replace(&mut stream.rest, AfterBody::Unknown) {
+                AfterBody::Unknown => {}
+                AfterBody::Nothing => self.finish(number),
+                AfterBody::Fields(fields) => {
                     let fields: Vec<_> = fields.iter().map(|(name, value)| (&name[..], &value[..])).collect();
                     self.write_headers(number, None, &fields, true);
                 }

@@ -38,13 +38,13 @@ impl ScriptedClient {
     fn new() -> ScriptedClient {
         let mut client = ScriptedClient { connection: Connection::default(), now: NOW, events: Vec::new() };
         let greeting = [&PREFACE[..], &frame(kind::SETTINGS, 0, 0, &[])].concat();
-        client.says(&greeting).expect("a greeting");
-        let said: Vec<u8> = client.answers().iter().map(|(head, _)| head.kind).collect();
-        assert_eq!(said, [kind::SETTINGS, kind::WINDOW_UPDATE, kind::SETTINGS]);
+        client.send(&greeting).expect("a greeting");
+        let kinds: Vec<u8> = client.frames().iter().map(|(head, _)| head.kind).collect();
+        assert_eq!(kinds, [kind::SETTINGS, kind::WINDOW_UPDATE, kind::SETTINGS]);
         client
     }
 
-    fn says(&mut self, mut bytes: &[u8]) -> Result<(), Reason> {
+    fn send(&mut self, mut bytes: &[u8]) -> Result<(), Reason> {
         loop {
             match self.connection.receive(self.now, &mut bytes) {
                 Ok(Some(Event::Begun { stream, request, is_last })) => {
@@ -77,7 +77,7 @@ impl ScriptedClient {
     }
 
     /// Takes the frames that the server has written.
-    fn answers(&mut self) -> Vec<(Head, Vec<u8>)> {
+    fn frames(&mut self) -> Vec<(Head, Vec<u8>)> {
         self.connection.send(|_| {});
         let (bytes, mut frames) = (self.bytes(), Vec::new());
         let mut rest = &bytes[..];
@@ -92,18 +92,18 @@ impl ScriptedClient {
     }
 
     fn kinds(&mut self) -> Vec<(u8, u32)> {
-        self.answers().iter().map(|(head, _)| (head.kind, head.stream)).collect()
+        self.frames().iter().map(|(head, _)| (head.kind, head.stream)).collect()
     }
 
     /// Takes the server's output, and returns the stream ID and error code of each RST_STREAM.
     fn resets(&mut self) -> Vec<(u32, u32)> {
-        let resets = self.answers().into_iter().filter(|(head, _)| head.kind == kind::RST_STREAM);
+        let resets = self.frames().into_iter().filter(|(head, _)| head.kind == kind::RST_STREAM);
         resets.map(|(head, payload)| (head.stream, frame::number(&payload).expect("a reason"))).collect()
     }
 }
 
 #[test]
-fn requests_are_the_same_in_whatever_pieces_they_come() {
+fn requests_parse_the_same_however_the_input_is_split() {
     let padded = [&[3][..], b"abc", &[0; 3]].concat();
     let conversation = [
         &PREFACE[..],
@@ -119,21 +119,21 @@ fn requests_are_the_same_in_whatever_pieces_they_come() {
     let mut expected = None;
     for pieces in [1, 2, 3, 7, 9, 10, 25, conversation.len()] {
         let mut client = ScriptedClient { connection: Connection::default(), now: NOW, events: Vec::new() };
-        conversation.chunks(pieces).for_each(|piece| client.says(piece).expect("it is right"));
-        let (events, answers) = (client.events(), client.kinds());
+        conversation.chunks(pieces).for_each(|piece| client.send(piece).expect("it is right"));
+        let (events, frames) = (client.events(), client.kinds());
         let bytes =
             |event: &String| event.split(" sends ").nth(1).and_then(|sent| sent.replace('.', "").parse::<usize>().ok());
         assert_eq!(events.iter().filter_map(bytes).sum::<usize>(), 8, "{pieces}: {events:?}");
         let last: Vec<_> = events.iter().filter(|event| event.ends_with('.')).cloned().collect();
         assert_eq!(last.len(), 2, "{events:?}");
-        assert_eq!(expected.get_or_insert(answers.clone()), &answers, "{pieces}");
+        assert_eq!(expected.get_or_insert(frames.clone()), &frames, "{pieces}");
     }
 }
 
 #[test]
-fn an_answer_is_a_head_a_body_and_fields_behind_it() {
+fn a_response_is_headers_then_data_then_trailers() {
     let mut client = ScriptedClient::new();
-    client.says(&request(1, flag::END_STREAM)).expect("a request");
+    client.send(&request(1, flag::END_STREAM)).expect("a request");
     assert_eq!(client.events(), ["1 begins /s/m."]);
     let connection = &mut client.connection;
     connection.head(1, 200, &[(b"content-type", b"application/grpc")], false);
@@ -145,58 +145,58 @@ fn an_answer_is_a_head_a_body_and_fields_behind_it() {
 }
 
 #[test]
-fn a_long_answer_goes_as_its_client_takes_it_and_holds_up_no_other() {
+fn a_long_response_follows_flow_control_and_blocks_no_other_stream() {
     let mut client = ScriptedClient::new();
-    client.says(&[request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat()).expect("requests");
+    client.send(&[request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat()).expect("requests");
     // Each stream's window is now 20,000 bytes, and the connection's is 65,535.
     let window = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &20_000_u32.to_be_bytes()].concat();
-    client.says(&frame(kind::SETTINGS, 0, 0, &window)).expect("settings");
-    client.answers();
+    client.send(&frame(kind::SETTINGS, 0, 0, &window)).expect("settings");
+    client.frames();
     let connection = &mut client.connection;
     connection.body(1, vec![1; 50_000].into());
     connection.end(1, Some(&[(b"grpc-status", b"0")]));
     connection.body(3, vec![3; 10_000].into());
     connection.end(3, None);
     let lengths = |client: &mut ScriptedClient| {
-        let lengths = client.answers().into_iter().map(|(head, _)| (head.stream, head.length, head.flags));
+        let lengths = client.frames().into_iter().map(|(head, _)| (head.stream, head.length, head.flags));
         lengths.filter(|(_, length, _)| *length > 100).collect::<Vec<_>>()
     };
     assert_eq!(lengths(&mut client), [(1, 16_384, 0), (3, 10_000, flag::END_STREAM), (1, 3_616, 0)]);
     assert_eq!(client.connection.held_bytes(), 30_000);
-    client.says(&frame(kind::WINDOW_UPDATE, 0, 1, &100_000_u32.to_be_bytes())).expect("more");
+    client.send(&frame(kind::WINDOW_UPDATE, 0, 1, &100_000_u32.to_be_bytes())).expect("more");
     assert_eq!(lengths(&mut client), [(1, 16_384, 0), (1, 13_616, 0)]);
     // 5,535 bytes are left of the connection's window, and both streams are over.
     assert_eq!((client.connection.held_bytes(), client.connection.streams.len()), (0, 0));
-    client.says(&request(5, flag::END_STREAM)).expect("a request");
+    client.send(&request(5, flag::END_STREAM)).expect("a request");
     client.connection.body(5, vec![5; 10_000].into());
     assert_eq!(lengths(&mut client), [(5, 5_535, 0)]);
-    client.says(&frame(kind::WINDOW_UPDATE, 0, 0, &100_000_u32.to_be_bytes())).expect("more");
+    client.send(&frame(kind::WINDOW_UPDATE, 0, 0, &100_000_u32.to_be_bytes())).expect("more");
     assert_eq!(lengths(&mut client), [(5, 4_465, 0)]);
 }
 
 #[test]
-fn a_client_that_sends_much_is_given_room_as_it_is_taken() {
+fn the_receive_window_is_returned_as_the_body_is_consumed() {
     let mut client = ScriptedClient::new();
-    client.says(&request(1, 0)).expect("a request");
+    client.send(&request(1, 0)).expect("a request");
     let piece = frame(kind::DATA, 0, 1, &[0; 16_384]);
     for _ in 0..1_000 {
-        client.says(&piece).expect("16 MB");
+        client.send(&piece).expect("16 MB");
     }
     let updates = client.kinds();
     assert!(updates.contains(&(kind::WINDOW_UPDATE, 0)) && updates.contains(&(kind::WINDOW_UPDATE, 1)));
     // This stream's body is never consumed, so its window is not returned.
-    client.says(&request(3, 0)).expect("a request");
+    client.send(&request(3, 0)).expect("a request");
     let mut input = &frame(kind::DATA, 0, 3, &[0; 16_384]).repeat(64)[..];
     while client.connection.receive(NOW, &mut input).expect("a megabyte").is_some() {}
-    assert_eq!(client.says(&frame(kind::DATA, 0, 3, &[0])), Ok(()));
+    assert_eq!(client.send(&frame(kind::DATA, 0, 3, &[0])), Ok(()));
     assert_eq!(client.resets(), [(3, Reason::FlowControlError as u32)]);
 }
 
 #[test]
 fn a_call_that_is_canceled_is_forgotten() {
     let mut client = ScriptedClient::new();
-    client.says(&request(1, 0)).expect("a request");
-    client.says(&frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8])).expect("it is canceled");
+    client.send(&request(1, 0)).expect("a request");
+    client.send(&frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8])).expect("it is canceled");
     assert_eq!(client.events(), ["1 begins /s/m", "1 is canceled"]);
     client.connection.head(1, 200, &[], false);
     client.connection.body(1, "nobody wants it".into());
@@ -205,30 +205,30 @@ fn a_call_that_is_canceled_is_forgotten() {
 }
 
 #[test]
-fn what_comes_late_for_an_answered_call_is_passed_over() {
+fn late_frames_for_a_finished_call_are_ignored() {
     let mut client = ScriptedClient::new();
-    client.says(&request(1, 0)).expect("a request");
+    client.send(&request(1, 0)).expect("a request");
     client.connection.head(1, 200, &[(b"grpc-status", b"5")], true);
     assert_eq!(client.kinds(), [(kind::HEADERS, 1), (kind::RST_STREAM, 1)], "nobody needs the rest");
     let late = [frame(kind::DATA, 0, 1, b"late"), request(1, flag::END_STREAM), request(3, flag::END_STREAM)].concat();
-    client.says(&late).expect("it did not know");
+    client.send(&late).expect("it did not know");
     assert_eq!(client.events(), ["1 begins /s/m", "3 begins /s/m."]);
     assert_eq!(client.kinds(), []);
 }
 
 #[test]
-fn a_connection_that_drains_finishes_what_was_begun_before_its_client_knew() {
+fn a_draining_connection_finishes_streams_opened_before_the_client_saw_goaway() {
     let mut client = ScriptedClient::new();
-    client.says(&request(1, flag::END_STREAM)).expect("a request");
+    client.send(&request(1, flag::END_STREAM)).expect("a request");
     client.connection.drain();
-    let told = client.answers();
-    let [(goodbye, last), (ping, words)] = &told[..] else { panic!("{told:?}") };
-    assert_eq!((goodbye.kind, frame::number(last), ping.kind), (kind::GOAWAY, Some(LAST_STREAM), kind::PING));
-    let acknowledgement = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, words)].concat();
-    client.says(&acknowledgement).expect("it goes on");
-    let told = client.answers();
-    assert_eq!((told[0].0.kind, frame::number(&told[0].1)), (kind::GOAWAY, Some(3)));
-    client.says(&request(5, flag::END_STREAM)).expect("it is not looked at");
+    let frames = client.frames();
+    let [(goaway, last), (ping, payload)] = &frames[..] else { panic!("{frames:?}") };
+    assert_eq!((goaway.kind, frame::number(last), ping.kind), (kind::GOAWAY, Some(STREAM_ID_MAX), kind::PING));
+    let acknowledgement = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, payload)].concat();
+    client.send(&acknowledgement).expect("it goes on");
+    let frames = client.frames();
+    assert_eq!((frames[0].0.kind, frame::number(&frames[0].1)), (kind::GOAWAY, Some(3)));
+    client.send(&request(5, flag::END_STREAM)).expect("it is not looked at");
     assert_eq!(client.events(), ["1 begins /s/m.", "3 begins /s/m."]);
     for stream in [1, 3] {
         assert!(!client.connection.is_drained());
@@ -238,7 +238,7 @@ fn a_connection_that_drains_finishes_what_was_begun_before_its_client_knew() {
 }
 
 #[test]
-fn what_breaks_the_protocol_ends_the_connection_or_the_stream() {
+fn protocol_violations_end_the_connection_or_the_stream() {
     let field = |name, value| [&REQUEST[..], &[(name, value)]].concat();
     let headers = |stream, fields: &[(&str, &str)]| frame(kind::HEADERS, 5, stream, &block(fields));
     let ends = [
@@ -265,7 +265,7 @@ fn what_breaks_the_protocol_ends_the_connection_or_the_stream() {
         (Reason::StreamClosed, [request(1, 1), frame(kind::RST_STREAM, 0, 1, &[0; 4]), request(1, 1)].concat()),
     ];
     for (expected, bytes) in ends {
-        assert_eq!(ScriptedClient::new().says(&bytes), Err(expected), "{:?}", &bytes[..bytes.len().min(40)]);
+        assert_eq!(ScriptedClient::new().send(&bytes), Err(expected), "{:?}", &bytes[..bytes.len().min(40)]);
     }
     let resets = [
         (Reason::ProtocolError, headers(1, &field("Upper", "case"))),
@@ -283,29 +283,29 @@ fn what_breaks_the_protocol_ends_the_connection_or_the_stream() {
     ];
     for (expected, bytes) in resets {
         let mut client = ScriptedClient::new();
-        assert_eq!(client.says(&bytes), Ok(()), "{bytes:?}");
+        assert_eq!(client.send(&bytes), Ok(()), "{bytes:?}");
         assert_eq!(client.resets(), [(1, expected as u32)], "{bytes:?}");
-        client.says(&request(3, 1)).expect("others are served");
+        client.send(&request(3, 1)).expect("others are served");
     }
 }
 
 #[test]
-fn a_body_is_as_long_as_its_request_says() {
+fn a_body_must_match_its_content_length() {
     let begin = |length| {
         let mut client = ScriptedClient::new();
         let fields = [&REQUEST[..], &[("content-length", length)]].concat();
-        client.says(&frame(kind::HEADERS, flag::END_HEADERS, 1, &block(&fields))).expect("a request");
+        client.send(&frame(kind::HEADERS, flag::END_HEADERS, 1, &block(&fields))).expect("a request");
         client
     };
     for (length, expected) in [("4", 0), ("3", 1), ("5", 1)] {
         let mut client = begin(length);
-        client.says(&frame(kind::DATA, flag::END_STREAM, 1, b"body")).expect("a body");
+        client.send(&frame(kind::DATA, flag::END_STREAM, 1, b"body")).expect("a body");
         assert_eq!(client.resets().len(), expected, "{length}");
     }
 }
 
 #[test]
-fn who_goes_beyond_a_limit_has_to_go() {
+fn a_client_that_exceeds_a_limit_is_disconnected() {
     let nothing = frame(kind::SETTINGS, 0, 0, &[]);
     let canceled = |call: u32| [request(2 * call + 1, 1), frame(kind::RST_STREAM, 0, 2 * call + 1, &[0; 4])].concat();
     let provoked = |call: u32| [request(2 * call + 1, 0), request(2 * call + 1, 0)].concat();
@@ -325,10 +325,10 @@ fn who_goes_beyond_a_limit_has_to_go() {
     for (what, allowed, bytes) in table {
         let mut client = ScriptedClient::new();
         for place in 0..allowed {
-            assert_eq!(client.says(&bytes(place)), Ok(()), "{what}: {place}");
+            assert_eq!(client.send(&bytes(place)), Ok(()), "{what}: {place}");
             client.bytes();
         }
-        let beyond = (allowed..2 * allowed + 1_000).find_map(|place| client.says(&bytes(place)).err());
+        let beyond = (allowed..2 * allowed + 1_000).find_map(|place| client.send(&bytes(place)).err());
         assert_eq!(beyond, Some(Reason::EnhanceYourCalm), "{what}");
     }
 }
@@ -337,57 +337,57 @@ fn who_goes_beyond_a_limit_has_to_go() {
 fn fields_that_are_too_large_are_refused_and_the_connection_goes_on() {
     let mut client = ScriptedClient::new();
     let long = "v".repeat(10_000);
-    client.says(&frame(kind::HEADERS, 0, 1, &block(&REQUEST))).expect("some fields");
+    client.send(&frame(kind::HEADERS, 0, 1, &block(&REQUEST))).expect("some fields");
     for place in 0..6 {
         let flags = if place == 5 { flag::END_HEADERS } else { 0 };
-        client.says(&frame(kind::CONTINUATION, flags, 1, &block(&[("a", &long)]))).expect("more");
+        client.send(&frame(kind::CONTINUATION, flags, 1, &block(&[("a", &long)]))).expect("more");
     }
     assert_eq!(client.events(), ["1 begins /s/m"], "60,000 bytes are a lot");
     // One table entry of 4,000 bytes, and then 100 references to it.
     let named = [&[0x40, 1, b'a'][..], &[127, 0x80 + 1, 30], &[b'v'; 127 + 1 + 30 * 128][..], &[0xbe; 100]].concat();
-    client.says(&frame(kind::HEADERS, 5, 3, &named)).expect("it is refused");
+    client.send(&frame(kind::HEADERS, 5, 3, &named)).expect("it is refused");
     assert_eq!(client.events(), [] as [&str; 0]);
-    let (head, block) = client.answers().pop().expect("an answer");
+    let (head, block) = client.frames().pop().expect("an answer");
     assert_eq!((head.kind, head.stream, &block[..]), (kind::HEADERS, 3, &b"\x08\x03431"[..]));
-    client.says(&request(5, 1)).expect("others are served");
+    client.send(&request(5, 1)).expect("others are served");
 }
 
 #[test]
-fn pings_are_free_for_who_is_sent_something_or_asks_rarely() {
+fn pings_are_allowed_if_rare_or_if_the_server_sends_data() {
     let ping = frame(kind::PING, 0, 0, &[0; 8]);
     let mut client = ScriptedClient::new();
-    client.says(&request(1, 0)).expect("a request");
+    client.send(&request(1, 0)).expect("a request");
     for _ in 0..100 {
         client.connection.head(1, 200, &[], false);
-        client.says(&ping).expect("it measures the way");
+        client.send(&ping).expect("it measures the way");
     }
     for _ in 0..10 {
         client.now += Duration::from_secs(5);
-        client.says(&ping).expect("it asks every five seconds, and has a call");
+        client.send(&ping).expect("it asks every five seconds, and has a call");
     }
 }
 
 #[test]
-fn no_more_streams_are_open_than_may_be() {
+fn streams_beyond_the_limit_are_refused() {
     let mut client = ScriptedClient::new();
     for call in 0..u32::try_from(STREAMS_MAX).expect("few") {
-        client.says(&request(2 * call + 1, 0)).expect("a request");
+        client.send(&request(2 * call + 1, 0)).expect("a request");
     }
     client.events();
-    client.says(&request(40_001, 0)).expect("it is refused");
+    client.send(&request(40_001, 0)).expect("it is refused");
     assert_eq!((client.events(), client.resets()), (Vec::new(), vec![(40_001, Reason::RefusedStream as u32)]));
 }
 
 proptest::proptest! {
     /// Almost valid frames in any order cause no panic, and buffer no more than the windows and limits allow.
     #[test]
-    fn no_frames_are_too_much_for_it(
+    fn arbitrary_frames_cause_no_panic_and_bounded_buffering(
         frames in vec((0_u8..11, 0_u8..64, 0_u32..8, vec(0_u8..9, 0..12)), 0..60),
     ) {
         let mut client = ScriptedClient::new();
         for (kind, flags, stream, payload) in frames {
             let payload = if kind == kind::HEADERS && payload.len() > 6 { block(&REQUEST) } else { payload };
-            if let Err(reason) = client.says(&frame(kind, flags, stream, &payload)) {
+            if let Err(reason) = client.send(&frame(kind, flags, stream, &payload)) {
                 client.connection.fail(Failure { reason, why: "" });
                 break;
             }

@@ -169,7 +169,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_the_same_in_whatever_pieces_they_come(
+        fn messages_decode_the_same_however_the_input_is_split(
             messages in vec((any::<bool>(), vec(any::<u8>(), 0..300)), 0..8),
             pieces in vec(1_usize..200, 1..8),
         ) {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_not_believed_before_its_bytes_come() {
+    fn an_announced_length_is_not_allocated_before_its_bytes_arrive() {
         let mut decoder = MessageDecoder::new(Encoding::None, 1 << 30);
         assert_eq!(all(&mut decoder, &[0, 0x3f, 0, 0, 0, 1, 2, 3]), Ok(Vec::new()));
         assert!(decoder.is_partial() && decoder.held_bytes() == 3);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_refused_packed_or_not() {
+    fn oversized_messages_are_rejected_compressed_or_not() {
         let bomb = packed(&[0; 1 << 20]);
         assert!(bomb.len() < 2_000);
         for (input, text) in [
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_packed_as_announced_is_refused() {
+    fn a_message_that_is_not_compressed_as_announced_is_rejected() {
         for (encoding, input) in [
             (Encoding::None, packed(b"a")),
             (Encoding::Gzip, framed(1, b"this is not gzip")),

@@ -4,9 +4,9 @@
 use super::TABLE_BYTES_MAX;
 
 /// The header fields that every successful gRPC response has.
-const OFTEN: [(&str, &str); 2] = [("content-type", "application/grpc"), ("grpc-status", "0")];
+const INDEXED_FIELDS: [(&str, &str); 2] = [("content-type", "application/grpc"), ("grpc-status", "0")];
 /// The first index of the dynamic table, which follows the 61 static entries.
-const FIRST: u8 = 62;
+const FIRST_DYNAMIC_INDEX: u8 = 62;
 
 /// Encodes the header blocks of one connection, which must be sent in order.
 #[derive(Debug)]
@@ -54,12 +54,13 @@ impl Encoder {
 
     /// Appends a header field to `out`.
     pub fn field(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        let often = OFTEN.iter().position(|(often, only)| (often.as_bytes(), only.as_bytes()) == (name, value));
-        if let Some(position) = often.and_then(|often| self.known.iter().position(|known| *known == often)) {
-            out.push(0x80 | (FIRST + u8::try_from(position).expect("there are two")));
+        let indexed =
+            INDEXED_FIELDS.iter().position(|(indexed, only)| (indexed.as_bytes(), only.as_bytes()) == (name, value));
+        if let Some(position) = indexed.and_then(|indexed| self.known.iter().position(|known| *known == indexed)) {
+            out.push(0x80 | (FIRST_DYNAMIC_INDEX + u8::try_from(position).expect("there are two")));
             return;
         }
-        let remembered = often.filter(|_| self.has_table);
+        let remembered = indexed.filter(|_| self.has_table);
         out.push(if remembered.is_some() { 0x40 } else { 0 });
         self.known.splice(0..0, remembered);
         text(name, out);

@@ -88,7 +88,7 @@ mod tests {
 
     /// The examples of RFC 7541, appendix C.
     #[test]
-    fn texts_of_the_standard_are_read() {
+    fn the_rfc_example_strings_decode() {
         let table: [(&[u8], &[u8]); 4] = [
             (&[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff], b"www.example.com"),
             (&[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf], b"no-cache"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_end_as_it_should_is_refused() {
+    fn invalid_padding_and_eos_are_rejected() {
         // Padding with zeros, a whole byte of padding, and the EOS symbol.
         for text in [&[0x00][..], &[0xa8, 0xeb, 0x10, 0x64, 0x9c, 0xbf, 0xff], &[0xff, 0xff, 0xff, 0xff]] {
             if text == [0x00] {

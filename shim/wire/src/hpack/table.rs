@@ -8,7 +8,7 @@ use super::{FIELD_BYTES, Field, TABLE_BYTES_MAX};
 
 /// The static table (RFC 7541, appendix A). Its first entry has index 1.
 #[rustfmt::skip]
-const STANDARD: [(&str, &str); 61] = [
+const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"), (":path", "/index.html"),
     (":scheme", "http"), (":scheme", "https"), (":status", "200"), (":status", "204"), (":status", "206"),
     (":status", "304"), (":status", "400"), (":status", "404"), (":status", "500"), ("accept-charset", ""),
@@ -47,9 +47,9 @@ impl Table {
     /// Returns the field at this 1-based index, in the static or the dynamic table.
     pub fn get(&self, index: usize) -> Option<Field> {
         let index = index.checked_sub(1)?;
-        match STANDARD.get(index) {
+        match STATIC_TABLE.get(index) {
             Some((name, value)) => Some((Bytes::from_static(name.as_bytes()), Bytes::from_static(value.as_bytes()))),
-            None => self.fields.get(index - STANDARD.len()).cloned(),
+            None => self.fields.get(index - STATIC_TABLE.len()).cloned(),
         }
     }
 

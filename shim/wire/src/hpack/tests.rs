@@ -18,7 +18,7 @@ fn expect(reader: &mut Decoder, block: &[u8], expected: &[(&str, &str)]) {
 
 /// RFC 7541, appendix C.4: three requests of one connection.
 #[test]
-fn requests_of_the_standard_are_read() {
+fn the_rfc_example_requests_decode() {
     let mut reader = Decoder::default();
     let first = [0x82, 0x86, 0x84, 0x41, 0x8c, 0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
     let begin = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "www.example.com")];
@@ -40,7 +40,7 @@ fn requests_of_the_standard_are_read() {
 }
 
 #[test]
-fn old_fields_go_when_the_table_is_full() {
+fn old_fields_are_evicted_when_the_table_is_full() {
     let mut reader = Decoder::default();
     // Resize the table to 34 bytes, which holds one field with a one-byte name and value.
     expect(&mut reader, &[0x3f, 0x03, 0x40, 1, b'a', 1, b'1', 0x40, 1, b'b', 1, b'2'], &[("a", "1"), ("b", "2")]);
@@ -49,16 +49,16 @@ fn old_fields_go_when_the_table_is_full() {
 }
 
 #[test]
-fn blocks_that_are_none_are_refused() {
+fn malformed_blocks_are_rejected() {
     let table: [&[u8]; 9] = [
-        &[0x80],                               // the number 0
-        &[0xbe],                               // a number that stands for nothing
-        &[0x40, 5, b'a'],                      // a text that ends early
-        &[0x40],                               // no text
-        &[0x82, 0x20],                         // a new size behind a field
-        &[0x3f, 0xe2, 0x1f],                   // 4,097 bytes
-        &[0xff, 0x80, 0x80, 0x80, 0x80, 0x01], // a number without an end
-        &[0x40, 0x81, 0x00, 0],                // Huffman's code with zeros at its end
+        &[0x80],                               // index 0
+        &[0xbe],                               // an index beyond the table
+        &[0x40, 5, b'a'],                      // a truncated string
+        &[0x40],                               // a missing string
+        &[0x82, 0x20],                         // a table size update after a field
+        &[0x3f, 0xe2, 0x1f],                   // a table size of 4,097 bytes
+        &[0xff, 0x80, 0x80, 0x80, 0x80, 0x01], // an integer that is too long
+        &[0x40, 0x81, 0x00, 0],                // Huffman padding of zeros
         &[0x7f],
     ];
     for block in table {
@@ -75,7 +75,7 @@ fn too_many_fields_are_not_kept_and_the_table_stays_right() {
 }
 
 #[test]
-fn what_is_often_said_is_said_once() {
+fn common_response_fields_are_indexed_after_their_first_use() {
     let (mut encoder, mut reader) = (Encoder::default(), Decoder::default());
     let expected = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "0")];
     for bytes in [47, 3, 3] {
@@ -98,7 +98,7 @@ fn what_is_often_said_is_said_once() {
 
 proptest! {
     #[test]
-    fn whatever_is_said_is_read(
+    fn encoded_fields_round_trip(
         fields in vec(("[a-z-]{1,200}", "[ -~]{0,400}"), 0..20),
         status in 100_u16..600,
     ) {
@@ -112,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_are_too_much_for_it(blocks in vec(vec(any::<u8>(), 0..200), 0..5)) {
+    fn arbitrary_bytes_cause_no_panic(blocks in vec(vec(any::<u8>(), 0..200), 0..5)) {
         let mut reader = Decoder::default();
         for block in blocks {
             if reader.read(&block, 1_000).is_err() {

@@ -82,7 +82,7 @@ impl<S: Service, IO> Begun<'_, S, IO> {
         usage.set(STALLED_BYTES);
         loop {
             ready!(timer.as_mut().poll(cx));
-            if usage.is_too_much() || !server.service.waits_for_slow_readers() {
+            if usage.exceeds_share() || !server.service.waits_for_slow_readers() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             timer.set(sleep(STALL_TIMEOUT));
@@ -153,8 +153,7 @@ where
     builder.writev(true);
     // Write header names in title case, as Go's servers do, for clients that compare them case-sensitively.
     builder.title_case_headers(true);
-    // While gRPC is refused, a client may have fallen back to HTTP/1. Close its connection after one request, so that
-    // it negotiates again.
+    // While gRPC is refused, clients may fall back to HTTP/1. Close after one request, so that they negotiate again.
     builder.keep_alive(server.service.takes_calls());
     let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
     let mut connection = builder.serve_connection(TokioIo::new(begun), answer);

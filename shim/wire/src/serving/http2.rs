@@ -35,7 +35,7 @@ use crate::service::{Call, Method, Peer, Report, RequestCount, Service, Transpor
 /// The size of one read from the socket.
 const READ_BYTES: usize = 32 << 10;
 /// Output of this size is written at once. For less, the task first yields, so that more responses can join the write.
-const WORTH_A_CALL_BYTES: usize = 8 << 10;
+const WRITE_BATCH_BYTES: usize = 8 << 10;
 /// The task yields to other connections after this many rounds, or after this many new requests.
 const ROUNDS_MAX: usize = 8;
 const REQUESTS_MAX: usize = 64;
@@ -61,8 +61,8 @@ struct Http2<'a, S: Service, IO> {
     ready: Arc<Ready>,
     housekeeping: Waker,
     /// The calls that are ready to be polled. `deferred` collects those that backpressure holds back during a round.
-    turns: Vec<Arc<CallWaker>>,
-    later: Vec<Arc<CallWaker>>,
+    ready_calls: Vec<Arc<CallWaker>>,
+    deferred: Vec<Arc<CallWaker>>,
     spare: Vec<(Arc<CallWaker>, Waker)>,
     /// Memory that is charged to the budget: incomplete messages, request headers, and messages that the service has
     /// not read yet, in this order.
@@ -74,22 +74,22 @@ struct Http2<'a, S: Service, IO> {
     requests: usize,
     begun: Instant,
     now: Duration,
-    alarm: Pin<Box<Sleep>>,
-    alarm_at: Duration,
+    timer: Pin<Box<Sleep>>,
+    timer_at: Duration,
     /// The preface, frame or header block that the client has left incomplete, and since when.
-    owes: Option<(u64, Duration)>,
+    incomplete: Option<(u64, Duration)>,
     /// Since when at least one request message has been incomplete, without interruption.
     assembles_since: Option<Duration>,
     /// Since when output has been pending without the client reading any. Progress is detected by comparing the
     /// connection's count with `sent_body_bytes`.
-    takes_nothing_since: Option<Duration>,
+    write_stalled_since: Option<Duration>,
     sent_body_bytes: u64,
     /// The connection's unsent bytes at the start of the current poll.
     unsent_bytes: usize,
     received_at: Duration,
     pinged_at: Option<Duration>,
     /// The size of the write buffer when the task last yielded to batch more output.
-    gathered: usize,
+    batched_bytes: usize,
     /// The result with which the connection closes, once its output is written.
     end: Option<io::Result<()>>,
 }
@@ -130,8 +130,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             running: BTreeMap::new(),
             ready,
             housekeeping: Waker::from(Arc::clone(&housekeeping)),
-            turns: vec![housekeeping],
-            later: Vec::new(),
+            ready_calls: vec![housekeeping],
+            deferred: Vec::new(),
             spare: Vec::new(),
             assembling_bytes: 0,
             head_bytes: 0,
@@ -140,16 +140,16 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             requests: 0,
             begun,
             now: Duration::ZERO,
-            alarm: Box::pin(tokio::time::sleep_until(begun + STALL_TIMEOUT)),
-            alarm_at: STALL_TIMEOUT,
-            owes: None,
+            timer: Box::pin(tokio::time::sleep_until(begun + STALL_TIMEOUT)),
+            timer_at: STALL_TIMEOUT,
+            incomplete: None,
             assembles_since: None,
-            takes_nothing_since: None,
+            write_stalled_since: None,
             sent_body_bytes: 0,
             unsent_bytes: 0,
             received_at: Duration::ZERO,
             pinged_at: None,
-            gathered: 0,
+            batched_bytes: 0,
             end: None,
         }
     }
@@ -161,11 +161,11 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         self.requests = 0;
         for round in 0.. {
             let has_read = self.end.is_none() && !self.connection.is_full() && self.read(cx);
-            self.ready.take(&mut self.turns);
-            let took_turns = self.take_turns(stopping.as_mut());
+            self.ready.take(&mut self.ready_calls);
+            let has_polled = self.poll_ready_calls(stopping.as_mut());
             let has_sent = self.send();
-            self.hold();
-            if !has_read && !took_turns && !has_sent {
+            self.update_usage();
+            if !has_read && !has_polled && !has_sent {
                 break;
             }
             if round == ROUNDS_MAX || self.requests >= REQUESTS_MAX {
@@ -178,8 +178,12 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
         let written = self.write(cx);
         // The write has released memory and buffer space, so paused calls may be able to continue.
-        self.hold();
-        if written.is_pending() && !self.turns.is_empty() && !self.connection.is_full() && !self.hoards() {
+        self.update_usage();
+        if written.is_pending()
+            && !self.ready_calls.is_empty()
+            && !self.connection.is_full()
+            && !self.is_paused_for_memory()
+        {
             cx.waker().wake_by_ref();
         }
         written
@@ -198,20 +202,20 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         true
     }
 
-    fn receive_bytes(&mut self, mut words: &[u8]) {
+    fn receive_bytes(&mut self, mut input: &[u8]) {
         (self.received_at, self.pinged_at) = (self.now, None);
         while self.end.is_none() {
-            match self.connection.receive(self.now, &mut words) {
-                Ok(Some(event)) => self.happened(event),
+            match self.connection.receive(self.now, &mut input) {
+                Ok(Some(event)) => self.on_event(event),
                 Ok(None) => break,
                 Err(failure) => self.fail(failure),
             }
         }
-        self.owes = match (self.connection.incomplete_input(), self.owes) {
-            (Some(words), Some((before, since))) if words == before => Some((words, since)),
-            (owed, _) => owed.map(|words| (words, self.now)),
+        self.incomplete = match (self.connection.incomplete_input(), self.incomplete) {
+            (Some(item), Some((before, since))) if item == before => Some((item, since)),
+            (current, _) => current.map(|item| (item, self.now)),
         };
-        if self.owes.is_some() {
+        if self.incomplete.is_some() {
             self.wake_within(STALL_TIMEOUT);
         }
     }
@@ -221,11 +225,11 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         self.end = Some(Err(io::Error::other(failure)));
     }
 
-    fn happened(&mut self, event: Event<'_>) {
+    fn on_event(&mut self, event: Event<'_>) {
         match event {
             Event::Begun { stream, request, is_last } => self.begin(stream, request, is_last),
             Event::Body { stream, bytes, is_last } => self.body(stream, bytes, is_last),
-            Event::Canceled { stream } => self.over(stream, Code::Cancelled),
+            Event::Canceled { stream } => self.finish(stream, Code::Cancelled),
         }
     }
 
@@ -257,7 +261,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.wake_within(timeout);
         }
         if !matches!(work, Work::Waiting) {
-            self.turns.push(Arc::clone(&call_waker));
+            self.ready_calls.push(Arc::clone(&call_waker));
         }
         let method = method.and_then(Result::ok);
         let peer = Arc::clone(&self.peer);
@@ -283,7 +287,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if is_last {
             self.body(number, &[], true);
         } else {
-            self.expect_memory(number);
+            self.enforce_memory_budget(number);
         }
     }
 
@@ -328,15 +332,15 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         running.report.received_bytes += bytes.len() as u64;
         self.assembling_bytes -= running.intake.held_bytes();
         let was_waiting = matches!(running.work, Work::Waiting);
-        let (taken, room) = running.receive_body(bytes, is_last, self.server);
+        let (taken, window) = running.receive_body(bytes, is_last, self.server);
         self.assembling_bytes += running.intake.held_bytes();
         if was_waiting && !matches!(running.work, Work::Waiting) {
-            self.turns.push(Arc::clone(&running.call_waker));
+            self.ready_calls.push(Arc::clone(&running.call_waker));
         }
-        self.connection.taken(number, room);
+        self.connection.taken(number, window);
         match taken {
             Err(status) => self.refuse(number, status),
-            Ok(()) => self.expect_memory(number),
+            Ok(()) => self.enforce_memory_budget(number),
         }
         self.assembles_since = match self.assembling_bytes {
             0 => None,
@@ -348,14 +352,14 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     }
 
     /// Rejects an incomplete request if the connection exceeds its share of the memory budget.
-    fn expect_memory(&mut self, number: u32) {
+    fn enforce_memory_budget(&mut self, number: u32) {
         let Some(running) = self.running.get(&number) else { return };
         let is_growing = running.intake.held_bytes() > 0
             || matches!(running.work, Work::Waiting)
             || matches!(running.intake, Intake::Plain(_));
         if is_growing {
-            self.hold();
-            if self.usage.is_too_much() {
+            self.update_usage();
+            if self.usage.exceeds_share() {
                 self.refuse(
                     number,
                     Status::new(Code::ResourceExhausted, "the server's memory budget for requests is exhausted"),
@@ -381,19 +385,21 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             false if has_begun => self.connection.reset(number, Reason::Cancel),
             false => self.connection.head(number, 503, &[], true),
         }
-        self.over(number, code);
+        self.finish(number, code);
     }
 
     /// Polls the ready calls, deferring the rest once the write buffer or the memory budget is exhausted. Returns
     /// whether it polled any.
-    fn take_turns(&mut self, mut stopping: Pin<&mut impl Future<Output = ()>>) -> bool {
-        let mut turns = std::mem::take(&mut self.turns);
+    fn poll_ready_calls(&mut self, mut stopping: Pin<&mut impl Future<Output = ()>>) -> bool {
+        let mut ready_calls = std::mem::take(&mut self.ready_calls);
         let mut has_taken = false;
-        for call_waker in turns.drain(..) {
+        for call_waker in ready_calls.drain(..) {
             let is_housekeeping = call_waker.number() == HOUSEKEEPING;
-            let has_made = self.connection.unsent_bytes().saturating_sub(self.unsent_bytes);
-            if !is_housekeeping && (self.connection.is_full() || self.hoards() || has_made >= UNSENT_BYTES_MAX) {
-                self.later.push(call_waker);
+            let produced_bytes = self.connection.unsent_bytes().saturating_sub(self.unsent_bytes);
+            if !is_housekeeping
+                && (self.connection.is_full() || self.is_paused_for_memory() || produced_bytes >= UNSENT_BYTES_MAX)
+            {
+                self.deferred.push(call_waker);
                 continue;
             }
             has_taken = true;
@@ -401,49 +407,49 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 HOUSEKEEPING => self.poll_shutdown_and_timers(stopping.as_mut()),
                 number => self.poll_response(number),
             }
-            self.hold();
+            self.update_usage();
         }
         // Deferred calls stay ahead of those that became ready during this round.
-        turns.append(&mut self.later);
-        turns.append(&mut self.turns);
-        self.turns = turns;
+        ready_calls.append(&mut self.deferred);
+        ready_calls.append(&mut self.ready_calls);
+        self.ready_calls = ready_calls;
         has_taken
     }
 
     /// Returns whether the connection is over its memory share and has unsent output. Its calls are then paused until
     /// the client reads.
-    fn hoards(&self) -> bool {
-        self.connection.unsent_bytes() > 0 && self.usage.is_too_much()
+    fn is_paused_for_memory(&self) -> bool {
+        self.connection.unsent_bytes() > 0 && self.usage.exceeds_share()
     }
 
     fn poll_response(&mut self, number: u32) {
         let Some(running) = self.running.get_mut(&number) else { return };
         if let Intake::Many(sender, _) | Intake::Plain(sender) = &mut running.intake {
-            let room = sender.room(0, &running.waker);
-            self.connection.taken(number, room);
+            let window = sender.release_window(0, &running.waker);
+            self.connection.taken(number, window);
         }
         if let Some(code) = running.poll_response(number, &mut self.connection) {
-            self.over(number, code);
+            self.finish(number, code);
         } else if self.connection.is_full() {
             // The call may have stopped at the full write buffer, and nothing else would wake it.
-            self.turns.push(Arc::clone(&running.call_waker));
+            self.ready_calls.push(Arc::clone(&running.call_waker));
         }
     }
 
     /// Moves response data into the write buffer as flow control allows. Schedules each call whose data is now all
     /// sent, and returns whether there was one.
     fn send(&mut self) -> bool {
-        let before = self.turns.len();
-        let (running, turns) = (&self.running, &mut self.turns);
+        let before = self.ready_calls.len();
+        let (running, ready_calls) = (&self.running, &mut self.ready_calls);
         self.connection
-            .send(|number| turns.extend(running.get(&number).map(|running| Arc::clone(&running.call_waker))));
-        turns.len() > before
+            .send(|number| ready_calls.extend(running.get(&number).map(|running| Arc::clone(&running.call_waker))));
+        ready_calls.len() > before
     }
 
-    fn hold(&mut self) {
+    fn update_usage(&mut self) {
         let waiting = self.waiting_bytes.load(Ordering::Relaxed);
         self.usage.set(self.connection.held_bytes() + self.assembling_bytes + self.head_bytes + waiting);
-        if !self.turns.is_empty() && self.hoards() {
+        if !self.ready_calls.is_empty() && self.is_paused_for_memory() {
             self.wake_within(MEMORY_PAUSE);
         }
     }
@@ -451,9 +457,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     /// Makes the timer fire no later than `time` from now.
     fn wake_within(&mut self, time: Duration) {
         let at = self.now + time;
-        if at < self.alarm_at {
-            self.alarm_at = at;
-            self.alarm.as_mut().reset(self.begun + at);
+        if at < self.timer_at {
+            self.timer_at = at;
+            self.timer.as_mut().reset(self.begun + at);
             self.housekeeping.wake_by_ref();
         }
     }
@@ -467,16 +473,16 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             self.pinged_at = Some(self.now);
             self.wake_within(self.server.config.sign_time_max);
         }
-        while self.alarm.as_mut().poll(context).is_ready() {
+        while self.timer.as_mut().poll(context).is_ready() {
             self.now = self.begun.elapsed();
-            let next = self.next_alarm();
-            self.alarm_at = next;
-            self.alarm.as_mut().reset(self.begun + next);
+            let next = self.run_timers();
+            self.timer_at = next;
+            self.timer.as_mut().reset(self.begun + next);
         }
     }
 
     /// Enforces the call deadlines, stall timeouts and keepalives that are due. Returns when the next one is due.
-    fn next_alarm(&mut self) -> Duration {
+    fn run_timers(&mut self) -> Duration {
         let now = self.now;
         let is_late = |deadline: Option<Duration>| deadline.is_some_and(|deadline| deadline <= now);
         let late: Vec<u32> =
@@ -484,11 +490,11 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         for number in late {
             self.refuse(number, Status::new(Code::DeadlineExceeded, "context deadline exceeded"));
         }
-        let owes_since = self.owes.map(|(_, since)| since);
-        if is_late(owes_since.map(|since| since + STALL_TIMEOUT)) {
+        let incomplete_since = self.incomplete.map(|(_, since)| since);
+        if is_late(incomplete_since.map(|since| since + STALL_TIMEOUT)) {
             self.fail(Failure { reason: Reason::EnhanceYourCalm, why: "timed out waiting for the rest of a frame" });
         }
-        if is_late(self.assembles_since.map(|since| since + STALL_TIMEOUT)) && self.usage.is_too_much() {
+        if is_late(self.assembles_since.map(|since| since + STALL_TIMEOUT)) && self.usage.exceeds_share() {
             let unfinished = self.running.iter().filter(|(_, running)| running.intake.held_bytes() > 0);
             for number in unfinished.map(|(number, _)| *number).collect::<Vec<_>>() {
                 self.refuse(
@@ -497,8 +503,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 );
             }
         }
-        if is_late(self.takes_nothing_since.map(|since| since + STALL_TIMEOUT))
-            && (self.usage.is_too_much() || self.has_plain_requests && !self.server.service.waits_for_slow_readers())
+        if is_late(self.write_stalled_since.map(|since| since + STALL_TIMEOUT))
+            && (self.usage.exceeds_share() || self.has_plain_requests && !self.server.service.waits_for_slow_readers())
         {
             self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
         }
@@ -515,9 +521,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let silence = self.pinged_at.map(|asked| asked + sign_time_max).or(ping_at);
         // Memory may become short later, so a client that stays stalled is checked again.
         let stalled_since =
-            self.takes_nothing_since.map(|since| if since + STALL_TIMEOUT <= now { now } else { since });
+            self.write_stalled_since.map(|since| if since + STALL_TIMEOUT <= now { now } else { since });
         let stall_deadlines =
-            [owes_since, self.assembles_since, stalled_since].into_iter().flatten().map(|at| at + STALL_TIMEOUT);
+            [incomplete_since, self.assembles_since, stalled_since].into_iter().flatten().map(|at| at + STALL_TIMEOUT);
         let deadlines = self.running.values().filter_map(|running| running.deadline);
         let next = deadlines.chain(stall_deadlines).chain(silence).filter(|at| *at > now).min();
         next.unwrap_or(now + SLEEP_MAX)
@@ -527,12 +533,12 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     /// closes.
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let waiting = self.connection.unsent().len();
-        if self.end.is_none() && (self.gathered + 1..WORTH_A_CALL_BYTES).contains(&waiting) {
-            self.gathered = waiting;
-            after_others(cx);
+        if self.end.is_none() && (self.batched_bytes + 1..WRITE_BATCH_BYTES).contains(&waiting) {
+            self.batched_bytes = waiting;
+            yield_to_others(cx);
             return Poll::Pending;
         }
-        self.gathered = 0;
+        self.batched_bytes = 0;
         let was_full = self.connection.is_full();
         let (io, out) = (&mut *self.io, self.connection.unsent());
         let written = out.write(|pieces| {
@@ -555,7 +561,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             }
         };
         // Do not wait forever to deliver the last frames to a client that has stopped reading.
-        let is_given_up = self.takes_nothing_since.is_some_and(|since| since + LINGER <= self.now);
+        let is_given_up = self.write_stalled_since.is_some_and(|since| since + LINGER <= self.now);
         if (is_all || is_given_up)
             && let Some(end) = self.end.take()
         {
@@ -565,10 +571,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         // Reading only control frames, such as pings, does not count as progress.
         let has_taken = self.connection.sent_body_bytes() != self.sent_body_bytes || !is_all && written > 0;
         self.sent_body_bytes = self.connection.sent_body_bytes();
-        self.takes_nothing_since = match has_all {
+        self.write_stalled_since = match has_all {
             true => None,
             false if has_taken => Some(self.now),
-            false => self.takes_nothing_since.or(Some(self.now)),
+            false => self.write_stalled_since.or(Some(self.now)),
         };
         if !has_all {
             self.wake_within(if self.end.is_some() { LINGER } else { STALL_TIMEOUT });
@@ -583,7 +589,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
 impl<S: Service, IO> Http2<'_, S, IO> {
     /// Removes a finished or canceled request, releases its memory, and reports a gRPC call to the service.
-    fn over(&mut self, number: u32, code: Code) {
+    fn finish(&mut self, number: u32, code: Code) {
         let Some(running) = self.running.remove(&number) else { return };
         self.assembling_bytes -= running.intake.held_bytes();
         self.head_bytes -= running.head_bytes;
@@ -602,7 +608,7 @@ impl<S: Service, IO> Http2<'_, S, IO> {
 impl<S: Service, IO> Drop for Http2<'_, S, IO> {
     fn drop(&mut self) {
         while let Some(number) = self.running.keys().next().copied() {
-            self.over(number, Code::Cancelled);
+            self.finish(number, Code::Cancelled);
         }
     }
 }
@@ -613,7 +619,7 @@ fn refused(status: Status) -> (Intake, Work) {
 
 /// Schedules the current task behind all other ready tasks, so that the responses that they produce join the same
 /// write.
-fn after_others(cx: &mut Context<'_>) {
+fn yield_to_others(cx: &mut Context<'_>) {
     // The first poll of `yield_now` schedules the wake-up, which is all that is needed here.
     let _ = pin!(tokio::task::yield_now()).poll(cx);
 }

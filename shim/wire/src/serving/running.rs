@@ -82,7 +82,7 @@ impl From<CallResponse> for Work {
     }
 }
 
-fn broken() -> Status {
+fn unexpected_eof() -> Status {
     Status::new(Code::Internal, "unexpected EOF")
 }
 
@@ -119,8 +119,8 @@ impl Running {
     /// Polls the response and queues as much of it as possible. Returns the status code if the response has ended.
     pub fn poll_response(&mut self, number: u32, connection: &mut Connection) -> Option<Code> {
         let path = self.report.path.clone();
-        let went = catch_panic(&path, || self.step(number, connection));
-        match went {
+        let polled = catch_panic(&path, || self.step(number, connection));
+        match polled {
             Ok(Poll::Pending) => None,
             Ok(Poll::Ready(result)) => {
                 if !matches!(self.work, Work::Body(_) | Work::Plain(_)) {
@@ -154,12 +154,12 @@ impl Running {
                 let taken = loop {
                     match decoder.next(&mut bytes) {
                         Ok(Some(message)) => sender.put(message),
-                        Ok(None) if is_last && decoder.is_partial() => break Err(broken()),
+                        Ok(None) if is_last && decoder.is_partial() => break Err(unexpected_eof()),
                         Ok(None) => break Ok(()),
                         Err(status) => break Err(status),
                     }
                 };
-                let (is_over, room) = (taken.is_err(), sender.room(length, &self.waker));
+                let (is_over, window) = (taken.is_err(), sender.release_window(length, &self.waker));
                 // The service receives the error after the earlier messages, so it can respond to those first.
                 if is_last || is_over {
                     sender.end(taken);
@@ -167,7 +167,7 @@ impl Running {
                 if is_over {
                     self.intake = Intake::Nothing;
                 }
-                return (Ok(()), room);
+                return (Ok(()), window);
             }
             Intake::One(call, decoder) => match decoder.next(&mut bytes) {
                 Ok(Some(message)) => {
@@ -176,7 +176,7 @@ impl Running {
                     catch_panic(&self.report.path, || server.service.one(call, message))
                         .map(|answers| self.work = answers.into())
                 }
-                Ok(None) if is_last => Err(broken()),
+                Ok(None) if is_last => Err(unexpected_eof()),
                 Ok(None) => Ok(()),
                 Err(status) => Err(status),
             },
@@ -184,12 +184,12 @@ impl Running {
                 if length > 0 {
                     sender.put(Bytes::copy_from_slice(bytes));
                 }
-                let room = sender.room(length, &self.waker);
+                let window = sender.release_window(length, &self.waker);
                 if is_last {
                     sender.end(Ok(()));
                     self.intake = Intake::Nothing;
                 }
-                return (Ok(()), room);
+                return (Ok(()), window);
             }
         };
         (taken, length)

@@ -16,7 +16,7 @@ use super::{Evicted, Recovered, Recovery};
 
 /// The information from a corrupt WAL that is needed to start an empty one in its place.
 #[derive(Clone, Debug)]
-pub(crate) struct Anew {
+pub(crate) struct Rebuild {
     owner: (NodeId, ClusterId),
     watermark: Watermark,
     next_boot: u64,
@@ -38,10 +38,10 @@ impl Recovery {
     /// Returns what is needed to replace this WAL with an empty one, or `None` if no valid watermark bounds the terms
     /// in which the member may have acted. If the WAL's metadata is unreadable, the configured IDs are used; should
     /// those be wrong, the peers reject the member.
-    pub(crate) fn anew(&self) -> Option<Anew> {
+    pub(crate) fn rebuild(&self) -> Option<Rebuild> {
         let WatermarksRead { newest: watermark, next_boot, is_one_lost, .. } = self.watermarks?;
         let (last, _) = self.segments.last()?;
-        (!is_one_lost).then_some(Anew {
+        (!is_one_lost).then_some(Rebuild {
             owner: self.log.owner.unwrap_or((self.config.node_id, self.config.cluster_id)),
             watermark,
             next_boot,
@@ -55,8 +55,8 @@ impl Recovery {
 
 impl Recovered {
     /// Returns what is needed to replace this WAL with an empty one, when it is valid but its checkpoint is not.
-    pub(crate) fn anew(&self) -> Option<Anew> {
-        Some(Anew {
+    pub(crate) fn rebuild(&self) -> Option<Rebuild> {
+        Some(Rebuild {
             owner: (self.node_id, self.cluster_id),
             watermark: self.start.watermark,
             next_boot: self.boot,
@@ -73,7 +73,7 @@ impl Recovered {
     }
 
     /// Returns whether the member is rebuilding from its peers and has not got any committed entry back yet.
-    pub(crate) fn is_anew(&self) -> bool {
+    pub(crate) fn is_rebuilding(&self) -> bool {
         self.lost_until.is_some() && self.hard_state.commit == LogIndex(0)
     }
 
@@ -84,7 +84,7 @@ impl Recovered {
     }
 }
 
-impl Anew {
+impl Rebuild {
     /// Returns the membership that the watermark records, if any.
     pub(crate) fn membership(&self) -> Option<Membership> {
         self.watermark.membership
@@ -92,7 +92,8 @@ impl Anew {
 
     /// Returns the empty WAL that replaces the corrupt one.
     pub(crate) fn into_recovered(self) -> Recovered {
-        let Anew { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, leftovers, conf: _ } = self;
+        let Rebuild { owner: (node_id, cluster_id), watermark, next_boot, seen, last_segment, leftovers, conf: _ } =
+            self;
         let lost = watermark.lost_until.max(watermark.term_max).max(seen);
         let hard_state = HardState { term: lost.next(), ..HardState::default() };
         let first_segment = SegmentName { seq: last_segment + 1, index: LogIndex(0) };
