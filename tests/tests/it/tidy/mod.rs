@@ -5,6 +5,7 @@
 
 mod contract;
 mod imports;
+mod links;
 mod marks;
 mod sizes;
 mod source;
