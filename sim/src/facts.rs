@@ -13,19 +13,33 @@ use crate::history::{HistoryEvent, OpId};
 use crate::machine::MachineId;
 use crate::members::Members;
 use crate::scenario::FaultKind;
+use crate::tag;
 
 /// The names of the kinds of events, each with the tags that identify such events in the digest.
 pub const KINDS: [(&str, &[u8]); 10] = [
-    ("client", &[7, 10, 20, 26, 27]),
-    ("watch", &[11, 14, 15]),
-    ("call", &[4, 8, 9, 21, 22, 23, 24, 25, 29]),
-    ("stream", &[12, 13]),
-    ("message", &[1, 2, 28]),
-    ("disk", &[3]),
-    ("timer", &[5, 31]),
-    ("start", &[6]),
-    ("fault", &[16, 17, 18, 19, 30, 32]),
-    ("program", &[40]),
+    ("client", &[tag::INVOKE, tag::RETURN, tag::LOCK_OWNED, tag::LOCK_REQUEST, tag::LOCK_RESPONSE]),
+    ("watch", &[tag::WATCH_OPEN, tag::WATCH_RESPONSE, tag::WATCH_END]),
+    (
+        "call",
+        &[
+            tag::READ,
+            tag::CALL,
+            tag::CANCEL,
+            tag::SERVICE_CALL,
+            tag::SERVICE_RETURN,
+            tag::SERVICE_STREAM,
+            tag::SERVICE_CANCEL,
+            tag::SERVICE_HANGUP,
+            tag::HASH,
+        ],
+    ),
+    ("stream", &[tag::STREAM_CLOSE, tag::STREAM_INPUT]),
+    ("message", &[tag::FRAME, tag::LINK, tag::REMOVED]),
+    ("disk", &[tag::DISK_DONE]),
+    ("timer", &[tag::WAKEUP, tag::MEMORY]),
+    ("start", &[tag::START]),
+    ("fault", &[tag::FAULT_START, tag::FAULT_END, tag::HEAL, tag::FLAP, tag::KEY_RELOAD]),
+    ("program", &[tag::PROGRAM]),
 ];
 
 /// What precedes the mistake of a user's program in the text of an event.

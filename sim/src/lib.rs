@@ -51,6 +51,8 @@ mod released;
 pub mod report;
 pub mod run;
 pub mod scenario;
+#[doc(hidden)]
+pub mod tag;
 mod terse;
 #[doc(hidden)]
 pub mod trail;

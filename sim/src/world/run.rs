@@ -41,7 +41,7 @@ impl Run<'_> {
         self.time.plan(self.time.now() + wait_ns, event);
     }
 
-    /// Starts recording an event in the digest. `tag` identifies its kind.
+    /// Starts recording an event in the digest. `tag` is one of [`crate::tag`].
     pub fn begin(&mut self, tag: u8, machine: Option<MachineId>) {
         self.record.begin(self.time.now(), tag, machine);
     }

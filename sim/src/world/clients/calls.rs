@@ -8,6 +8,7 @@ use super::call_state::{ATTEMPTS_MAX, Open, Role};
 use crate::describe;
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome, says_nothing_was_done};
 use crate::prng::{below, nth, permille};
+use crate::tag;
 use crate::workload::{self, OpKind};
 use crate::world::event::{Answer, Departure, Event};
 
@@ -60,7 +61,7 @@ impl ClientSide<'_, '_> {
     }
 
     fn begin_as(&mut self, caller: Caller, client: u32, op: OpId, draw: u64, request: Request) {
-        self.run.begin(7, None);
+        self.run.begin(tag::INVOKE, None);
         self.run.record.number(op.0);
         self.run.record.request(&request);
         self.run.record.say(|| format!("c{client} begins op {}: {}", op.0, describe::request(&request)));
@@ -205,7 +206,7 @@ impl ClientSide<'_, '_> {
 
     /// An operation has ended for its client.
     fn end(&mut self, client: u32, outcome: Outcome) {
-        self.run.begin(10, None);
+        self.run.begin(tag::RETURN, None);
         let state = &mut self.clients.all[client as usize];
         let open = state.open.take().expect("what ends was open");
         self.run.record.number(open.op.0);

@@ -15,6 +15,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
 use crate::prng::{below, nth, permille};
+use crate::tag;
 use crate::workload;
 use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
 
@@ -77,7 +78,7 @@ impl ClientSide<'_, '_> {
         let state = &mut self.clients.sessions[session];
         let Some((watcher, create)) = state.ask(now) else { return };
         let (client, machine) = (ClientId(state.client), state.machine);
-        self.run.begin(11, None);
+        self.run.begin(tag::WATCH_OPEN, None);
         self.run.record.number(watcher.0);
         self.run.record.message(&create);
         self.run.record.say(|| format!("watcher {} opens at {machine}: {}", watcher.0, crate::terse::terse(&create)));
@@ -160,7 +161,7 @@ impl ClientSide<'_, '_> {
         for place in self.clients.sessions[session].meant(&response) {
             let watch = &mut self.clients.sessions[session].watches[place];
             let watcher = watch.watcher.expect("somebody receives");
-            self.run.begin(14, None);
+            self.run.begin(tag::WATCH_RESPONSE, None);
             self.run.record.number(watcher.0);
             self.run.record.message(&response);
             self.run.record.say(|| format!("watcher {} gets {}", watcher.0, crate::describe::watched(&response)));
@@ -199,7 +200,7 @@ impl ClientSide<'_, '_> {
     }
 
     fn report_watch_end(&mut self, watcher: WatcherId) {
-        self.run.begin(15, None);
+        self.run.begin(tag::WATCH_END, None);
         self.run.record.number(watcher.0);
         self.run.record.say(|| format!("watcher {} ends", watcher.0));
         self.run.history(&HistoryEvent::WatchEnd { watcher });

@@ -12,6 +12,7 @@ use crate::history::OpId;
 use crate::machine::MachineId;
 use crate::observe::{CallerRequest, Observation};
 use crate::prng::{Domain, below, nth, permille};
+use crate::tag;
 use crate::world::World;
 use crate::world::event::{Answer, Event, PendingRead};
 
@@ -42,7 +43,7 @@ impl World<'_> {
             open.may_have_happened = true;
             state.connected = Some(boot);
         }
-        self.run.begin(8, Some(machine));
+        self.run.begin(tag::CALL, Some(machine));
         self.run.record.number(u64::from(client));
         let host = &mut self.cluster[machine];
         let call = host.service.new_call();
@@ -125,7 +126,7 @@ impl World<'_> {
         let found = self.cluster[machine].service.calls.iter().find(|(_, caller)| is_it(caller));
         if let Some(call) = found.map(|(call, _)| call) {
             self.cluster[machine].service.calls.remove(call);
-            self.run.begin(9, Some(machine));
+            self.run.begin(tag::CANCEL, Some(machine));
             self.run.record.number(call.0);
             self.step(machine, Input::Cancel { call });
         }

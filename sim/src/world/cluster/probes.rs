@@ -10,6 +10,7 @@ use detcd_core::{Input, NodeStatus, Readiness};
 
 use crate::machine::MachineId;
 use crate::prng::{Domain, below, nth, permille};
+use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -44,7 +45,7 @@ impl World<'_> {
         };
         let call = host.service.new_call();
         let deadline = host.clock.local(self.run.now()) + Duration::from_nanos(self.run.plan.workload.timeout_ns);
-        self.run.begin(8, Some(machine));
+        self.run.begin(tag::CALL, Some(machine));
         self.run.record.request(&request);
         self.run.record.say(|| format!("call {call} of a startup probe"));
         self.step(machine, Input::CallBy { caller: Caller::Nobody, call, deadline, request });

@@ -18,6 +18,7 @@ use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::prng::{Domain, below, nth, permille};
+use crate::tag;
 use crate::world::World;
 use crate::world::event::{Answer, PendingRead};
 
@@ -39,7 +40,7 @@ impl World<'_> {
         if !self.cluster[machine].process.is_running_as(boot) {
             return;
         }
-        self.run.begin(4, Some(machine));
+        self.run.begin(tag::READ, Some(machine));
         self.run.record.number(call.0);
         let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), call.0, 1]);
         let (result, chunks) = match catch_unwind(AssertUnwindSafe(|| execute(read, draw))) {
@@ -65,7 +66,7 @@ impl World<'_> {
         if !self.cluster[machine].process.is_running_as(boot) {
             return;
         }
-        self.run.begin(29, Some(machine));
+        self.run.begin(tag::HASH, Some(machine));
         self.run.record.number(work.id.0);
         match catch_unwind(AssertUnwindSafe(|| work.execute())) {
             Ok(hashed) => self.step(machine, hashed),

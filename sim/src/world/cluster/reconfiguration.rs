@@ -12,6 +12,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::When;
+use crate::tag;
 use crate::world::World;
 use crate::world::clients::ClientSide;
 use crate::world::event::Event;
@@ -151,7 +152,7 @@ impl World<'_> {
     /// A member is told that it was removed, if it can be.
     pub(in crate::world) fn dismissed(&mut self, machine: MachineId, by: MachineId) {
         if self.cluster[machine].is_up() && !self.cluster.network.is_cut(by, machine) {
-            self.run.begin(28, Some(machine));
+            self.run.begin(tag::REMOVED, Some(machine));
             let by = self.cluster.members.on(by);
             self.step(machine, Input::Removed { by });
         }

@@ -13,6 +13,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{IoEvent, Observation};
 use crate::prng::{Domain, below, nth};
+use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -46,7 +47,7 @@ impl World<'_> {
         let mut config = self.run.plan.nodes[machine].clone();
         config.seed = nth(config.seed, u64::from(host.process.boot));
         let (listing, now) = (host.drive.disk.listing(), host.clock.local(self.run.now()));
-        self.run.begin(6, Some(machine));
+        self.run.begin(tag::START, Some(machine));
         self.run.record.number(u64::from(host.process.boot));
         for (name, size) in &listing.files {
             self.run.record.bytes(name.as_bytes());

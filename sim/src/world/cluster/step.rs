@@ -17,6 +17,7 @@ use crate::machine::MachineId;
 use crate::observe::{IoEvent, Notes, Observation, PeerFrame, StepEnd};
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
+use crate::tag;
 use crate::world::World;
 use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
 use crate::world::run::Run;
@@ -253,7 +254,7 @@ impl World<'_> {
             && self.cluster[from.machine].process.let_go(&from)
             && !self.cluster.network.is_cut(from.machine, to);
         if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
-            self.run.begin(1, Some(to));
+            self.run.begin(tag::FRAME, Some(to));
             self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
             // What the frame says was rolled in when it was sent.
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
@@ -272,7 +273,7 @@ impl World<'_> {
             && self.cluster[peer].is_up() == up
             && !self.cluster.network.is_cut(peer, machine)
         {
-            self.run.begin(2, Some(machine));
+            self.run.begin(tag::LINK, Some(machine));
             self.run.record.number(peer.word());
             self.run.record.number(u64::from(up));
             self.step(machine, Input::Link { peer: self.cluster.members.on(peer), up });
@@ -321,7 +322,7 @@ impl World<'_> {
         if is_failed {
             self.cluster[machine].process.has_disk_failed = true;
         }
-        self.run.begin(3, Some(machine));
+        self.run.begin(tag::DISK_DONE, Some(machine));
         self.run.record.number(op.0);
         match &result {
             Ok(DiskReply::Done) => self.run.record.number(0),
@@ -347,7 +348,7 @@ impl World<'_> {
             self.cluster.plan_wakeup(&mut self.run, machine);
             return;
         }
-        self.run.begin(5, Some(machine));
+        self.run.begin(tag::WAKEUP, Some(machine));
         self.run.record.say(|| format!("to {}", wakeup.why));
         self.step(machine, Input::Wakeup);
     }

@@ -9,6 +9,7 @@ use detcd_core::{Input, StreamOp};
 
 use crate::machine::MachineId;
 use crate::observe::IoEvent;
+use crate::tag;
 use crate::world::World;
 use crate::world::event::{ConversationEvent, Event, StreamIn, WatchTimer};
 
@@ -22,7 +23,7 @@ impl World<'_> {
         if let StreamIn::Close(stream, boot) = what {
             let host = &mut self.cluster[machine];
             if host.process.boot == boot && host.service.streams.remove(&stream).is_some() {
-                self.run.begin(12, Some(machine));
+                self.run.begin(tag::STREAM_CLOSE, Some(machine));
                 self.run.record.number(stream.0);
                 self.step(machine, Input::Stream { stream, op: StreamOp::Close });
             }
@@ -65,7 +66,7 @@ impl World<'_> {
         if host.process.boot != boot || !host.service.streams.contains_key(&stream) {
             return;
         }
-        self.run.begin(13, Some(machine));
+        self.run.begin(tag::STREAM_INPUT, Some(machine));
         self.run.record.number(stream.0);
         match &op {
             StreamOp::Request(request) | StreamOp::RequestBy(_, request) => self.run.record.message(request),

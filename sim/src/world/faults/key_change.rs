@@ -9,6 +9,7 @@ use crate::key_file::KeyFile;
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Observation};
 use crate::prng::{below, nth, permille};
+use crate::tag;
 use crate::world::World;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;
@@ -51,7 +52,7 @@ impl World<'_> {
         if matches!(host.process.status.phase, Phase::Loading { .. }) {
             return self.run.after(RELOAD_NS, Event::KeysDue { machine });
         }
-        self.run.begin(32, Some(machine));
+        self.run.begin(tag::KEY_RELOAD, Some(machine));
         self.run.observe(Observation::Io { machine, event: IoEvent::Keys(&keys) });
         self.step(machine, Input::ActiveKey(keys.keyring().active));
     }

@@ -5,6 +5,7 @@ use detcd_core::{Input, MemoryUse};
 use super::nemesis::ActiveFault;
 use crate::machine::MachineId;
 use crate::prng::{Domain, below, nth};
+use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -22,7 +23,7 @@ impl World<'_> {
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);
         let is_low = self.nemesis.present().any(|fault| matches!(fault, ActiveFault::LowMemory(at) if *at == machine));
         let percent = if is_low { 85 + below(draw, 15) } else { 60 + below(draw, 25) };
-        self.run.begin(31, Some(machine));
+        self.run.begin(tag::MEMORY, Some(machine));
         self.run.record.number(percent);
         self.run.after((20 + below(nth(draw, 0), 300)) * MS, Event::MemoryDue { machine, boot });
         let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };

@@ -13,6 +13,7 @@ use crate::network::{Impairment, Network};
 use crate::plan::Plan;
 use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::FaultKind;
+use crate::tag;
 use crate::world::World;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;
@@ -87,7 +88,7 @@ impl World<'_> {
 
     pub(in crate::world) fn fault_strikes(&mut self, machine: MachineId, index: usize) {
         let fault = self.run.plan.faults[index];
-        self.run.begin(16, self.target_of(&fault, machine));
+        self.run.begin(tag::FAULT_START, self.target_of(&fault, machine));
         self.run.record.number(fault.id);
         self.run.record.say(|| {
             let ms = (fault.end - fault.start) / MS;
@@ -225,7 +226,7 @@ impl World<'_> {
     pub(in crate::world) fn fault_ends(&mut self, index: usize) {
         let fault = self.run.plan.faults[index];
         let Some(struck) = self.nemesis.struck[index].take() else { return };
-        self.run.begin(17, None);
+        self.run.begin(tag::FAULT_END, None);
         self.run.record.number(fault.id);
         self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
         self.run.record.fault(self.run.now(), index, fault.kind, false);

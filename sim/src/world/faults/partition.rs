@@ -4,6 +4,7 @@ use super::nemesis::ActiveFault;
 use crate::faults::partition::{flap_ns, links_to_cut};
 use crate::machine::MachineId;
 use crate::network::Network;
+use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
 
@@ -63,7 +64,7 @@ impl World<'_> {
         let next_ns = flap_ns(&fault, partition.flips);
         self.core_changes();
         self.run.after(next_ns, Event::Flap { index });
-        self.run.begin(19, None);
+        self.run.begin(tag::FLAP, None);
         self.run.record.number(fault.id);
         self.run.record.number(u64::from(is_cut));
         self.run.record.fault(self.run.now(), index, fault.kind, is_cut);

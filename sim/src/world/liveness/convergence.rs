@@ -17,6 +17,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::Observation;
 use crate::prng::nth;
+use crate::tag;
 use crate::workload;
 use crate::world::World;
 use crate::world::clients::call_state::{self, Client};
@@ -70,7 +71,7 @@ fn follows(status: &NodeStatus, head: &NodeStatus, had: Option<LogIndex>) -> boo
 impl World<'_> {
     /// Faults have ended; who is not of the core stays cut off.
     pub(in crate::world) fn heal(&mut self) {
-        self.run.begin(18, None);
+        self.run.begin(tag::HEAL, None);
         self.run.record.say(|| "HEALED: no fault comes any more, and the members have to converge".into());
         // Who was damaged may refuse to start yet, or have no vote until others have repaired it. Nor has one
         // that was added and never started, before a leader has sent it something.

@@ -18,6 +18,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
 use crate::prng::{Domain, below};
+use crate::tag;
 use crate::world::World;
 use crate::world::clients::watch_state::CREDIT_BYTES;
 use crate::world::event::{ConversationEvent, Event, LockServiceReply, LockServiceRequest};
@@ -138,7 +139,7 @@ impl World<'_> {
         };
         talk.call = Some((call, op));
         self.cluster[machine].service.conversations.calls.insert(call, number);
-        self.run.begin(21, Some(machine));
+        self.run.begin(tag::SERVICE_CALL, Some(machine));
         self.run.record.number(op.0);
         self.run.record.number(call.0);
         self.run.record.request(&request);
@@ -168,7 +169,7 @@ impl World<'_> {
     ) {
         let is_it = |asked: &mut (CallId, OpId)| asked.0 == call;
         let Some((_, op)) = self.talk(machine, number).and_then(|talk| talk.call.take_if(is_it)) else { return };
-        self.run.begin(22, Some(machine));
+        self.run.begin(tag::SERVICE_RETURN, Some(machine));
         self.run.record.number(op.0);
         self.run.record.answer(&result);
         self.conversation_returns(op, outcome_of(&result));
@@ -215,7 +216,7 @@ impl World<'_> {
     }
 
     fn conversation_stream(&mut self, machine: MachineId, stream: StreamId, op: StreamOp) {
-        self.run.begin(23, Some(machine));
+        self.run.begin(tag::SERVICE_STREAM, Some(machine));
         self.run.record.number(stream.0);
         match &op {
             StreamOp::Request(request) | StreamOp::RequestBy(_, request) => self.run.record.message(request),
@@ -266,7 +267,7 @@ impl World<'_> {
     /// A conversation needs the answer to its call no longer.
     fn stop_calling(&mut self, machine: MachineId, number: u64) {
         let Some((call, op)) = self.talk(machine, number).and_then(|talk| talk.call.take()) else { return };
-        self.run.begin(24, Some(machine));
+        self.run.begin(tag::SERVICE_CANCEL, Some(machine));
         self.run.record.number(op.0);
         self.conversation_returns(op, Outcome::Unknown);
         if self.cluster[machine].service.conversations.calls.remove(&call).is_some() {
@@ -294,7 +295,7 @@ impl World<'_> {
             unreachable!("a client goes once");
         };
         let left = held.leave();
-        self.run.begin(25, Some(machine));
+        self.run.begin(tag::SERVICE_HANGUP, Some(machine));
         self.run.record.number(number);
         self.run.record.say(|| format!("the client of conversation {number} has gone: {}", describe::terse(&left)));
         if let Left::Undecided(pending) = left {

@@ -19,6 +19,7 @@ use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::prng::{below, nth, permille};
+use crate::tag;
 use crate::terse::terse;
 use crate::workload::locks::Mutex;
 use crate::world::clients::ClientSide;
@@ -80,7 +81,7 @@ impl ClientSide<'_, '_> {
 
     fn record_lock_request(&mut self, worker: u32, number: u64, machine: MachineId, asked: &LockServiceRequest) {
         let (client, _) = self.clients_of(worker);
-        self.run.begin(26, None);
+        self.run.begin(tag::LOCK_REQUEST, None);
         self.run.record.number(number);
         self.run.record.number(machine.word());
         let alias = client_of(number).0;
@@ -196,7 +197,7 @@ impl ClientSide<'_, '_> {
             self.run.at(at, Event::LockServiceReply { worker, number, from, told });
             return;
         }
-        self.run.begin(27, None);
+        self.run.begin(tag::LOCK_RESPONSE, None);
         self.run.record.number(number);
         self.run.record.say(|| format!("conversation {number} tells: {}", terse(&told)));
         self.run.record.fact(|facts| facts.conversation = Some(number));

@@ -9,6 +9,7 @@ use crate::history::{ClientId, Outcome};
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::prng::{below, nth, permille};
+use crate::tag;
 use crate::workload::OpKind;
 use crate::workload::locks::{self, Mutex, Round, Tried};
 use crate::world::clients::ClientSide;
@@ -326,7 +327,7 @@ impl ClientSide<'_, '_> {
     /// The worker takes itself for the owner from now on.
     pub(in crate::world) fn lock_owned(&mut self, worker: u32, turn: LockAttempt, own: Revision) {
         let (asks, _) = self.clients_of(worker);
-        self.run.begin(20, None);
+        self.run.begin(tag::LOCK_OWNED, None);
         self.run.record.number(u64::from(worker));
         self.run.record.number(own.unsigned_abs());
         self.run.record.say(|| format!("c{asks} owns {} by revision {own}", crate::terse::key(&turn.mutex.key)));

@@ -24,7 +24,7 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::members::Members;
 use detcd_sim::record::{Record, Sink};
 use detcd_sim::report::Costs;
-use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe};
+use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
 use self::mistakes::Mistakes;
 use self::store::Store;
@@ -32,15 +32,6 @@ pub(crate) use self::store::{apply_events, restored_view};
 use crate::event::Event;
 use crate::flags::{ORIGINAL, peer_url};
 use crate::world::{MS, World};
-
-/// The tags of the kinds of events, from `detcd_sim::facts::KINDS`.
-const MESSAGE: u8 = 1;
-const STEP: u8 = 5;
-const START: u8 = 6;
-const CLIENT: u8 = 7;
-const WATCH: u8 = 11;
-const FAULT: u8 = 16;
-const PROGRAM: u8 = 40;
 
 /// The first operation and client ID for the requests that the Lock and Election services make on behalf of clients.
 const FIRST_DELEGATED: u32 = 1 << 31;
@@ -140,7 +131,7 @@ impl<'a> Checkers<'a> {
             return;
         }
         if let Err(violation) = self.check(now, event).and_then(|()| self.warn(now)) {
-            self.begin(now, CLIENT, None);
+            self.begin(now, tag::INVOKE, None);
             self.record.say(|| format!("VIOLATION: {}", violation.detail));
             self.violation = Some(violation);
         }
@@ -150,7 +141,7 @@ impl<'a> Checkers<'a> {
     fn warn(&mut self, now: Nanos) -> Result<(), Violation> {
         for warning in self.mistakes.as_mut().map(|mistakes| mistakes.take_found(now)).unwrap_or_default() {
             // Leave out the pending log lines, so that the event's text starts with `WARNING`.
-            self.record.begin(now, PROGRAM, None);
+            self.record.begin(now, tag::PROGRAM, None);
             self.record.say(|| format!("{WARNING}{warning}"));
             self.warnings.push(warning);
         }
@@ -175,14 +166,14 @@ impl<'a> Checkers<'a> {
             }
             Event::WatchBroken(watcher) => self.mistakes.iter_mut().for_each(|it| it.break_watch(watcher)),
             Event::Noted(text) => {
-                self.record.begin(now, PROGRAM, None);
+                self.record.begin(now, tag::PROGRAM, None);
                 self.record.bytes(text.as_bytes());
                 self.record.say(|| text);
             }
             Event::Delivered { to, .. } if self.mistakes.is_some() => self.has_client_input |= to.is_none(),
             Event::Delegated(requests) => requests.into_iter().try_for_each(|it| self.delegate(now, it))?,
             Event::Delivered { to, bytes } => {
-                self.begin(now, MESSAGE, to);
+                self.begin(now, tag::FRAME, to);
                 self.record.number(bytes as u64);
                 self.record
                     .say(|| format!("{} {bytes} bytes", if to.is_some() { "receives" } else { "a client receives" }));
@@ -194,12 +185,12 @@ impl<'a> Checkers<'a> {
             }
             Event::Stepped { machine, status, notes, view } => self.stepped(now, machine, &status, &notes, &view)?,
             Event::Started(machine, arguments) => {
-                self.begin(now, START, Some(machine));
+                self.begin(now, tag::START, Some(machine));
                 self.record.say(|| format!("starts: detcd {}", arguments.join(" ")));
                 self.members[machine].started_at = now;
             }
             Event::Ended(machine, cause) => {
-                self.begin(now, FAULT, Some(machine));
+                self.begin(now, tag::FAULT_START, Some(machine));
                 self.record.say(|| cause);
                 self.record.died(machine);
                 self.append(now, What::Died(self.members[machine].alias))?;
@@ -212,7 +203,7 @@ impl<'a> Checkers<'a> {
                 }
             }
             Event::Fault { index, fault, machine, is_active, cut } => {
-                self.begin(now, FAULT, machine);
+                self.begin(now, tag::FAULT_START, machine);
                 let next = (self.faults.len(), fault.kind.name());
                 let (number, _) = *self.faults.entry((index, machine)).or_insert(next);
                 self.fault(now, number, &fault, is_active, cut);
@@ -257,7 +248,7 @@ impl<'a> Checkers<'a> {
         notes: &[Note],
         view: &StoreView,
     ) -> Result<(), Violation> {
-        self.begin(now, STEP, Some(machine));
+        self.begin(now, tag::WAKEUP, Some(machine));
         let member = &mut self.members[machine];
         let is_alone =
             view.members().all(|other| other.is_learner || other.id == status.member.0) && view.applied().0 > 0;
@@ -295,7 +286,7 @@ impl<'a> Checkers<'a> {
 
     fn client_event(&mut self, now: Nanos, mut event: HistoryEvent) -> Result<(), Violation> {
         let is_call = matches!(event, HistoryEvent::Invoke { .. } | HistoryEvent::Return { .. });
-        self.begin(now, if is_call { CLIENT } else { WATCH }, None);
+        self.begin(now, if is_call { tag::INVOKE } else { tag::WATCH_OPEN }, None);
         let (record, mut header) = (&mut self.record, None);
         match &mut event {
             HistoryEvent::Invoke { op, client, request } => {
