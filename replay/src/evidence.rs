@@ -113,10 +113,9 @@ mod tests {
     }
 
     #[test]
-    fn each_checker_has_a_description_of_its_invariant() {
-        let config = detcd_sim::check::CheckConfig { token_ttl: Some(1), ..detcd_sim::check::CheckConfig::new(1) };
-        for checker in detcd_sim::check::all(&config) {
-            assert!(INVARIANTS.iter().any(|(name, _)| *name == checker.name()), "{}", checker.name());
+    fn each_checker_has_an_invariant() {
+        for checker in detcd_sim::check::names() {
+            assert!(INVARIANTS.iter().any(|(name, _)| *name == checker), "{checker}");
         }
     }
 }

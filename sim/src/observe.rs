@@ -1,6 +1,9 @@
-//! The observations that checkers receive during a run. Checkers draw no random numbers and cannot change the run.
+//! The observations that checkers receive during a run.
+//!
+//! Checkers draw no random numbers. They cannot change a run, but only end it.
 
 mod frame;
+mod kernel;
 
 use bytes::Bytes;
 use detcd_core::activity::Event;
@@ -11,6 +14,8 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView, StreamOp};
 
 pub use self::frame::{PeerFrame, RaftHeader};
+#[doc(hidden)]
+pub use self::kernel::{Conditions, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task};
 use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::key_file::KeyFile;
@@ -70,6 +75,9 @@ pub enum Observation<'a> {
         /// What passed.
         event: IoEvent<'a>,
     },
+    /// Something that only the simulation kernel can observe.
+    #[doc(hidden)]
+    Kernel(KernelEvent<'a>),
 }
 
 /// A member and its disk after the outputs of a step have been performed.

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
+pub use crate::check::check_config;
 use crate::check::{CheckConfig, Checker};
 use crate::machine::MachineId;
 pub use crate::options::{CrashPoint, Moment, RunOptions, Turn};
 use crate::report::{RunReport, TraceLine};
 use crate::scenario::Scenario;
 use crate::world::World;
-pub use crate::world::check_config;
 
 /// Runs `scenario` with `seed`, under all checkers.
 ///
@@ -31,12 +31,12 @@ pub fn run_observed_traced<'a>(
     sink: &'a mut dyn FnMut(&TraceLine),
 ) -> RunReport {
     let mut world = World::new(scenario, seed, options, Some(sink));
-    world.add_checker(observer(&world.check_config()));
+    world.add_checker(observer(world.check_config()));
     world.run()
 }
 
-/// Runs `scenario` with `seed` without the checkers of [`crate::check`], so that benchmarks can measure their cost. The
-/// checks that are built into the kernel, such as those for panics and convergence, still apply.
+/// Runs `scenario` with `seed` without most checkers of [`crate::check`], so that benchmarks can measure their cost.
+/// Those that end a run, such as the checks for panics and convergence, still apply.
 pub fn run_unjudged(scenario: &Scenario, seed: u64, options: &RunOptions) -> RunReport {
     let mut world = World::new(scenario, seed, options, None);
     world.dismiss_checkers();
@@ -59,6 +59,6 @@ pub fn run_observed<'a>(
     observer: impl FnOnce(&CheckConfig) -> Box<dyn Checker + 'a>,
 ) -> RunReport {
     let mut world = World::new(scenario, seed, options, None);
-    world.add_checker(observer(&world.check_config()));
+    world.add_checker(observer(world.check_config()));
     world.run()
 }

@@ -73,6 +73,7 @@ impl<W: Write> Checker for Recorder<'_, W> {
             | Observation::Asks { .. }
             | Observation::Io { .. }
             | Observation::Lock(_)
+            | Observation::Kernel(_)
             | Observation::Healed => return Ok(()),
         };
         let done = self.writer.as_mut().map_or(Ok(()), |writer| writer.line(&Line { at: seen.at, what }));

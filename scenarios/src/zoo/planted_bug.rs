@@ -92,9 +92,6 @@ mod tests {
     use super::*;
     use crate::zoo::tree::Tree;
 
-    /// The checkers that are built into the event loop, and so are not in `check::all`.
-    const BUILT_IN: [&str; 7] = ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work"];
-
     fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let directory = tempfile::tempdir().expect("a folder");
         for (name, text) in files {
@@ -163,10 +160,7 @@ mod tests {
     #[test]
     fn every_expected_checker_of_the_project_exists() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs");
-        let mut config = detcd_sim::check::CheckConfig::new(3);
-        config.token_ttl = Some(1);
-        let mut known: Vec<&str> = detcd_sim::check::all(&config).iter().map(|checker| checker.name()).collect();
-        known.extend(BUILT_IN);
+        let known = detcd_sim::check::names();
         for plant in PlantedBug::all(&directory, &[]).expect("they are fine") {
             let unknown = plant.expect.iter().find(|expected| !known.contains(&expected.as_str()));
             assert_eq!(unknown, None, "{}: there are {}", plant.slug, known.join(", "));

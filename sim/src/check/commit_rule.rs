@@ -8,67 +8,54 @@
 //! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
 
+use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
-use detcd_core::{NodeStatus, Note, Role};
+use detcd_core::{NodeStatus, Role};
 
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::fsynced_terms::FsyncedTerms;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "commit-rule";
 
-#[derive(Debug, Default)]
-struct Member {
-    fsynced: FsyncedTerms,
-    /// Whether its disk is observed.
-    has_disk: bool,
-    voters: Vec<NodeId>,
-    /// Its commit index after its last step in this incarnation, once it has recovered.
-    commit: Option<LogIndex>,
-}
-
 /// Checks each advance of a leader's commit index against the disks.
 #[derive(Debug)]
 pub struct CommitRule {
-    cluster: Members,
-    members: PerMachine<Member>,
+    own_model: OwnModel,
+    fsynced: PerMachine<FsyncedTerms>,
 }
 
 impl CommitRule {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> CommitRule {
-        let members = PerMachine::new(config.members.count(), |_| Member::default());
-        CommitRule { cluster: config.members.clone(), members }
+        let fsynced = PerMachine::new(config.members.count(), |_| FsyncedTerms::default());
+        CommitRule { own_model: OwnModel::new(&config.members), fsynced }
     }
 
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
-        let configurations = notes.iter().filter_map(|note| match note {
-            Note::Configured { conf, .. } => Some(&conf.voters),
-            _ => None,
-        });
-        let member = &self.members[machine];
-        if member.has_disk && status.role == Role::Leader && member.commit.is_some_and(|old| old < status.commit) {
-            self.check_term(machine, status.commit, status.term)?;
-            let is_quorum = |voters: &Vec<NodeId>| self.holders(voters, status) > voters.len() / 2;
-            if !is_quorum(&member.voters) && !configurations.clone().any(is_quorum) {
-                let (holders, voters) = (self.holders(&member.voters, status), member.voters.len());
-                return Err(format!(
-                    "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
-                    status.commit, status.term
-                ));
-            }
+    fn stepped(&self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
+        let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
+        let has_advanced = status.role == Role::Leader && before.phase.takes_part() && before.commit < status.commit;
+        if !has_advanced || !member.has_recovered {
+            return Ok(());
         }
-        let member = &mut self.members[machine];
-        member.commit = status.phase.takes_part().then_some(status.commit);
-        configurations.for_each(|voters| member.voters.clone_from(voters));
-        Ok(())
+        self.check_term(machine, status.commit, status.term)?;
+        let count = |conf: &ConfState| (self.holders(cluster, &conf.voters, status), conf.voters.len());
+        let mut counts = member.confs_of_step().iter().map(count);
+        if counts.clone().any(|(holders, voters)| holders > voters / 2) {
+            return Ok(());
+        }
+        let (holders, voters) = counts.next().unwrap_or_default();
+        Err(format!(
+            "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
+            status.commit, status.term
+        ))
     }
 
     fn check_term(&self, leader: MachineId, index: LogIndex, term: Term) -> Result<(), String> {
-        let starts = self.members.iter().filter_map(|member| member.fsynced.span(term)).map(|span| *span.start());
+        let starts = self.fsynced.iter().filter_map(|disk| disk.span(term)).map(|span| *span.start());
         if starts.min().is_some_and(|first| first <= index) {
             return Ok(());
         }
@@ -76,9 +63,9 @@ impl CommitRule {
     }
 
     /// Returns how many of `voters` have fsynced the entry at the commit index of the leader with this status.
-    fn holders(&self, voters: &[NodeId], leader: &NodeStatus) -> usize {
-        let machines = voters.iter().filter_map(|voter| self.cluster.machine_of(*voter));
-        machines.filter(|machine| self.members[*machine].fsynced.reaches(leader.commit, Some(leader.term))).count()
+    fn holders(&self, cluster: &ClusterModel, voters: &[NodeId], leader: &NodeStatus) -> usize {
+        let machines = voters.iter().filter_map(|voter| cluster.ids.machine_of(*voter));
+        machines.filter(|machine| self.fsynced[*machine].reaches(leader.commit, Some(leader.term))).count()
     }
 }
 
@@ -92,14 +79,16 @@ impl Checker for CommitRule {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
-            Observation::Stepped { machine, notes, status, .. } => {
-                let checked = self.stepped(machine, notes.with_rare(), status);
-                return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
+            Observation::Stepped { machine, .. } => {
+                return self.stepped(cluster, machine).map_err(|detail| Violation::safety(NAME, seen.at, detail));
             }
-            Observation::Opened { machine } => self.members[machine].commit = None,
-            Observation::Io { machine, event: IoEvent::Recovered(_) } => self.members[machine].has_disk = true,
-            Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.members[machine].fsynced.add(records),
+            Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.fsynced[machine].add(records),
             _ => {}
         }
         Ok(())

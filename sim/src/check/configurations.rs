@@ -6,49 +6,68 @@ use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId};
 
 /// The configurations of a cluster, each with the index of the entry that created it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Configurations {
+    /// The configuration that is assumed until a member reports one.
+    assumed: ConfState,
     since: BTreeMap<LogIndex, ConfState>,
 }
 
 impl Configurations {
-    /// Creates the history of a cluster with these voters and no changes so far.
-    pub fn fixed(members: impl Iterator<Item = NodeId>) -> Configurations {
-        let conf = ConfState { voters: members.collect(), ..ConfState::default() };
-        Configurations { since: BTreeMap::from([(LogIndex(0), conf)]) }
+    pub fn new(assumed: ConfState) -> Configurations {
+        Configurations { assumed, since: BTreeMap::new() }
     }
 
-    /// Records that a member has the configuration `conf` after applying the entry at `index`.
+    /// Records that a member has the configuration `conf` after applying the entry at `index`. Returns whether that is
+    /// now the newest configuration, and was not known before.
     ///
     /// # Errors
     /// Another member reported a different configuration.
-    pub fn learn(&mut self, index: LogIndex, conf: &ConfState) -> Result<(), String> {
+    pub fn learn(&mut self, index: LogIndex, conf: &ConfState) -> Result<bool, String> {
         if conf.voters.is_empty() {
-            // It has just been added, and knows nothing yet.
-            return Ok(());
+            // The member has just been added, and has no log yet.
+            return Ok(false);
         }
-        match self.at(index) {
-            Some((_, known)) if known == conf => Ok(()),
-            Some((since, known)) if since == index || self.since.range(index..).next().is_some() => {
+        let is_newest = self.since.range(index..).next().is_none();
+        match self.since.range(..=index).next_back() {
+            Some((_, known)) if known == conf => Ok(false),
+            Some((_, known)) if !is_newest => {
                 Err(format!("after index {index} the members are {}, and elsewhere {}", show(conf), show(known)))
             }
             _ => {
                 self.since.insert(index, conf.clone());
-                Ok(())
+                Ok(is_newest)
             }
         }
     }
 
-    /// Returns the configuration after the entry at `index`, and the index at which it took effect.
-    pub fn at(&self, index: LogIndex) -> Option<(LogIndex, &ConfState)> {
-        self.since.range(..=index).next_back().map(|(since, conf)| (*since, conf))
+    /// Returns the newest configuration that a member has reported, and the index at which it took effect.
+    pub fn newest(&self) -> Option<(LogIndex, &ConfState)> {
+        self.since.last_key_value().map(|(since, conf)| (*since, conf))
+    }
+
+    /// Returns the configurations that took effect at `index` or later.
+    pub fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfState> {
+        self.since.range(index..).map(|(_, conf)| conf)
+    }
+
+    /// Returns the configurations before and after the entry at `index`, if that entry changed the members.
+    pub fn change_at(&self, index: LogIndex) -> Option<(&ConfState, &ConfState)> {
+        Some((self.since.range(..index).next_back()?.1, self.since.get(&index)?))
+    }
+
+    /// Returns whether `id` was a member once, but is none after the entry at `index`.
+    pub fn was_removed(&self, id: NodeId, index: LogIndex) -> bool {
+        let mut newest_first = self.since.range(..=index).rev().map(|(_, conf)| conf.has(id));
+        newest_first.next() == Some(false) && newest_first.any(|was_member| was_member)
     }
 
     /// Returns the configurations under which the entries from `first` to `last` may have been committed. A change
     /// takes effect when it is applied, which may be after the next entry was committed.
     pub fn committing(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = &ConfState> {
         let before = self.since.range(..first).rev().take(2);
-        before.chain(self.since.range(first..=last)).map(|(_, conf)| conf)
+        let reported = before.chain(self.since.range(first..=last)).map(|(_, conf)| conf);
+        reported.chain(self.since.is_empty().then_some(&self.assumed))
     }
 }
 

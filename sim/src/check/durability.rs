@@ -18,17 +18,16 @@
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Revision, Term};
-use detcd_core::{NodeStatus, Note, Role};
+use detcd_core::{Note, Role};
 
 use super::by_term::ByTerm;
-use super::configurations::Configurations;
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::model::has_effect;
 use super::recent::Recent;
 use super::serializability::header_revision;
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::members::Members;
 use crate::observe::{Observation, Observed};
 
 /// The checker's name.
@@ -47,14 +46,11 @@ struct Reached {
 /// Checks that acknowledged writes are durable on a majority and are never lost.
 #[derive(Debug)]
 pub struct Durability {
-    members: Members,
-    configurations: Configurations,
+    own_model: OwnModel,
     /// The durable index that each member has reported.
     durable: PerMachine<LogIndex>,
     /// The durable index that each member had reported when its disk was corrupted. It still counts.
     before_damage: PerMachine<LogIndex>,
-    /// The term of the last entry that each member applied in its current incarnation.
-    applied_term: PerMachine<Option<Term>>,
     /// The applied index of each member after its last step.
     applied: PerMachine<LogIndex>,
     /// The steps in which revisions first appeared, keyed by the store's revision after the step.
@@ -74,11 +70,9 @@ impl Durability {
     pub fn new(config: &CheckConfig) -> Durability {
         let machines = config.members.count();
         Durability {
-            members: config.members.clone(),
-            configurations: Configurations::fixed(config.members.ids()),
+            own_model: OwnModel::new(&config.members),
             durable: PerMachine::new(machines, |_| LogIndex(0)),
             before_damage: PerMachine::new(machines, |_| LogIndex(0)),
-            applied_term: PerMachine::new(machines, |_| None),
             applied: PerMachine::new(machines, |_| LogIndex(0)),
             reached: Recent::new(WINDOW),
             required_revision: Recent::new(WINDOW),
@@ -93,15 +87,13 @@ impl Durability {
         &mut self,
         machine: MachineId,
         notes: &[Note],
-        status: &NodeStatus,
+        member: &MemberModel,
         revision: Revision,
     ) -> Result<(), String> {
+        let status = &member.status;
         for note in notes {
             match note {
-                Note::Applied { term, .. } | Note::Installed { term, .. } => self.applied_term[machine] = Some(*term),
                 Note::Durable { index, .. } => self.durable[machine] = *index,
-                // Where they differ, another checker says so.
-                Note::Configured { index, conf } => drop(self.configurations.learn(*index, conf)),
                 Note::Role { role: Role::Leader, term, .. } => self.newest_leader = self.newest_leader.max(*term),
                 _ => {}
             }
@@ -116,7 +108,7 @@ impl Durability {
             self.reached.get_or_insert(revision, Reached { first: before.next(), last: status.applied });
         }
         self.check_applied_has_acknowledged(machine, status.applied, revision)?;
-        self.check_leader_completeness(machine, status, revision)
+        self.check_leader_completeness(machine, member, revision)
     }
 
     fn check_applied_has_acknowledged(
@@ -140,11 +132,11 @@ impl Durability {
     fn check_leader_completeness(
         &self,
         machine: MachineId,
-        status: &NodeStatus,
+        MemberModel { status, applied_term, .. }: &MemberModel,
         revision: Revision,
     ) -> Result<(), String> {
         if status.role == Role::Leader
-            && self.applied_term[machine] == Some(status.term)
+            && *applied_term == status.term
             && let Some((needed, op)) = self.newest_ack_by_term.before(status.term)
             && revision < *needed
         {
@@ -158,7 +150,7 @@ impl Durability {
     }
 
     /// Records that a client received the acknowledgement of a write, and checks that the write is durable.
-    fn record_ack(&mut self, op: OpId, revision: Revision) -> Result<(), String> {
+    fn record_ack(&mut self, cluster: &ClusterModel, op: OpId, revision: Revision) -> Result<(), String> {
         let ack = (revision, op);
         let of_older_terms = self.newest_ack_by_term.before(self.newest_leader).copied();
         let newest = self.newest_ack_by_term.get_or_insert(self.newest_leader, ack);
@@ -174,29 +166,40 @@ impl Durability {
             *at_least = (*at_least).max(revision);
         }
         self.required_revision_max = self.required_revision_max.max(revision);
-        self.check_durable_on_a_majority(op, revision, reached)
+        self.check_durable_on_a_majority(cluster, op, revision, reached)
     }
 
     /// Returns the number of holders and of voters, for each configuration that may have committed the entry.
-    fn holders(&self, reached: Reached, counts_lost: bool) -> impl Iterator<Item = (usize, usize)> {
+    fn holders(
+        &self,
+        cluster: &ClusterModel,
+        reached: Reached,
+        counts_lost: bool,
+    ) -> impl Iterator<Item = (usize, usize)> {
         let holds = move |machine: MachineId| {
             self.durable[machine] >= reached.first || counts_lost && self.before_damage[machine] >= reached.first
         };
-        let is_holder = move |id: &&NodeId| self.members.machine_of(**id).is_some_and(holds);
+        let is_holder = move |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(holds);
         let count = move |conf: &ConfState| (conf.voters.iter().filter(is_holder).count(), conf.voters.len());
-        self.configurations.committing(reached.first, reached.last).map(count)
+        cluster.configurations.committing(reached.first, reached.last).map(count)
     }
 
-    fn check_durable_on_a_majority(&mut self, op: OpId, revision: Revision, reached: Reached) -> Result<(), String> {
+    fn check_durable_on_a_majority(
+        &mut self,
+        cluster: &ClusterModel,
+        op: OpId,
+        revision: Revision,
+        reached: Reached,
+    ) -> Result<(), String> {
         let is_majority = |(holders, voters): (usize, usize)| holders > voters / 2;
-        if self.holders(reached, false).any(is_majority) {
+        if self.holders(cluster, reached, false).any(is_majority) {
             return Ok(());
         }
-        if self.holders(reached, true).any(is_majority) {
+        if self.holders(cluster, reached, true).any(is_majority) {
             self.excuses.count(Excuse::DamagedCopyCounts);
             return Ok(());
         }
-        let (holders, voters) = self.holders(reached, true).next().unwrap_or_default();
+        let (holders, voters) = self.holders(cluster, reached, true).next().unwrap_or_default();
         Err(format!(
             "operation {} was acknowledged with revision {revision}, which lies at index {} or later, \
              but only {holders} of {voters} members say that their log is durable up to there",
@@ -219,12 +222,16 @@ impl Checker for Durability {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let result = match seen.what {
-            Observation::Stepped { machine, notes, status, view } => {
-                self.stepped(machine, notes.all(), status, view.revision())
+            Observation::Stepped { machine, notes, view, .. } => {
+                self.stepped(machine, notes.all(), &cluster[machine], view.revision())
             }
             Observation::Opened { machine } | Observation::Crashed { machine } => {
-                self.applied_term[machine] = None;
                 self.applied[machine] = LogIndex(0);
                 Ok(())
             }
@@ -235,7 +242,7 @@ impl Checker for Durability {
             Observation::History(HistoryEvent::Return { op, outcome: Outcome::Ok(response) })
                 if has_effect(response) =>
             {
-                self.record_ack(*op, header_revision(response).unwrap_or(0))
+                self.record_ack(cluster, *op, header_revision(response).unwrap_or(0))
             }
             _ => Ok(()),
         };

@@ -10,25 +10,28 @@ const ROUNDING: Nanos = 10_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clocks {
     skew_ppm: u64,
+    /// How much the slowest clock lags. At most `skew_ppm`.
+    lag_ppm: u64,
     steps: Nanos,
 }
 
 impl Clocks {
     pub fn of(config: &CheckConfig) -> Clocks {
-        Clocks { skew_ppm: config.clock_skew_ppm_max, steps: config.clock_steps }
+        let skew_ppm = config.clock_skew_ppm_max;
+        Clocks { skew_ppm, lag_ppm: config.simulation.clock_lag_ppm_max.unwrap_or(skew_ppm), steps: config.clock_steps }
     }
 
     /// Returns the least that a member can measure while `elapsed` passes.
     pub fn at_least(self, elapsed: Nanos) -> Nanos {
-        elapsed.saturating_sub(self.drift(elapsed))
+        elapsed.saturating_sub(drift(elapsed, self.lag_ppm))
     }
 
     /// Returns the most that a member can measure while `elapsed` passes.
     pub fn at_most(self, elapsed: Nanos) -> Nanos {
-        elapsed + self.drift(elapsed) + self.steps
+        elapsed + drift(elapsed, self.skew_ppm) + self.steps
     }
+}
 
-    fn drift(self, elapsed: Nanos) -> Nanos {
-        elapsed / 1_000 * self.skew_ppm / 1_000 + ROUNDING
-    }
+fn drift(elapsed: Nanos, ppm: u64) -> Nanos {
+    elapsed / 1_000 * ppm / 1_000 + ROUNDING
 }

@@ -20,9 +20,10 @@
 use std::collections::BTreeMap;
 
 use detcd_core::types::{NodeId, Term};
-use detcd_core::{NodeStatus, Note, Role};
+use detcd_core::{Note, Role};
 use raft::eraftpb::MessageType;
 
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
@@ -65,8 +66,7 @@ impl Member {
 pub struct Elections {
     cluster: Members,
     members: PerMachine<Member>,
-    /// The voters in each member's configuration.
-    voters: PerMachine<Vec<NodeId>>,
+    own_model: OwnModel,
     /// The leader of each term that had one.
     leaders: BTreeMap<Term, MachineId>,
     /// The votes that were delivered to each member in its incarnation, or `None` if its frames are not observed.
@@ -80,14 +80,14 @@ impl Elections {
         Elections {
             cluster: config.members.clone(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
-            voters: PerMachine::new(config.members.count(), |_| config.members.ids().collect()),
+            own_model: OwnModel::new(&config.members),
             leaders: BTreeMap::new(),
             grants: PerMachine::new(config.members.count(), |_| None),
             excuses: Excuses::default(),
         }
     }
 
-    fn note(&mut self, machine: MachineId, note: &Note) -> Result<(), String> {
+    fn note(&mut self, machine: MachineId, note: &Note, voters: &[NodeId]) -> Result<(), String> {
         match note {
             Note::Role { role: Role::Leader, .. } | Note::Voted { .. } if self.members[machine].is_emptied => {
                 Err(format!("{machine} has a say in an election, and does not know how it voted before"))
@@ -98,11 +98,7 @@ impl Elections {
             }
             Note::Role { role, term, .. } => {
                 self.term(machine, *term)?;
-                if *role == Role::Leader { self.leads(machine, *term) } else { Ok(()) }
-            }
-            Note::Configured { conf, .. } => {
-                self.voters[machine] = conf.voters.clone();
-                Ok(())
+                if *role == Role::Leader { self.leads(machine, *term, voters) } else { Ok(()) }
             }
             Note::Voted { term, candidate } => self.voted(machine, *term, *candidate),
             Note::Durable { term, vote, .. } => {
@@ -126,16 +122,16 @@ impl Elections {
         }
     }
 
-    fn leads(&mut self, machine: MachineId, term: Term) -> Result<(), String> {
+    fn leads(&mut self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), String> {
         match self.leaders.insert(term, machine) {
             Some(other) if other != machine => Err(format!("term {term} has two leaders, {other} and {machine}")),
             Some(_) => Ok(()),
-            None => self.elected(machine, term).and_then(|()| self.check_grants(machine, term)),
+            None => self.elected(machine, term, voters).and_then(|()| self.check_grants(machine, term, voters)),
         }
     }
 
-    fn elected(&self, machine: MachineId, term: Term) -> Result<(), String> {
-        let (candidate, all) = (self.cluster.on(machine), &self.voters[machine]);
+    fn elected(&self, machine: MachineId, term: Term, all: &[NodeId]) -> Result<(), String> {
+        let candidate = self.cluster.on(machine);
         let may_have = |id: &&NodeId| {
             let voter = self.cluster.machine_of(**id).map(|machine| &self.members[machine]);
             voter.is_some_and(|voter| voter.may_have_voted(term, candidate))
@@ -151,9 +147,9 @@ impl Elections {
     }
 
     /// Checks that a new leader has received the votes of a majority, its own included.
-    fn check_grants(&self, machine: MachineId, term: Term) -> Result<(), String> {
+    fn check_grants(&self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), String> {
         let Some(grants) = &self.grants[machine] else { return Ok(()) };
-        let (candidate, voters) = (self.cluster.on(machine), &self.voters[machine]);
+        let candidate = self.cluster.on(machine);
         let votes = voters.iter().filter(|id| **id == candidate || grants.contains(&(term, **id))).count();
         if votes > voters.len() / 2 {
             return Ok(());
@@ -212,15 +208,16 @@ impl Elections {
         Ok(())
     }
 
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
-        for note in notes {
-            self.note(machine, note)?;
+    fn stepped(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), String> {
+        for (note, conf) in member.confs_at(notes) {
+            self.note(machine, note, &conf.voters)?;
         }
+        let status = &member.status;
         // While it loads it does not know its term yet; halted, it does not count any more.
         if status.phase.takes_part() && !self.members[machine].is_emptied {
             self.term(machine, status.term)?;
             if status.role == Role::Leader {
-                self.leads(machine, status.term)?;
+                self.leads(machine, status.term, &member.conf().voters)?;
             }
         }
         Ok(())
@@ -241,9 +238,15 @@ impl Checker for Elections {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
-            Observation::Stepped { machine, notes, status, .. } => {
-                self.stepped(machine, notes.all(), status).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            Observation::Stepped { machine, notes, .. } => {
+                let checked = self.stepped(machine, notes.all(), &cluster[machine]);
+                checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.members[machine].term = None;

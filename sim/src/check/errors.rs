@@ -15,9 +15,10 @@
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status};
-use detcd_core::types::{CallId, NodeId};
-use detcd_core::{NodeStatus, Note, Phase};
+use detcd_core::types::CallId;
+use detcd_core::{Note, Phase};
 
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -25,11 +26,35 @@ use crate::observe::{IoEvent, Observation, Observed};
 /// The checker's name.
 pub const NAME: &str = "errors";
 
+/// The classes of requests that have errors of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CallKind {
+    /// A request that a learner serves.
+    ForLearners,
+    MembershipChange,
+    MoveLeader,
+    Other,
+}
+
+impl CallKind {
+    fn of(request: &Request) -> CallKind {
+        match request {
+            Request::Range(range) if range.serializable => CallKind::ForLearners,
+            Request::Status(_) => CallKind::ForLearners,
+            Request::MemberAdd(_) | Request::MemberRemove(_) | Request::MemberUpdate(_) | Request::MemberPromote(_) => {
+                CallKind::MembershipChange
+            }
+            Request::MoveLeader(_) => CallKind::MoveLeader,
+            _ => CallKind::Other,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Call {
-    /// The name of the request.
+    /// The name of the request, for messages.
     name: &'static str,
-    is_for_learners: bool,
+    kind: CallKind,
     is_write: bool,
     /// Whether the member already had as many pending calls as it allows.
     is_over_limit: bool,
@@ -37,69 +62,62 @@ struct Call {
     at_learner: Option<bool>,
 }
 
-/// A member in its current incarnation.
-#[derive(Debug, Default)]
-struct Member {
-    id: NodeId,
-    /// Whether it is a learner. Unknown during recovery, and while a snapshot replaces its configuration.
-    is_learner: Option<bool>,
-    is_running: bool,
-    /// Whether any member has applied its removal. It stays set across restarts.
-    is_removed: bool,
-    calls: BTreeMap<CallId, Call>,
-    /// The limit of pending calls, once it has recovered.
-    calls_max: Option<usize>,
-}
-
-impl Member {
-    fn stepped(&mut self, notes: &[Note], status: &NodeStatus) {
-        self.is_running = matches!(status.phase, Phase::Serving | Phase::Repairing);
-        for note in notes {
-            let is_learner = match note {
-                Note::Configured { conf, .. } => Some(conf.learners.contains(&self.id)),
-                Note::Installing { .. } => None,
-                _ => continue,
-            };
-            if std::mem::replace(&mut self.is_learner, is_learner) != is_learner {
-                self.calls.values_mut().for_each(|call| call.at_learner = None);
-            }
-        }
-    }
-}
-
 /// Checks that the errors that members return have a cause.
 #[derive(Debug)]
 pub struct Errors {
+    own_model: OwnModel,
     has_users: bool,
-    members: PerMachine<Member>,
+    /// The pending calls of each member.
+    calls: PerMachine<BTreeMap<CallId, Call>>,
     excuses: Excuses,
 }
 
 impl Errors {
     /// Creates the checker.
     pub fn new(config: &CheckConfig) -> Errors {
-        let member = |machine| Member { id: config.members.on(machine), ..Member::default() };
-        let members = PerMachine::new(config.members.count(), member);
-        Errors { has_users: config.token_ttl.is_some(), members, excuses: Excuses::default() }
+        Errors {
+            own_model: OwnModel::new(&config.members),
+            has_users: config.token_ttl.is_some(),
+            calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            excuses: Excuses::default(),
+        }
     }
 
-    fn answered(&mut self, machine: MachineId, call: &Call, error: Option<Status>) -> Result<(), String> {
+    /// Forgets the role of a member for the calls during which it has changed, or has become unknown.
+    fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note]) {
+        let installs = notes.iter().any(|note| matches!(note, Note::Installing { .. }));
+        if installs || !member.applied_confs().is_empty() {
+            let mut roles = member.applied_confs().iter().map(|conf| conf.learners.contains(&member.id));
+            let role = roles.next().filter(|first| !installs && roles.all(|role| role == *first));
+            self.calls[machine]
+                .values_mut()
+                .for_each(|call| call.at_learner = call.at_learner.filter(|it| Some(*it) == role));
+        }
+    }
+
+    fn answered(
+        &mut self,
+        machine: MachineId,
+        member: &MemberModel,
+        call: &Call,
+        error: Option<Status>,
+    ) -> Result<(), String> {
         let name = || call.name.replace('_', " ");
         if call.is_over_limit && !matches!(error, Some(Status::TooManyRequests | Status::Stopped)) {
             return Err(format!("{machine} accepts a {} request beyond its limit of pending requests", name()));
         }
         let Some(error) = error else {
-            if call.at_learner == Some(true) && !call.is_for_learners {
+            if call.at_learner == Some(true) && call.kind != CallKind::ForLearners {
                 return Err(format!("{machine} is a learner, but serves a {} request", name()));
             }
             return Ok(());
         };
         let has_cause = match error {
-            Status::NotForLearner if call.at_learner.is_none() && !call.is_for_learners => {
+            Status::NotForLearner if call.at_learner.is_none() && call.kind != CallKind::ForLearners => {
                 self.excuses.count(Excuse::LearnerChanged);
                 true
             }
-            Status::NotForLearner => call.at_learner == Some(true) && !call.is_for_learners,
+            Status::NotForLearner => call.at_learner == Some(true) && call.kind != CallKind::ForLearners,
             Status::MemberNotFound
             | Status::MemberExists
             | Status::PeerUrlExists
@@ -108,9 +126,9 @@ impl Errors {
             | Status::TooManyLearners
             | Status::MemberBadUrls
             | Status::NotEnoughStarted
-            | Status::Unhealthy => call.name.starts_with("member_") && call.name != "member_list",
-            Status::NotLeader | Status::BadLeaderTransferee => call.name == "move_leader",
-            Status::Stopped => !self.members[machine].is_running || self.members[machine].is_removed,
+            | Status::Unhealthy => call.kind == CallKind::MembershipChange,
+            Status::NotLeader | Status::BadLeaderTransferee => call.kind == CallKind::MoveLeader,
+            Status::Stopped => !matches!(member.status.phase, Phase::Serving | Phase::Repairing) || member.is_removed,
             Status::TooManyRequests if call.is_write && !call.is_over_limit => {
                 self.excuses.count(Excuse::LeaderBusy);
                 true
@@ -125,23 +143,24 @@ impl Errors {
         Err(format!("{machine} fails a {} request with \"{error}\", which nothing explains", name()))
     }
 
-    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
-        let member = &mut self.members[machine];
+    fn io(&mut self, machine: MachineId, member: &MemberModel, event: IoEvent<'_>) -> Result<(), String> {
+        let calls = &mut self.calls[machine];
         match event {
-            IoEvent::Recovered(config) => member.calls_max = Some(config.calls_waiting_max),
             IoEvent::Called { call, request, .. } => {
-                let is_for_learners = match request {
-                    Request::Range(range) => range.serializable,
-                    other => matches!(other, Request::Status(_)),
+                let config = member.config.as_ref().filter(|_| member.has_recovered);
+                let pending = Call {
+                    name: request.name(),
+                    kind: CallKind::of(request),
+                    is_write: request.is_write(),
+                    is_over_limit: config.is_some_and(|config| calls.len() >= config.calls_waiting_max),
+                    at_learner: member.is_learner(),
                 };
-                let is_over_limit = member.calls_max.is_some_and(|max| member.calls.len() >= max);
-                let (name, is_write, at_learner) = (request.name(), request.is_write(), member.is_learner);
-                member.calls.insert(call, Call { name, is_for_learners, is_write, is_over_limit, at_learner });
+                calls.insert(call, pending);
             }
             IoEvent::Answered { call, error } => {
-                return member.calls.remove(&call).map_or(Ok(()), |call| self.answered(machine, &call, error));
+                return calls.remove(&call).map_or(Ok(()), |call| self.answered(machine, member, &call, error));
             }
-            IoEvent::Canceled(call) => drop(member.calls.remove(&call)),
+            IoEvent::Canceled(call) => drop(calls.remove(&call)),
             _ => {}
         }
         Ok(())
@@ -162,20 +181,18 @@ impl Checker for Errors {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Io { machine, event } => {
-                return self.io(machine, event).map_err(|detail| Violation::safety(NAME, seen.at, detail));
+                let checked = self.io(machine, &cluster[machine], event);
+                return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
             }
-            Observation::Stepped { machine, notes, status, view } => {
-                if notes.with_rare().iter().any(|note| matches!(note, Note::Configured { .. })) {
-                    self.members.iter_mut().for_each(|member| member.is_removed |= view.has_removed(member.id));
-                }
-                self.members[machine].stepped(notes.with_rare(), status);
-            }
-            Observation::Opened { machine } => {
-                let Member { id, is_removed, .. } = self.members[machine];
-                self.members[machine] = Member { id, is_removed, ..Member::default() };
-            }
+            Observation::Stepped { machine, notes, .. } => self.stepped(machine, &cluster[machine], notes.with_rare()),
+            Observation::Opened { machine } => self.calls[machine].clear(),
             _ => {}
         }
         Ok(())
@@ -185,18 +202,16 @@ impl Checker for Errors {
 #[cfg(test)]
 mod tests {
     use detcd_core::NodeConfig;
-    use detcd_core::log::ConfState;
-    use detcd_core::types::{ClusterId, LogIndex};
+    use detcd_core::types::{ClusterId, NodeId};
 
     use super::*;
-    use crate::check::observations::judge;
+    use crate::check::observations::{configured, judge};
     use crate::machine::{M1, M2};
 
     /// m1 is a voter and m2 a learner.
     fn passes(machine: MachineId, request: &Request, error: Option<Status>) -> bool {
-        let conf = ConfState { voters: vec![NodeId(1)], learners: vec![NodeId(2)], ..ConfState::default() };
         let verdict = judge(Errors::new(&CheckConfig::new(2)), |run| {
-            run.notes(machine, &[Note::Configured { index: LogIndex(1), conf }]);
+            run.notes(machine, &[configured(1, &[1], &[2])]);
             run.call(machine, request).answer(machine, error);
         });
         verdict.is_ok()

@@ -30,6 +30,12 @@ detcd_core::marks! {
         TokenUseDuringFault = "permissions: token use during a fault",
         /// No new cluster was forced from a member that is damaged, alone, or not in its own committed member list.
         NotForced = "recovery: not forced",
+        /// A member may halt after an I/O error.
+        HaltAfterIoError = "no-halt: I/O error",
+        /// A corrupt member may refuse to start if its watermark is corrupt, or it was disturbed just before.
+        RefusalInsteadOfRepair = "no-halt: refusal instead of repair",
+        /// A member with a wiped disk may halt.
+        HaltAfterWipe = "no-halt: wiped disk",
     }
 }
 

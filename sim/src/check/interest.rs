@@ -3,7 +3,7 @@
 use detcd_core::api::{Request, Response};
 
 use crate::history::{HistoryEvent, Outcome};
-use crate::observe::{IoEvent, Novelty, Observation};
+use crate::observe::{IoEvent, KernelEvent, Novelty, Observation};
 
 /// A kind of observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +44,15 @@ pub enum Kind {
     Frame,
     /// A request arrives at a member, or is answered or canceled there.
     Call,
+    /// The input or the output of a step, with the member's clock.
+    #[doc(hidden)]
+    KernelStep,
+    /// The commit index of the cluster advances.
+    #[doc(hidden)]
+    Commit,
+    /// Anything else that only the simulation kernel can observe.
+    #[doc(hidden)]
+    Kernel,
 }
 
 impl Kind {
@@ -67,10 +76,13 @@ impl Kind {
         Kind::StepEnd,
         Kind::Frame,
         Kind::Call,
+        Kind::KernelStep,
+        Kind::Commit,
+        Kind::Kernel,
     ];
 
     /// The number of kinds.
-    pub const COUNT: usize = Kind::Call as usize + 1;
+    pub const COUNT: usize = Kind::Kernel as usize + 1;
 
     /// Returns the kind of `what`.
     pub fn of(what: &Observation<'_>) -> Kind {
@@ -103,6 +115,9 @@ impl Kind {
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
+            Observation::Kernel(KernelEvent::Input(_) | KernelEvent::Output(_)) => Kind::KernelStep,
+            Observation::Kernel(KernelEvent::Committed { .. }) => Kind::Commit,
+            Observation::Kernel(_) => Kind::Kernel,
             Observation::Opened { .. }
             | Observation::Crashed { .. }
             | Observation::Damaged { .. }
@@ -111,7 +126,7 @@ impl Kind {
     }
 }
 
-/// Whether this is what a read or a write of keys is answered with.
+/// Returns whether `response` is that of a Range, Put, DeleteRange or Txn.
 fn is_of_kv(response: &Response) -> bool {
     matches!(response, Response::Range(_) | Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_))
 }
@@ -158,6 +173,12 @@ impl Interest {
     pub const STREAMS: Interest = Interest::in_kinds(&[Kind::Stream]);
     /// The end of each step, with the member's clock and its next wakeup.
     pub const STEP_ENDS: Interest = Interest::in_kinds(&[Kind::StepEnd]);
+    /// The input and the output of each step.
+    pub(super) const KERNEL_STEPS: Interest = Interest::in_kinds(&[Kind::KernelStep]);
+    /// The advances of the cluster's commit index.
+    pub(super) const COMMITS: Interest = Interest::in_kinds(&[Kind::Commit]);
+    /// The other observations of the simulation kernel.
+    pub(super) const KERNEL: Interest = Interest::in_kinds(&[Kind::Kernel]);
     /// All observations.
     pub const ALL: Interest = Interest::in_kinds(&Kind::ALL);
 
@@ -231,6 +252,15 @@ mod tests {
             assert!(Interest::RETURNS.covers(&what) && Interest::OPERATIONS.covers(&what), "{event:?}");
             assert_eq!(Interest::CLIENTS_BUT_KV.covers(&what), !is_of_kv, "{event:?}");
         }
+    }
+
+    /// Released programs may rely on it, and the kernel's observations borrow much of the core.
+    #[test]
+    fn an_observation_can_be_classified_on_another_thread() {
+        fn kind_of<'a>(what: impl std::borrow::Borrow<Observation<'a>> + Send + Sync) -> Kind {
+            Kind::of(what.borrow())
+        }
+        assert_eq!(kind_of(Observation::Kernel(KernelEvent::SnapshotQueued(0))), Kind::Kernel);
     }
 
     #[test]

@@ -26,6 +26,7 @@ use detcd_core::types::{LogIndex, Term};
 use detcd_core::{NodeStatus, Note, Phase, Role};
 
 use super::by_term::ByTerm;
+use super::cluster_model::{ClusterModel, OwnModel};
 use super::log_terms::LogTerms;
 use super::recent::Recent;
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
@@ -64,8 +65,6 @@ struct Shadow {
     /// The end of a snapshot that is taking the log's place.
     installing: Option<LogIndex>,
     leads: Option<Term>,
-    /// It decides alone.
-    is_alone: bool,
 }
 
 impl Shadow {
@@ -86,6 +85,7 @@ impl Shadow {
 /// Checks the Raft logs of all members against each other.
 #[derive(Debug)]
 pub struct LogMatching {
+    own_model: OwnModel,
     logs: PerMachine<Shadow>,
     entries: Recent<(LogIndex, Term), Known>,
     /// The newest applied entry and its term.
@@ -101,10 +101,8 @@ impl LogMatching {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> LogMatching {
         LogMatching {
-            logs: PerMachine::new(config.members.count(), |_| Shadow {
-                is_alone: config.members.count() == 1,
-                ..Shadow::default()
-            }),
+            own_model: OwnModel::new(&config.members),
+            logs: PerMachine::new(config.members.count(), |_| Shadow::default()),
             entries: Recent::new(2 * WINDOW_ENTRIES as usize),
             applied: (LogIndex(0), Term(0)),
             newest_leader: Term(0),
@@ -143,10 +141,6 @@ impl LogMatching {
                 Ok(())
             }
             Note::Role { role: Role::Leader, term, .. } => self.elected(machine, *term),
-            Note::Configured { conf, .. } => {
-                self.logs[machine].is_alone = conf.is_alone();
-                Ok(())
-            }
             Note::Role { .. } => {
                 self.logs[machine].leads = None;
                 Ok(())
@@ -264,11 +258,11 @@ impl LogMatching {
         Ok(())
     }
 
-    fn crashed(&mut self, machine: MachineId) {
+    fn crashed(&mut self, machine: MachineId, is_alone: bool) {
         let log = &mut self.logs[machine];
         log.reopened = true;
         log.leads = None;
-        if self.logs[machine].is_alone {
+        if is_alone {
             let durable_term = self.logs[machine].durable_term;
             self.entries.retain(|(_, term)| term <= durable_term);
         }
@@ -289,12 +283,17 @@ impl Checker for LogMatching {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Stepped { machine, notes, status, .. } => {
                 self.stepped(machine, notes.all(), status).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
-                self.crashed(machine);
+                self.crashed(machine, cluster[machine].conf().is_alone());
                 Ok(())
             }
             Observation::Damaged { machine, is_emptied, .. } => {

@@ -7,73 +7,93 @@
 //!   section 1.4). It always has at least one voter.
 //! * A removed member never returns (contract, section 1.4: IDs are not reused).
 //! * The member list that clients see consists of exactly the voters and learners.
+//! * A removed member does not exit before one of the remaining voters has applied its removal. Until then, they may
+//!   need its vote.
+//!
+//! [`super::reconfiguration`] reports a change that risks the quorum under this checker's name, too.
 
 use std::collections::BTreeSet;
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Note, StoreView};
+use detcd_core::{HaltReason, StoreView};
 
-use super::configurations::{Configurations, show};
+use super::cluster_model::{ClusterModel, OwnModel};
+use super::configurations::show;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::MachineId;
-use crate::observe::{Observation, Observed};
+use crate::observe::{KernelEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "members";
 
+/// The number of machines that a checker without a [`CheckConfig`] can follow.
+const DEFAULT_MACHINES: usize = 64;
+
 /// Checks the sequence of cluster configurations.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct MembersAgree {
-    known: Configurations,
-    newest: (LogIndex, ConfState),
-    gone: BTreeSet<NodeId>,
+    own_model: OwnModel,
+    /// The members whose removal a remaining voter has applied.
+    released: BTreeSet<NodeId>,
+}
+
+impl Default for MembersAgree {
+    fn default() -> MembersAgree {
+        MembersAgree::new(&CheckConfig::new(DEFAULT_MACHINES))
+    }
 }
 
 impl MembersAgree {
     /// Creates the checker.
-    pub fn new(_: &CheckConfig) -> MembersAgree {
-        MembersAgree::default()
+    pub fn new(config: &CheckConfig) -> MembersAgree {
+        MembersAgree { own_model: OwnModel::new(&config.members), released: BTreeSet::new() }
     }
 
-    fn configured(&mut self, index: LogIndex, conf: &ConfState) -> Result<(), String> {
-        self.known.learn(index, conf)?;
-        let (newest, before) = &self.newest;
-        if index <= *newest || conf == before || conf.voters.is_empty() {
-            return Ok(());
+    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
+        check_changes(cluster)?;
+        let (own, confs) = (cluster[machine].id, cluster[machine].applied_confs());
+        if confs.iter().any(|conf| conf.voters.contains(&own)) {
+            self.released.extend(cluster.ids.ids().filter(|other| *other != own && view.has_removed(*other)));
         }
-        let roles = |conf: &ConfState| -> BTreeSet<(NodeId, bool)> {
-            let learners = conf.learners.iter().map(|id| (*id, true));
-            conf.voters.iter().map(|id| (*id, false)).chain(learners).collect()
-        };
-        let (old, new) = (roles(before), roles(conf));
-        let changed: BTreeSet<NodeId> = old.symmetric_difference(&new).map(|(id, _)| *id).collect();
-        if !before.voters.is_empty() && changed.len() > 1 {
-            return Err(format!("index {index} changes the members from {} to {} at once", show(before), show(conf)));
-        }
-        if let Some(back) = new.iter().find(|(id, _)| self.gone.contains(id)) {
-            return Err(format!("index {index} brings m{} back, which was removed", back.0));
-        }
-        self.gone.extend(old.iter().map(|(id, _)| *id).filter(|id| !conf.has(*id)));
-        self.newest = (index, conf.clone());
-        Ok(())
-    }
-
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], view: &StoreView) -> Result<(), String> {
-        let mut last = None;
-        for note in notes {
-            if let Note::Configured { index, conf } = note {
-                self.configured(*index, conf)?;
-                last = Some(conf).filter(|conf| !conf.voters.is_empty());
-            }
-        }
-        let Some(conf) = last else { return Ok(()) };
+        let Some(conf) = confs.last().filter(|conf| !conf.voters.is_empty()) else { return Ok(()) };
         let listed = |learn| view.members().filter(move |member| member.is_learner == learn).map(|m| NodeId(m.id));
         if listed(false).ne(conf.voters.iter().copied()) || listed(true).ne(conf.learners.iter().copied()) {
             return Err(format!("{machine} tells clients of other members than {}", show(conf)));
         }
         Ok(())
     }
+
+    /// Checks that a removed member, whose store is `view`, may exit.
+    fn check_exit(&self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
+        let Some((_, newest)) = cluster.configurations.newest() else { return Ok(()) };
+        // One that lags so far that it does not know all members is not needed for a quorum.
+        let knows = |id: &NodeId| view.members().any(|member| member.id == id.0);
+        let is_current = view.applied() > LogIndex(0) && newest.voters.iter().chain(&newest.learners).all(knows);
+        if is_current && !self.released.contains(&cluster[machine].id) {
+            return Err(format!("{machine} exited before any voter had applied its removal"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks the configurations of the last step against those before them.
+fn check_changes(cluster: &ClusterModel) -> Result<(), String> {
+    cluster.conflict.clone().map_or(Ok(()), Err)?;
+    let roles = |conf: &ConfState| -> BTreeSet<(NodeId, bool)> {
+        let learners = conf.learners.iter().map(|id| (*id, true));
+        conf.voters.iter().map(|id| (*id, false)).chain(learners).collect()
+    };
+    for (index, before, after) in cluster.changes() {
+        let changed: BTreeSet<NodeId> = roles(before).symmetric_difference(&roles(after)).map(|(id, _)| *id).collect();
+        if changed.len() > 1 {
+            return Err(format!("index {index} changes the members from {} to {} at once", show(before), show(after)));
+        }
+        if let Some(back) = changed.iter().find(|id| cluster.configurations.was_removed(**id, LogIndex(index.0 - 1))) {
+            return Err(format!("index {index} brings m{} back, which was removed", back.0));
+        }
+    }
+    Ok(())
 }
 
 impl Checker for MembersAgree {
@@ -82,40 +102,56 @@ impl Checker for MembersAgree {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS
+        Interest::CHANGES.and(Interest::KERNEL)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let Observation::Stepped { machine, notes, view, .. } = seen.what else { return Ok(()) };
-        self.stepped(machine, notes.with_rare(), view).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        let checked = match seen.what {
+            Observation::Stepped { machine, view, .. } if !cluster[machine].applied_confs().is_empty() => {
+                self.stepped(cluster, machine, view)
+            }
+            Observation::Kernel(KernelEvent::Exits { host, reason: Some(HaltReason::Removed) })
+                if cluster[host.machine].is_removed =>
+            {
+                host.view.as_ref().map_or(Ok(()), |view| self.check_exit(cluster, host.machine, view))
+            }
+            _ => Ok(()),
+        };
+        checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::{NodeStatus, Note, Phase};
+
     use super::*;
-    use crate::check::observations::judge;
+    use crate::check::observations::{configured, judge};
     use crate::machine::{M1, M2};
+    use crate::members::Members;
+    use crate::observe::Notes;
 
-    fn configured(index: u64, voters: &[u64], learners: &[u64]) -> Note {
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        let conf = ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() };
-        Note::Configured { index: LogIndex(index), conf }
-    }
-
-    /// What is wrong with these configurations, told by members whose lists have nobody.
-    fn told(notes: &[(MachineId, Note)]) -> Option<String> {
-        let mut checker = MembersAgree::default();
-        notes.iter().find_map(|(_, note)| match note {
-            Note::Configured { index, conf } => checker.configured(*index, conf).err(),
-            _ => None,
+    /// Returns the first violation in this sequence of configurations, without regard to the member lists.
+    fn violation(notes: &[(MachineId, Note)]) -> Option<String> {
+        let mut cluster = ClusterModel::new(&Members::simulated(5));
+        let (status, view) = (&NodeStatus::of_phase(Phase::Serving), &StoreView::default());
+        notes.iter().find_map(|(machine, note)| {
+            let notes = Notes::new(std::slice::from_ref(note));
+            cluster.update(&Observation::Stepped { machine: *machine, notes, status, view });
+            check_changes(&cluster).err()
         })
     }
 
     #[test]
     fn members_change_one_at_a_time_and_are_the_same_everywhere() {
         let founders = (M1, configured(3, &[1, 2, 3], &[]));
-        let next = |voters: &[u64], learners: &[u64]| told(&[founders.clone(), (M1, configured(9, voters, learners))]);
+        let next =
+            |voters: &[u64], learners: &[u64]| violation(&[founders.clone(), (M1, configured(9, voters, learners))]);
         for (voters, learners) in [(&[1, 2, 3, 4][..], &[][..]), (&[1, 2, 3], &[4]), (&[1, 3], &[]), (&[1, 2, 3], &[])]
         {
             assert_eq!(next(voters, learners), None, "{voters:?} {learners:?}");
@@ -124,19 +160,19 @@ mod tests {
             assert!(next(voters, learners).expect("two at once").contains("at once"));
         }
         let differ = [founders.clone(), (M1, configured(9, &[1, 2], &[])), (M2, configured(9, &[1, 3], &[]))];
-        assert!(told(&differ).expect("they differ").contains("and elsewhere"));
+        assert!(violation(&differ).expect("they differ").contains("and elsewhere"));
         let lags = [founders.clone(), (M1, configured(9, &[1, 2], &[])), (M2, configured(5, &[1, 2, 3], &[]))];
-        assert_eq!(told(&lags), None);
+        assert_eq!(violation(&lags), None);
     }
 
     #[test]
     fn a_member_that_was_removed_stays_removed() {
         let notes = [(3, &[1, 2, 3][..]), (9, &[1, 2]), (12, &[1, 2, 3])].map(|(i, v)| (M1, configured(i, v, &[])));
-        assert!(told(&notes).expect("it is back").contains("brings m3 back"));
+        assert!(violation(&notes).expect("it is back").contains("brings m3 back"));
     }
 
     #[test]
-    fn clients_are_told_of_those_who_vote() {
+    fn the_member_list_has_exactly_the_voters_and_learners() {
         let why = judge(MembersAgree::default(), |run| _ = run.notes(M1, &[configured(3, &[1, 2, 3, 4], &[])]));
         assert!(why.expect_err("the list has others").detail.contains("tells clients of other members"));
     }

@@ -1,19 +1,20 @@
 //! The checkers, which verify the invariants of a run. Each has its own module. A checker processes every observation
 //! as it happens, at a cost proportional to what changed, and discards state that it no longer needs.
 //!
-//! Some checkers need the kernel's own state, so they are in `world/` and do not implement [`Checker`]:
-//! * `progress` and `convergence`, the liveness checkers, are in `world/liveness/`.
-//! * `requests` and `timers` are in `world/monitor/`, because they need each member's clock and wakeups.
-//! * `no-panic` is in `world/cluster/`, around every call into a node.
-//! * `no-halt` is in `world/cluster/` (`start_stop.rs`, `step.rs`) and `world/faults/disk_damage.rs`.
+//! Every verdict on a simulated run is made here: the kernel in `world/` only drives the run and reports what happens.
+//! The two exceptions are `kernel`, the event loop's limit on the number of events, and `expect`, the comparison of a
+//! report with the bounds of its scenario. [`all`] lists the checkers.
 
 pub mod acknowledgements;
 pub mod alarms;
 mod by_term;
+mod cluster_model;
 pub mod commit_rule;
 pub mod compactions;
+mod config;
 mod configurations;
 pub mod contents;
+mod convergence;
 pub mod drills;
 pub mod durability;
 mod elapsed;
@@ -33,33 +34,44 @@ pub mod log_matching;
 mod log_terms;
 pub mod members;
 mod model;
+mod no_halt;
+mod no_panic;
 #[cfg(test)]
 pub(crate) mod observations;
 pub mod permissions;
+pub(crate) mod progress;
 pub mod read_quorum;
 mod recent;
 pub mod reconfiguration;
 pub mod recovery;
 pub mod replicas_agree;
+mod requests;
 pub mod revisions;
 pub mod serializability;
 pub mod storage;
+mod suite;
 pub mod versions;
 pub mod watches;
 mod window;
+mod witness;
+mod work;
 
 use std::fmt;
 
-use detcd_core::config::AutoCompaction;
-
 use crate::history::Nanos;
-use crate::machine::PerMachine;
-use crate::members::Members;
 use crate::observe::Observed;
+#[doc(hidden)]
+pub use cluster_model::ClusterModel;
+pub use config::{CheckConfig, RevisionSource, Witness};
+#[doc(hidden)]
+pub use config::{SimulationConfig, check_config};
+#[doc(hidden)]
+pub use convergence::Ending;
 pub use excuses::{Excuse, Excuses};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
+pub(crate) use suite::Suite;
 
 /// Verifies an invariant over the observations of a run.
 pub trait Checker {
@@ -74,6 +86,19 @@ pub trait Checker {
     /// # Errors
     /// Returns the violation that this observation reveals.
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation>;
+
+    /// Like [`Checker::observe`], with the model that all checkers of a simulation share. A checker that needs the
+    /// model implements this method, and keeps a model of its own for `observe`.
+    #[doc(hidden)]
+    fn check(&mut self, seen: &Observed<'_>, _cluster: &ClusterModel) -> Result<(), Violation> {
+        self.observe(seen)
+    }
+
+    /// Returns why a simulation may end without a violation, once it may.
+    #[doc(hidden)]
+    fn ending(&self) -> Option<Ending> {
+        None
+    }
 
     /// Runs the end-of-run checks. Everything that must happen eventually has had time to happen.
     ///
@@ -94,79 +119,13 @@ pub trait Checker {
     }
 }
 
-/// The parameters of a run that the checkers need in advance.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckConfig {
-    /// The members of the cluster. In a simulation these are all potential members, and the checkers learn the actual
-    /// configuration from the members' notes.
-    pub members: Members,
-    /// The maximum drift of a member's clock, fast or slow, in parts per million.
-    pub clock_skew_ppm_max: u64,
-    /// The maximum sum of all forward jumps of the members' clocks during the run.
-    pub clock_steps: Nanos,
-    /// Whether a member's storage quota can be reached, so that it may raise a NOSPACE alarm by itself.
-    pub has_quota: bool,
-    /// Whether a member's disk may be full.
-    pub has_full_disks: bool,
-    /// Whether a member may be low on memory, so that it raises and clears a NOMEMORY alarm by itself.
-    pub has_low_memory: bool,
-    /// Whether members may have encryption keys.
-    pub has_encryption: bool,
-    /// How long an unused simple token stays valid, or `None` if the run has no users.
-    pub token_ttl: Option<Nanos>,
-    /// The auto-compaction mode of each member, or `None` if it is unknown.
-    pub auto_compactions: Option<PerMachine<AutoCompaction>>,
-    /// The smallest `--max-txn-ops` of the members.
-    pub txn_ops_max: usize,
-    /// The deadline of the liveness checks: how long something that must happen may take, counted from the end of the
-    /// faults or from the last event that restarts the wait.
-    pub settle: Nanos,
-    /// The longest time that a peer message or its duplicate can be in flight.
-    pub message_life: Nanos,
-    /// The source of the `Revision` events in the history.
-    pub witness: RevisionSource,
-}
-
-impl CheckConfig {
-    /// Returns the configuration for a simulated cluster of `machines` members, with etcd's limits, exact clocks and a
-    /// liveness deadline of 30 s.
-    pub fn new(machines: usize) -> CheckConfig {
-        CheckConfig {
-            members: Members::simulated(machines),
-            clock_skew_ppm_max: 0,
-            clock_steps: 0,
-            has_quota: false,
-            has_full_disks: false,
-            has_low_memory: false,
-            has_encryption: false,
-            token_ttl: None,
-            auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
-            txn_ops_max: 128,
-            settle: 30_000_000_000,
-            message_life: 0,
-            witness: RevisionSource::Live,
-        }
-    }
-}
-
-/// The kind of reference watcher: the trusted source that reports each revision in a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RevisionSource {
-    /// The first replica to apply a revision reports it immediately, so no client can see the revision earlier.
-    Live,
-    /// A watcher on a real cluster reports the revisions, possibly after a client has already seen them.
-    Recorded,
-}
-
-/// The former name of [`RevisionSource`]. History files still call it `witness`.
-pub type Witness = RevisionSource;
-
 /// Creates all checkers, for a run that starts with an empty cluster.
 ///
-/// Each checker must receive all observations of the run that it is interested in, in order. None of them checks that
-/// the cluster as a whole makes progress.
+/// Each checker must receive all observations of the run that it is interested in, in order. Those that check that
+/// the cluster as a whole makes progress need observations that only the simulator makes.
 pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
-    let mut all: Vec<Box<dyn Checker>> = vec![
+    let mut all = essential(config);
+    let others: Vec<Box<dyn Checker>> = vec![
         Box::new(elections::Elections::new(config)),
         Box::new(log_matching::LogMatching::new(config)),
         Box::new(replicas_agree::ReplicasAgree::new(config)),
@@ -192,9 +151,31 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(encryption::Encryption::new(config)),
         Box::new(errors::Errors::new(config)),
         Box::new(recovery::Recovery::new(config)),
+        Box::new(progress::Progress::new(config)),
+        // It also reports as `timers`.
+        Box::new(requests::Requests::new(config)),
     ];
+    all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
+    all.push(Box::new(work::Work::new(config)));
     all
+}
+
+/// Creates the checkers that end a simulation: because it cannot continue, or because it has converged.
+pub(crate) fn essential(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
+    vec![
+        Box::new(no_panic::NoPanic),
+        Box::new(no_halt::NoHalt::new(config)),
+        Box::new(witness::CompleteHistory::default()),
+        Box::new(convergence::Convergence::new(config)),
+    ]
+}
+
+/// Returns the names under which the checkers of [`all`] report violations.
+#[doc(hidden)]
+pub fn names() -> Vec<&'static str> {
+    let all = all(&CheckConfig { token_ttl: Some(1), ..CheckConfig::new(1) });
+    all.iter().map(|checker| checker.name()).chain([requests::TIMERS]).collect()
 }
 
 /// The kind of property that was violated.
@@ -226,6 +207,11 @@ impl Violation {
     /// Creates a safety violation.
     pub fn safety(checker: &'static str, at: Nanos, detail: String) -> Violation {
         Violation { kind: ViolationKind::Safety, checker, at, detail }
+    }
+
+    /// Creates the violation of a member that panicked, or halted without a valid reason.
+    fn crash(checker: &'static str, at: Nanos, detail: String) -> Violation {
+        Violation { kind: ViolationKind::Crash, checker, at, detail }
     }
 
     /// Creates a liveness violation.

@@ -12,9 +12,10 @@ use detcd_core::types::Revision;
 
 use super::{Checker, Violation};
 use crate::disk::WalRecord;
+use crate::drive::Drive;
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, Notes, Observation, Observed, PeerFrame};
+use crate::observe::{HostState, IoEvent, KernelEvent, Notes, Observation, Observed, PeerFrame};
 
 /// Runs a script against `checker`, and returns its verdict.
 pub(crate) fn judge(checker: impl Checker + 'static, run: impl FnOnce(&mut Script)) -> Result<(), Violation> {
@@ -113,11 +114,14 @@ impl Script {
         self.tell(Observation::Io { machine, event })
     }
 
+    pub(crate) fn kernel(&mut self, event: KernelEvent<'_>) -> &mut Script {
+        self.tell(Observation::Kernel(event))
+    }
+
     /// `machine` finishes recovery, with etcd's defaults and these voters.
     pub(crate) fn recover(&mut self, machine: MachineId, voters: &[u64]) -> &mut Script {
         let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(machine.number()), Vec::new(), 0);
-        let conf = ConfState { voters: voters.iter().copied().map(NodeId).collect(), ..ConfState::default() };
-        self.io(machine, IoEvent::Recovered(&config)).notes(machine, &[Note::Configured { index: LogIndex(0), conf }])
+        self.io(machine, IoEvent::Recovered(&config)).notes(machine, &[configured(0, voters, &[])])
     }
 
     pub(crate) fn lead(&mut self, machine: MachineId, term: u64) -> &mut Script {
@@ -152,6 +156,36 @@ impl Script {
     pub(crate) fn finish(&mut self) -> Result<(), Violation> {
         self.verdict.clone()?;
         self.checker.finish(self.at)
+    }
+}
+
+/// A machine with an empty disk, whose member serves with etcd's defaults.
+pub(crate) struct Host {
+    machine: MachineId,
+    config: NodeConfig,
+    pub status: NodeStatus,
+    drive: Drive,
+}
+
+impl Host {
+    pub(crate) fn new(machine: MachineId) -> Host {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(machine.number()), Vec::new(), 0);
+        Host { machine, config, status: NodeStatus::of_phase(Phase::Serving), drive: Drive::default() }
+    }
+
+    pub(crate) fn state(&self) -> HostState<'_> {
+        HostState {
+            machine: self.machine,
+            config: &self.config,
+            status: &self.status,
+            view: None,
+            drive: &self.drive,
+            keys: None,
+            has_started: true,
+            is_stopping: false,
+            has_disk_failed: false,
+            is_connected: true,
+        }
     }
 }
 
@@ -190,6 +224,13 @@ impl Replica {
         }
         told
     }
+}
+
+/// Returns the note of a member that has this configuration after the entry at `index`.
+pub(crate) fn configured(index: u64, voters: &[u64], learners: &[u64]) -> Note {
+    let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+    let conf = ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() };
+    Note::Configured { index: LogIndex(index), conf }
 }
 
 pub(crate) fn entry_record(index: u64, term: u64) -> WalRecord {

@@ -16,11 +16,12 @@
 
 use std::collections::BTreeMap;
 
+use detcd_core::Role;
 use detcd_core::api::Request;
 use detcd_core::types::{CallId, NodeId, Term};
-use detcd_core::{NodeStatus, Note, Role};
 use raft::eraftpb::MessageType;
 
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::serializability::{is_linearizable, may_write};
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
@@ -81,7 +82,6 @@ struct Leadership {
 struct Member {
     id: NodeId,
     now: Moment,
-    voters: Vec<NodeId>,
     leadership: Option<Leadership>,
     /// Reads that arrived up to this moment may be answered.
     confirmed: Moment,
@@ -94,35 +94,34 @@ struct Member {
 }
 
 impl Member {
-    /// Advances `confirmed` as far as the heartbeat responses allow in the current configuration.
-    fn confirm(&mut self) {
+    /// Advances `confirmed` as far as the heartbeat responses allow with these voters.
+    fn confirm(&mut self, voters: &[NodeId]) {
         let Some(leadership) = &self.leadership else { return };
         let followed = |voter: &NodeId| match leadership.followed.get(voter) {
             _ if *voter == self.id => self.now,
             moment => moment.copied().unwrap_or(0),
         };
-        let moments = || self.voters.iter().map(followed);
-        let has_quorum = |moment: &Moment| moments().filter(|other| other >= moment).count() > self.voters.len() / 2;
+        let moments = || voters.iter().map(followed);
+        let has_quorum = |moment: &Moment| moments().filter(|other| other >= moment).count() > voters.len() / 2;
         self.confirmed = moments().filter(has_quorum).fold(self.confirmed, Moment::max);
     }
 
-    fn is_confirmed_since(&mut self, arrival: Moment) -> bool {
+    fn is_confirmed_since(&mut self, arrival: Moment, voters: &[NodeId]) -> bool {
         if self.confirmed < arrival {
-            self.confirm();
+            self.confirm(voters);
         }
         self.confirmed >= arrival
     }
 
-    fn stepped(&mut self, notes: &[Note], status: &NodeStatus) {
-        for note in notes {
-            if let Note::Configured { conf, .. } = note {
-                self.confirm();
-                self.voters.clone_from(&conf.voters);
-            }
+    fn stepped(&mut self, model: &MemberModel) {
+        // What a former configuration has confirmed stays confirmed.
+        for pair in model.confs_of_step().windows(2) {
+            self.confirm(&pair[0].voters);
         }
+        let status = &model.status;
         let leads = (status.role == Role::Leader).then_some(status.term);
         if leads != self.leadership.as_ref().map(|leadership| leadership.term) {
-            self.confirm();
+            self.confirm(&model.conf().voters);
             self.leadership = leads.map(|term| Leadership { term, ..Leadership::default() });
         }
     }
@@ -145,7 +144,7 @@ impl Member {
         }
     }
 
-    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>) -> Result<(), &'static str> {
+    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>, voters: &[NodeId]) -> Result<(), &'static str> {
         match *frame {
             PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeat => {
                 if let (Some(leadership), Some(id)) = (&mut self.leadership, round_id(message.context)) {
@@ -155,7 +154,7 @@ impl Member {
             PeerFrame::Forward { id, is_read: true } => self.forwarded.record(id, self.now),
             PeerFrame::ForwardReply { id, refusal: None } => {
                 let arrival = self.received.get(&to).and_then(|requests| requests.get(id));
-                if arrival.is_none_or(|arrival| !self.is_confirmed_since(arrival)) {
+                if arrival.is_none_or(|arrival| !self.is_confirmed_since(arrival, voters)) {
                     return Err("forwarded read");
                 }
             }
@@ -165,17 +164,17 @@ impl Member {
     }
 
     /// Processes an input or output. The error is the name of a request that was answered without a quorum.
-    fn io(&mut self, event: IoEvent<'_>) -> Result<(), &'static str> {
+    fn io(&mut self, event: IoEvent<'_>, voters: &[NodeId]) -> Result<(), &'static str> {
         self.now += 1;
         match event {
             IoEvent::Received { from, frame } => self.received(from, frame),
-            IoEvent::Sent { to, frame } => return self.sent(to, frame),
+            IoEvent::Sent { to, frame } => return self.sent(to, frame, voters),
             IoEvent::Called { call, request, .. } if needs_quorum(request) => {
                 self.reads.insert(call, (self.now, request.name()));
             }
             IoEvent::Answered { call, error: None } => {
                 if let Some((arrival, name)) = self.reads.remove(&call)
-                    && !self.is_confirmed_since(arrival)
+                    && !self.is_confirmed_since(arrival, voters)
                 {
                     return Err(name);
                 }
@@ -190,6 +189,7 @@ impl Member {
 /// Checks that a quorum has confirmed a leader before each linearizable read is answered.
 #[derive(Debug)]
 pub struct ReadQuorum {
+    own_model: OwnModel,
     members: PerMachine<Member>,
 }
 
@@ -197,7 +197,10 @@ impl ReadQuorum {
     /// Creates the checker.
     pub fn new(config: &CheckConfig) -> ReadQuorum {
         let member = |machine: MachineId| Member { id: config.members.on(machine), ..Member::default() };
-        ReadQuorum { members: PerMachine::new(config.members.count(), member) }
+        ReadQuorum {
+            own_model: OwnModel::new(&config.members),
+            members: PerMachine::new(config.members.count(), member),
+        }
     }
 }
 
@@ -211,17 +214,20 @@ impl Checker for ReadQuorum {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Io { machine, event } => {
-                return self.members[machine].io(event).map_err(|request| {
+                return self.members[machine].io(event, &cluster[machine].conf().voters).map_err(|request| {
                     let request = request.replace('_', " ");
                     let why = "but no quorum has confirmed a leader since it arrived";
                     Violation::safety(NAME, seen.at, format!("{machine} answers a {request} request, {why}"))
                 });
             }
-            Observation::Stepped { machine, notes, status, .. } => {
-                self.members[machine].stepped(notes.with_rare(), status);
-            }
+            Observation::Stepped { machine, .. } => self.members[machine].stepped(&cluster[machine]),
             Observation::Opened { machine } => {
                 self.members[machine] = Member { id: self.members[machine].id, ..Member::default() };
             }

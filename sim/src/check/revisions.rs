@@ -281,11 +281,7 @@ impl Checker for Revisions {
                 Ok(())
             }
             Observation::History(event) => self.told(event),
-            Observation::Healed
-            | Observation::Damaged { .. }
-            | Observation::Lock(_)
-            | Observation::Asks { .. }
-            | Observation::Io { .. } => Ok(()),
+            _ => Ok(()),
         };
         judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }

@@ -168,5 +168,5 @@ pub(super) enum Event {
     Join { machine: MachineId },
     Dismissed { machine: MachineId, by: MachineId },
     Heal,
-    Check,
+    Survey,
 }

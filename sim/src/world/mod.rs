@@ -4,25 +4,23 @@
 //! * `clients/`: the clients that send requests and watch.
 //! * `locks/`: the lock workers, and the server side of the Lock and Election services.
 //! * `faults/`: the nemesis, which injects faults.
-//! * `liveness/`: the checkers `progress` and `convergence`.
-//! * `monitor/`: the checkers `requests` and `timers`.
+//! * `conditions.rs` and `healing.rs`: report the state of the cluster, during the faults and after them.
+//!
+//! The kernel makes no verdict but one: that a run does not end. All others are in [`crate::check`].
 //!
 //! A function takes only the parts that it may modify. Client logic is in `impl ClientSide`, which can read the
 //! machines but not change them. `impl World` has access to everything, because a node that steps or crashes affects
-//! its clients, its peers, its disk and the liveness checks.
+//! its clients, its peers and its disk.
 
 mod clients;
 mod cluster;
-mod configurations;
+mod conditions;
 mod coverage_marks;
 mod event;
 mod faults;
-mod liveness;
+mod healing;
 mod locks;
-mod monitor;
 mod notes;
-mod observers;
-mod quota_bound;
 mod reference_watcher;
 mod run;
 mod stats;
@@ -30,7 +28,7 @@ mod timeline;
 
 use detcd_core::Outputs;
 
-use crate::check::{self, CheckConfig, Checker, Violation, ViolationKind};
+use crate::check::{self, CheckConfig, Checker, Suite, Violation};
 use crate::machine::MachineId;
 use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
@@ -38,16 +36,13 @@ use crate::prng::Prng;
 use crate::record::{Record, Sink};
 use crate::release::Open;
 use crate::report::{Costs, RunReport, Verdict};
-use crate::scenario::{Expect, FaultKind, Scenario};
+use crate::scenario::{Expect, Scenario};
 use clients::{ClientSide, Clients};
 use cluster::Cluster;
-use configurations::Configurations;
 use event::Event;
 use faults::crash_point::Sweep;
 use faults::nemesis::Nemesis;
-use liveness::convergence::Convergence;
-use liveness::progress::Progress;
-use observers::Checkers;
+use healing::Healing;
 use reference_watcher::ReferenceWatcher;
 use run::Run;
 use stats::Stats;
@@ -61,27 +56,26 @@ pub(crate) struct World<'a> {
     scenario: String,
     expect: Expect,
     seed: u64,
-    /// What every part works with: plan, time, observers.
+    check_config: CheckConfig,
+    /// What all parts share: the plan, the time and the checkers.
     run: Run<'a>,
     /// The machines with their members, and the links between them.
     cluster: Cluster,
     clients: Clients,
-    /// The faults that are on.
+    /// The active faults.
     nemesis: Nemesis,
-    configurations: Configurations,
-    /// Whether the cluster goes on as long as faults let it.
-    progress: Progress,
-    /// Whether it comes to rest after them.
-    convergence: Convergence,
-    /// A crash that is to come, or a look at the moments for one.
+    /// Since when the checkers have required progress during the current partition, for a coverage mark.
+    partition_judged_since: Option<u64>,
+    healing: Healing,
+    /// The crash point to inject, or the crash points found so far.
     sweep: Option<Sweep>,
-    /// Other luck that is to come.
+    /// A pending reseeding of the PRNG.
     turn: Option<Turn>,
     /// The event whose message is to be lost.
     lost_message: Option<u64>,
     until: Option<u64>,
     previous_release: Option<Open>,
-    /// What came of the last step: one list does for all.
+    /// The outputs of the last step, kept to reuse their allocations.
     outputs: Outputs,
 }
 
@@ -90,6 +84,7 @@ impl<'a> World<'a> {
     pub(crate) fn new(scenario: &Scenario, seed: u64, options: &RunOptions, sink: Option<Sink<'a>>) -> World<'a> {
         let plan = Plan::draw(scenario, seed, options);
         let prng = Prng::new(seed);
+        let check_config = check::check_config(&plan);
         let mut world = World {
             scenario: scenario.name.clone(),
             expect: scenario.expect.clone(),
@@ -97,9 +92,8 @@ impl<'a> World<'a> {
             cluster: Cluster::new(&plan, prng),
             clients: Clients::new(&plan),
             nemesis: Nemesis::new(&plan),
-            configurations: Configurations::new(&plan),
-            progress: Progress::default(),
-            convergence: Convergence::default(),
+            partition_judged_since: None,
+            healing: Healing::default(),
             sweep: options.crash.as_ref().map(Sweep::strike),
             turn: options.turn,
             lost_message: options.lost_message,
@@ -111,15 +105,12 @@ impl<'a> World<'a> {
                 prng,
                 time: Timeline::default(),
                 record: Record::new(options, sink),
-                checkers: Checkers::default(),
+                checkers: Suite::new(&check_config, check::all(&check_config)),
                 reference: ReferenceWatcher::default(),
                 stats: Stats::new(options.record_fates),
             },
+            check_config,
         };
-        check::all(&world.check_config()).into_iter().for_each(|checker| world.add_checker(checker));
-        if let Some(quota_bytes) = world.run.plan.workload.quota_bytes {
-            world.add_checker(Box::new(quota_bound::QuotaBound::new(quota_bytes)));
-        }
         world.prepare();
         world
     }
@@ -129,9 +120,9 @@ impl<'a> World<'a> {
         self.run.checkers.add(checker);
     }
 
-    /// Removes all checkers.
+    /// Removes all checkers but those that end a run.
     pub(crate) fn dismiss_checkers(&mut self) {
-        self.run.checkers = Checkers::default();
+        self.run.checkers = Suite::new(&self.check_config, check::essential(&self.check_config));
     }
 
     /// Collects the crash points of a member in a window of virtual time, in nanoseconds.
@@ -140,8 +131,8 @@ impl<'a> World<'a> {
     }
 
     /// Returns the configuration for the checkers of this run.
-    pub(crate) fn check_config(&self) -> CheckConfig {
-        check_config(&self.run.plan)
+    pub(crate) fn check_config(&self) -> &CheckConfig {
+        &self.check_config
     }
 
     fn prepare(&mut self) {
@@ -157,7 +148,7 @@ impl<'a> World<'a> {
     /// Runs the event loop until the cluster has converged or a violation is found.
     pub(crate) fn run(mut self) -> RunReport {
         self.run.at(self.run.plan.heal_at, Event::Heal);
-        while self.run.checkers.violation.is_none() && !self.convergence.is_over {
+        while !self.run.has_failed() && !self.healing.is_over {
             let Some(event) = self.run.time.pass() else { break };
             if self.until.is_some_and(|until| until <= self.run.now()) {
                 return self.report();
@@ -170,26 +161,22 @@ impl<'a> World<'a> {
             self.happen(event);
             self.run.record.end(self.run.now());
             if self.run.record.events > EVENTS_MAX {
-                self.run.fail(ViolationKind::Liveness, "kernel", format!("no end after {EVENTS_MAX} events"));
+                let detail = format!("no end after {EVENTS_MAX} events");
+                self.run.checkers.violation.get_or_insert(Violation::liveness("kernel", self.run.time.now(), detail));
             }
         }
-        if self.run.checkers.violation.is_none() {
+        if !self.run.has_failed() {
             self.finish();
         }
         self.report()
     }
 
-    /// The clients at work. They see the machines, and change nothing there.
+    /// Returns the clients' side of the world, which can read the machines but not change them.
     fn client_side(&mut self) -> ClientSide<'_, 'a> {
         ClientSide { clients: &mut self.clients, cluster: &self.cluster, run: &mut self.run }
     }
 
-    /// Members, links or faults are not as they were: something else may have to make progress now.
-    fn core_changes(&mut self) {
-        self.progress.core_changes(&mut self.run, &self.cluster, &self.nemesis);
-    }
-
-    /// Lets one event happen.
+    /// Executes one event.
     fn happen(&mut self, event: Event) {
         if let Some(waiting) = self.cluster.waiting_room(&event) {
             return waiting.push_back(event);
@@ -237,18 +224,16 @@ impl<'a> World<'a> {
             Event::Join { machine } => self.join(machine),
             Event::Dismissed { machine, by } => self.dismissed(machine, by),
             Event::Heal => self.heal(),
-            Event::Check => self.check_convergence(),
+            Event::Survey => self.survey(),
         }
     }
 
     fn finish(&mut self) {
-        if self.convergence.entitled.is_none() {
+        let is_quorum_lost = self.healing.quorum_loss.is_some();
+        if !is_quorum_lost {
             self.client_side().report_open_observers();
         }
-        // Who is entitled to be stuck has not kept anybody waiting too long.
-        let is_quorum_lost = self.convergence.entitled.is_some();
-        let counts = |violation: &Violation| !is_quorum_lost || violation.kind != ViolationKind::Liveness;
-        self.run.checkers.finish(self.run.time.now(), counts);
+        self.run.checkers.finish(self.run.time.now(), is_quorum_lost);
     }
 
     fn report(mut self) -> RunReport {
@@ -273,37 +258,12 @@ impl<'a> World<'a> {
             marks: stats.coverage.counts,
             states: record.states.reached,
             shortfalls: Vec::new(),
-            entitled: self.convergence.entitled,
+            entitled: self.healing.quorum_loss,
             verdict: checkers.violation.map_or(Verdict::Ok, Verdict::Broken),
             parting: record.parting,
             fates: stats.fates.unwrap_or_default(),
             moments: self.sweep.map(Sweep::into_moments).unwrap_or_default(),
         };
         report.checked_against(&self.expect)
-    }
-}
-
-/// What the checkers have to know of the plan.
-pub fn check_config(plan: &Plan) -> CheckConfig {
-    let drift = plan.clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
-    let skews = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockSkew);
-    let skew = skews.map(|fault| fault.strength * 1_000).max().unwrap_or(0);
-    let delays = plan.faults.iter().filter(|fault| fault.kind == FaultKind::Delay);
-    let delay_ns = delays.map(|fault| fault.strength * 1_000_000).sum();
-    let steps = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockStep);
-    let is_full = plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace);
-    CheckConfig {
-        has_quota: plan.has_quota() || plan.has_low_memory(),
-        has_encryption: plan.has_encryption(),
-        has_low_memory: plan.has_low_memory(),
-        has_full_disks: is_full,
-        token_ttl: plan.users.as_ref().map(|users| detcd_core::time::nanos(users.token_ttl)),
-        auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),
-        message_life: plan.topology.message_life_ns(delay_ns),
-        clock_skew_ppm_max: drift.max(skew),
-        clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.targets_max(fault)).sum(),
-        txn_ops_max: plan.nodes.iter().map(|config| config.txn_ops_max).min().unwrap_or(0),
-        settle: liveness::convergence::SETTLE_WITHIN_NS,
-        ..CheckConfig::new(plan.nodes.count())
     }
 }

@@ -9,25 +9,24 @@ use detcd_core::types::{LogIndex, Revision};
 use detcd_core::{Note, StoreView};
 
 use super::run::Run;
-use crate::check::ViolationKind;
 use crate::history::HistoryEvent;
-use crate::machine::MachineId;
 
 /// What has been reported to the history so far.
 #[derive(Debug)]
 pub(super) struct ReferenceWatcher {
-    /// Every revision up to here.
-    told: Revision,
+    /// The newest revision.
+    reported: Revision,
     /// How far any member's store was compacted.
     pub compacted: Revision,
-    /// The newest users and roles that any member had, and from which entry on. Operators go by them; no checker does.
+    /// The newest users and roles of any member. Only the simulated operators use them, and no checker.
     pub auth: Auth,
+    /// The index at which `auth` was copied.
     auth_since: LogIndex,
 }
 
 impl Default for ReferenceWatcher {
     fn default() -> ReferenceWatcher {
-        ReferenceWatcher { told: 1, compacted: 0, auth: Auth::default(), auth_since: LogIndex(0) }
+        ReferenceWatcher { reported: 1, compacted: 0, auth: Auth::default(), auth_since: LogIndex(0) }
     }
 }
 
@@ -52,25 +51,19 @@ impl Run<'_> {
     }
 
     /// Reports the events of the revisions that this replica is the first to reach.
-    pub fn report_revisions(&mut self, machine: MachineId, view: &StoreView) {
-        let newest = view.revision();
-        if newest <= self.reference.told {
+    pub fn report_revisions(&mut self, view: &StoreView) {
+        let (first, newest) = (self.reference.reported + 1, view.revision());
+        // If some of them are already compacted, the `witness` checker fails the run.
+        if newest < first || view.compacted() > first {
             return;
         }
-        let first = self.reference.told + 1;
-        if view.compacted() > first {
-            // Clients, and members by themselves, only compact what they saw, so what they compact was witnessed.
-            let detail = format!("{machine} compacted revision {first} before anybody saw it");
-            self.fail(ViolationKind::Safety, "witness", detail);
-            return;
-        }
-        let told = view.records_between(first, newest);
-        let mut told = &told[..];
-        self.reference.told = newest;
+        let all = view.records_between(first, newest);
+        let mut rest = &all[..];
+        self.reference.reported = newest;
         for revision in first..=newest {
-            let records = told.iter().take_while(|record| record.at().revision <= revision).count();
-            let (records, behind) = told.split_at(records);
-            told = behind;
+            let count = rest.iter().take_while(|record| record.at().revision <= revision).count();
+            let records;
+            (records, rest) = rest.split_at(count);
             let events = match records {
                 // Most revisions are one event, which then needs no list to be collected in.
                 [record] => Arc::new([record.to_event()]) as Arc<[mvccpb::Event]>,

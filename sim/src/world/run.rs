@@ -1,15 +1,17 @@
 //! The context that all parts of the kernel share: the plan, the PRNG, virtual time, the checkers and the statistics.
 
+use std::any::Any;
+
 use super::event::Event;
-use super::observers::Checkers;
 use super::reference_watcher::ReferenceWatcher;
 use super::stats::Stats;
 use super::timeline::Timeline;
-use crate::check::{Violation, ViolationKind};
+use crate::check::Suite;
+use crate::describe;
 use crate::history::HistoryEvent;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{Observation, Observed};
+use crate::observe::{KernelEvent, Observation, Observed, Task};
 use crate::plan::Plan;
 use crate::prng::{Domain, Prng};
 use crate::record::Record;
@@ -20,7 +22,7 @@ pub(super) struct Run<'a> {
     pub prng: Prng,
     pub time: Timeline,
     pub record: Record<'a>,
-    pub checkers: Checkers<'a>,
+    pub checkers: Suite<'a>,
     pub reference: ReferenceWatcher,
     pub stats: Stats,
 }
@@ -59,7 +61,7 @@ impl Run<'_> {
         self.stats.coverage.learn_history(event);
         self.record.history(self.time.now(), event);
         if let HistoryEvent::Revision { revision, events } = event {
-            self.record.say(|| format!("makes revision {revision}: {}", crate::describe::events(events)));
+            self.record.say(|| format!("makes revision {revision}: {}", describe::events(events)));
         }
         self.observe(Observation::History(event));
     }
@@ -69,12 +71,20 @@ impl Run<'_> {
         self.stats.coverage.mark(mark);
     }
 
-    /// Fails the run with a violation, unless it already has one.
+    /// Passes an observation of the kernel to the checkers.
+    pub fn report(&mut self, event: KernelEvent<'_>) {
+        self.checkers.report(&mut self.record, self.time.now(), event);
+    }
+
+    /// Reports a panic in the code of the member on `machine`.
     #[cold]
-    pub fn fail(&mut self, kind: ViolationKind, checker: &'static str, detail: String) {
-        let at = self.time.now();
-        self.record.say(|| format!("VIOLATION: {detail}"));
-        self.checkers.violation.get_or_insert(Violation { kind, checker, at, detail });
+    pub fn report_panic(&mut self, machine: MachineId, task: Task, payload: &(dyn Any + Send)) {
+        self.report(KernelEvent::Panicked { machine, task, message: &describe::panic(payload) });
+    }
+
+    /// Returns whether a checker has found a violation. The run then ends after the current event.
+    pub fn has_failed(&self) -> bool {
+        self.checkers.violation.is_some()
     }
 
     /// Schedules the operation at `index` in the plan. Each operation schedules the next, which keeps the queue short.

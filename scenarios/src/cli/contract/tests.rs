@@ -9,10 +9,6 @@ use crate::coverage_marks;
 
 const CONTRACT: &str = include_str!("../../../../docs/reference/contract.md");
 
-/// The checkers that are part of the simulator's kernel.
-const OF_THE_KERNEL: [&str; 8] =
-    ["no-panic", "no-halt", "progress", "convergence", "requests", "timers", "work", "witness"];
-
 fn checkers() -> Vec<Box<dyn check::Checker>> {
     check::all(&CheckConfig { token_ttl: Some(1), ..CheckConfig::new(3) })
 }
@@ -55,7 +51,7 @@ fn every_section_and_every_named_rule_of_the_contract_is_in_the_table() {
 #[test]
 fn every_named_checker_exists_and_every_checker_is_named() {
     let table = Table::built_in();
-    let known: Vec<&str> = checkers().iter().map(|checker| checker.name()).chain(OF_THE_KERNEL).collect();
+    let known = check::names();
     let rules = table.sections.iter().flat_map(|section| &section.rules);
     let excused = table.excuses.iter().map(|excuse| excuse.checker.as_str());
     let named: Vec<&str> = rules.flat_map(|rule| rule.checkers()).chain(excused).collect();

@@ -35,6 +35,7 @@ use prost::Message;
 
 use self::model::{Model, Need, READ, needs};
 use self::token_uses::TokenUses;
+use super::cluster_model::{ClusterModel, OwnModel};
 use super::model::{has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
 use super::{CheckConfig, Checker, Excuses, Interest, Violation};
@@ -88,6 +89,7 @@ pub struct Permissions {
     open: BTreeMap<OpId, Open>,
     watchers: BTreeMap<WatcherId, Watcher>,
     token_uses: TokenUses,
+    own_model: OwnModel,
 }
 
 impl Permissions {
@@ -102,6 +104,7 @@ impl Permissions {
             open: BTreeMap::new(),
             watchers: BTreeMap::new(),
             token_uses: TokenUses::new(config),
+            own_model: OwnModel::new(&config.members),
         })
     }
 
@@ -413,8 +416,13 @@ impl Checker for Permissions {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let epochs = &self.epochs;
-        self.token_uses.observe(seen, |hash, applied| {
+        self.token_uses.observe(seen, cluster, |hash, applied| {
             epochs[epochs.partition_point(|epoch| epoch.index <= applied) - 1].model.tokens.contains_key(hash)
         });
         let judged = match seen.what {

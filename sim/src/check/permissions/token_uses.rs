@@ -19,10 +19,10 @@ use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex};
 use detcd_core::{Mark, NodeConfig, NodeStatus, Note, Phase, Readiness, Role};
 
+use crate::check::cluster_model::ClusterModel;
 use crate::check::{CheckConfig, Excuse, Excuses};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
-use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
 
 /// A member reports the used tokens this many times in a TTL.
@@ -87,7 +87,6 @@ struct Member {
     /// Its status after its last step, and the time of that step. `None` while it is down.
     last_step: Option<(NodeStatus, Nanos)>,
     disturbed_until: Nanos,
-    is_removed: bool,
     /// The proposals that it forwarded and that have not been delivered, with the time when each was sent.
     forwards: VecDeque<((u64, u64), Nanos)>,
     calls: BTreeMap<CallId, Use>,
@@ -96,7 +95,6 @@ struct Member {
 /// The uses of all tokens in a run.
 #[derive(Debug)]
 pub(super) struct TokenUses {
-    cluster: Members,
     skew_ppm: u64,
     limits: Limits,
     members: PerMachine<Member>,
@@ -113,7 +111,6 @@ pub(super) struct TokenUses {
 impl TokenUses {
     pub fn new(config: &CheckConfig) -> TokenUses {
         TokenUses {
-            cluster: config.members.clone(),
             skew_ppm: config.clock_skew_ppm_max,
             limits: Limits::default(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
@@ -136,20 +133,19 @@ impl TokenUses {
     }
 
     /// Processes an observation. `is_valid` returns whether a token is valid in the state at an applied index.
-    pub fn observe(&mut self, seen: &Observed<'_>, is_valid: impl Fn(&Bytes, LogIndex) -> bool) {
+    pub fn observe(
+        &mut self,
+        seen: &Observed<'_>,
+        cluster: &ClusterModel,
+        is_valid: impl Fn(&Bytes, LogIndex) -> bool,
+    ) {
         match seen.what {
-            Observation::Io { machine, event } => self.io(seen.at, machine, event, is_valid),
-            Observation::Stepped { machine, notes, status, view } => {
-                if notes.with_rare().iter().any(|note| matches!(note, Note::Configured { .. })) {
-                    for other in self.members.machines() {
-                        self.members[other].is_removed |= view.has_removed(self.cluster.on(other));
-                    }
-                }
-                self.stepped(seen.at, machine, notes.with_rare(), status);
+            Observation::Io { machine, event } => self.io(cluster, seen.at, machine, event, is_valid),
+            Observation::Stepped { machine, notes, status, .. } => {
+                self.stepped(cluster, seen.at, machine, notes.with_rare(), status);
             }
             Observation::Crashed { machine } => {
                 let member = std::mem::take(&mut self.members[machine]);
-                self.members[machine].is_removed = member.is_removed;
                 self.answered.retain(|(_, used)| used.machine != machine);
                 if member.last_step.is_some_and(|(status, _)| status.role == Role::Leader) {
                     self.disturb_all(seen.at);
@@ -159,7 +155,14 @@ impl TokenUses {
         }
     }
 
-    fn io(&mut self, now: Nanos, machine: MachineId, event: IoEvent<'_>, is_valid: impl Fn(&Bytes, LogIndex) -> bool) {
+    fn io(
+        &mut self,
+        cluster: &ClusterModel,
+        now: Nanos,
+        machine: MachineId,
+        event: IoEvent<'_>,
+        is_valid: impl Fn(&Bytes, LogIndex) -> bool,
+    ) {
         let member = &mut self.members[machine];
         let mut begin = |token: &Bytes| {
             self.tokens.entry(token.clone()).or_default().unreported += 1;
@@ -198,8 +201,8 @@ impl TokenUses {
                 member.forwards.push_back((*id, now));
             }
             IoEvent::Received { from, frame: PeerFrame::Forward { id, is_read: false } } => {
-                let Some(sender) = self.cluster.machine_of(from) else { return };
-                self.check_health(now, sender);
+                let Some(sender) = cluster.ids.machine_of(from) else { return };
+                self.check_health(cluster, now, sender);
                 self.members[sender].forwards.retain(|(sent, _)| sent != id);
             }
             IoEvent::Received { frame: PeerFrame::ForwardReply { refusal: Some(Reason::NotLeader), .. }, .. } => {
@@ -208,21 +211,21 @@ impl TokenUses {
             IoEvent::Sent { to, frame: PeerFrame::ForwardReply { refusal: Some(_), .. } } => {
                 self.disturb(now, machine);
                 // If the refusal is lost, the follower's retries are dropped as duplicates until it times out.
-                let Some(follower) = self.cluster.machine_of(to) else { return };
+                let Some(follower) = cluster.ids.machine_of(to) else { return };
                 self.disturb(now + self.limits.request_timeout, follower);
             }
             _ => {}
         }
     }
 
-    fn stepped(&mut self, now: Nanos, machine: MachineId, notes: &[Note], status: &NodeStatus) {
+    fn stepped(&mut self, cluster: &ClusterModel, now: Nanos, machine: MachineId, notes: &[Note], status: &NodeStatus) {
         while let Some((index, _)) = self.appended.pop_front_if(|(_, at)| *at + self.limits.latency < now) {
             self.applied_due = index;
         }
         if status.last > self.appended.back().map_or(self.applied_due, |(index, _)| *index) {
             self.appended.push_back((status.last, now));
         }
-        self.check_health(now, machine);
+        self.check_health(cluster, now, machine);
         let before = self.members[machine].last_step.replace((*status, now));
         if before.is_none_or(|(before, _)| (before.term, before.leader) != (status.term, status.leader)) {
             self.disturb(now + self.limits.election, machine);
@@ -237,13 +240,13 @@ impl TokenUses {
             self.disturb(now + self.limits.request_timeout, machine);
         }
         while let Some((_, used)) = self.answered.pop_front_if(|(due, _)| *due <= now) {
-            self.settle(now, used);
+            self.settle(cluster, now, used);
         }
     }
 
     /// Makes a use bind once its report is due, or waits again if its member was disturbed.
-    fn settle(&mut self, now: Nanos, used: Use) {
-        self.check_health(now, used.machine);
+    fn settle(&mut self, cluster: &ClusterModel, now: Nanos, used: Use) {
+        self.check_health(cluster, now, used.machine);
         if self.members[used.machine].disturbed_until >= used.since {
             if used.is_accepted && used.since == used.arrived {
                 self.excuses.count(Excuse::TokenUseDuringFault);
@@ -258,7 +261,7 @@ impl TokenUses {
     }
 
     /// Marks a member as disturbed if anything has been wrong with it since its last step.
-    fn check_health(&mut self, now: Nanos, machine: MachineId) {
+    fn check_health(&mut self, cluster: &ClusterModel, now: Nanos, machine: MachineId) {
         let (member, limits) = (&mut self.members[machine], self.limits);
         let is_current = member.last_step.is_some_and(|(status, at)| {
             is_fit(&status) && status.applied >= self.applied_due && now <= at + limits.silence
@@ -266,7 +269,7 @@ impl TokenUses {
         while member.forwards.pop_front_if(|(_, sent)| *sent + limits.latency < now).is_some() {
             member.disturbed_until = member.disturbed_until.max(now + limits.retry);
         }
-        if !is_current || member.is_removed {
+        if !is_current || cluster[machine].is_removed {
             self.disturb(now, machine);
         }
     }

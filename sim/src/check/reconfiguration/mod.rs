@@ -5,6 +5,8 @@
 //! * An error about the member list is true of the list at that step. No two members share a peer URL.
 //! * An error of the strict check has a cause at a leader while the request is pending, and an accepted change passes
 //!   that check at a leader. `strict.rs` has the model.
+//! * A change of the voters leaves a quorum that the leader had heard when it appended the change, whether or not a
+//!   client gets a response. A violation of this rule has the name of [`super::members`].
 //! * Below cluster version 3, a change waits three election timeouts and then fails with "not capable". Only a silent
 //!   member can be removed.
 //! * A linearizable `MemberList` returns a configuration that was the newest at some time during the call.
@@ -25,17 +27,17 @@ use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::{NodeConfig, NodeStatus, Note, Phase, Readiness, Role, StoreView};
+use detcd_core::{Note, Phase, Readiness, Role, StoreView};
 use raft::eraftpb::MessageType;
 
 use self::change::{Action, Change};
-use self::strict::{Case, LeaderStep, Listed, Peer};
+use self::strict::{Case, Contacts, LeaderStep, Listed, Peer, Silences};
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::configurations::show;
 use super::elapsed::Clocks;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, Violation, members};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
-use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
 /// The checker's name.
@@ -68,161 +70,134 @@ struct Ballot {
     ignored: Option<(NodeId, Digest)>,
 }
 
-/// A member in its current incarnation.
-#[derive(Debug)]
+/// What the [`ClusterModel`] lacks about a member in its current incarnation.
+#[derive(Debug, Default)]
 struct Member {
-    status: NodeStatus,
     version: u64,
     list: Vec<Listed>,
-    /// Its configuration before its last step, followed by those that the step applied.
-    confs: Vec<ConfState>,
     peers: BTreeMap<NodeId, Peer>,
-    has_rejected_peer: bool,
     ballot: Ballot,
-}
-
-impl Default for Member {
-    fn default() -> Member {
-        Member {
-            status: NodeStatus::of_phase(Phase::Halted),
-            version: 0,
-            list: Vec::new(),
-            confs: Vec::new(),
-            peers: BTreeMap::new(),
-            has_rejected_peer: false,
-            ballot: Ballot::default(),
-        }
-    }
-}
-
-/// What is known about a machine across restarts.
-#[derive(Debug, Default)]
-struct Machine {
-    config: Option<NodeConfig>,
-    is_damaged: bool,
-    has_had_data: bool,
 }
 
 /// Checks the results of membership requests.
 #[derive(Debug)]
 pub struct Reconfiguration {
-    ids: Members,
+    own_model: OwnModel,
     clocks: Clocks,
-    machines: PerMachine<Machine>,
     members: PerMachine<Member>,
+    /// Whether each member has ever applied an entry.
+    has_had_data: PerMachine<bool>,
     calls: BTreeMap<(MachineId, CallId), Call>,
     /// The changes that have arrived at a member and were not refused.
     requested: Vec<Change>,
-    /// All configurations in order, each with the index that created it.
-    confs: Vec<(LogIndex, ConfState)>,
-    removed: BTreeSet<NodeId>,
-    /// The clients' open changes and linearizable lists, each with the number of configurations at its start.
-    open: BTreeMap<OpId, (Option<Change>, usize)>,
+    silences: Silences,
+    /// The clients' open changes and linearizable lists, each with the index of the newest configuration at its start.
+    open: BTreeMap<OpId, (Option<Change>, LogIndex)>,
 }
 
 impl Reconfiguration {
     /// Creates the checker.
     pub fn new(config: &CheckConfig) -> Reconfiguration {
         Reconfiguration {
-            ids: config.members.clone(),
+            own_model: OwnModel::new(&config.members),
             clocks: Clocks::of(config),
-            machines: PerMachine::new(config.members.count(), |_| Machine::default()),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
+            has_had_data: PerMachine::new(config.members.count(), |_| false),
             calls: BTreeMap::new(),
             requested: Vec::new(),
-            confs: Vec::new(),
-            removed: BTreeSet::new(),
+            silences: Silences::default(),
             open: BTreeMap::new(),
         }
     }
 
-    fn machine(&self, id: NodeId) -> Option<&Machine> {
-        self.ids.machine_of(id).map(|machine| &self.machines[machine])
-    }
-
     /// Returns how many requests may have turned `before` into `after`.
-    fn origins(&self, before: &ConfState, after: &ConfState) -> usize {
-        let seeks = |id| self.machine(id).and_then(|it| it.config.as_ref()).is_some_and(|it| it.seeks_promotion);
+    fn origins(&self, cluster: &ClusterModel, before: &ConfState, after: &ConfState) -> usize {
+        let seeks = |id| cluster.member(id).and_then(|it| it.config.as_ref()).is_some_and(|it| it.seeks_promotion);
         let promoted = before.learners.iter().filter(|id| after.voters.contains(id) && seeks(**id));
         promoted.count() + self.requested.iter().filter(|change| change.explains(before, after)).count()
     }
 
-    fn configured(&mut self, index: LogIndex, conf: &ConfState) -> Result<(), String> {
-        match self.confs.last() {
-            _ if conf.voters.is_empty() => return Ok(()),
-            Some((newest, before)) if index <= *newest || before == conf => return Ok(()),
-            Some((_, before)) if self.origins(before, conf) == 0 => {
-                let (before, after) = (show(before), show(conf));
-                return Err(format!("index {index} changes the members from {before} to {after} without a request"));
-            }
-            Some((_, before)) => {
-                self.removed.extend(before.voters.iter().chain(&before.learners).filter(|id| !conf.has(**id)));
-            }
-            None => {}
-        }
-        self.confs.push((index, conf.clone()));
-        Ok(())
-    }
-
     fn stepped(
         &mut self,
+        cluster: &ClusterModel,
         (at, machine): (Nanos, MachineId),
         notes: &[Note],
-        status: &NodeStatus,
         view: &StoreView,
     ) -> Result<(), String> {
-        let confs = &mut self.members[machine].confs;
-        if confs.len() > 1 {
-            confs.drain(..confs.len() - 1);
+        if let Some((index, before, after)) =
+            cluster.changes().find(|(_, old, new)| self.origins(cluster, old, new) == 0)
+        {
+            let (before, after) = (show(before), show(after));
+            return Err(format!("index {index} changes the members from {before} to {after} without a request"));
         }
-        for note in notes {
-            if let Note::Configured { index, conf } = note {
-                self.configured(*index, conf)?;
-                self.members[machine].confs.push(conf.clone());
-            }
-        }
-        let list = (status.members != self.members[machine].status.members).then(|| list_of(machine, view));
-        let list = list.transpose()?;
-        self.members[machine].has_rejected_peer |= status.unheard.is_some();
+        let MemberModel { status, status_before: before, .. } = &cluster[machine];
+        let list = (status.members != before.members).then(|| list_of(machine, view)).transpose()?;
         if !self.calls.is_empty() {
             let mut calls = std::mem::take(&mut self.calls);
             let has_installed = notes.iter().any(|note| matches!(note, Note::Installed { .. }));
             for ((receiver, _), call) in &mut calls {
                 if *receiver == machine {
-                    self.receiver_stepped((at, machine), call, (status, view.version()), has_installed)?;
+                    self.receiver_stepped(cluster, (at, machine), call, view.version(), has_installed)?;
                 }
-                let after = (status, view.version(), list.as_deref().unwrap_or(&self.members[machine].list));
-                self.leader_stepped((at, machine), (*receiver, call), after);
+                let after = (view.version(), list.as_deref().unwrap_or(&self.members[machine].list));
+                self.leader_stepped(cluster, (at, machine), (*receiver, call), after);
             }
             self.calls = calls;
         }
         let member = &mut self.members[machine];
-        if status.role == Role::Leader && member.status.role != Role::Leader {
-            member.check_ballot(machine, status.term)?;
+        if status.role == Role::Leader && before.role != Role::Leader {
+            member.check_ballot(machine, status.term, before.members)?;
         }
-        (member.status, member.version) = (*status, view.version());
+        member.version = view.version();
         if let Some(list) = list {
             member.list = list;
         }
-        self.machines[machine].has_had_data |= status.applied > LogIndex(0);
+        self.has_had_data[machine] |= status.applied > LogIndex(0);
         Ok(())
+    }
+
+    /// Records who was silent when a leader appended entries, and checks the changes that this step applied first.
+    fn check_quorums(
+        &mut self,
+        cluster: &ClusterModel,
+        (now, machine): (Nanos, MachineId),
+        notes: &[Note],
+    ) -> Result<(), String> {
+        let member = &cluster[machine];
+        // Without a request there is no change, and no learner that could promote itself.
+        let Some(config) = member.config.as_ref().filter(|_| !self.requested.is_empty()) else { return Ok(()) };
+        let contacts = Contacts { now, clocks: self.clocks, config, peers: &self.members[machine].peers };
+        let leads =
+            |term| [&member.status_before, &member.status].iter().any(|it| it.role == Role::Leader && it.term == term);
+        for note in notes {
+            if let Note::Appended { index, term, .. } = *note
+                && leads(term)
+            {
+                self.silences
+                    .record((index, term), cluster.members().map(|it| it.id).filter(|id| contacts.is_silent(*id)));
+            }
+        }
+        cluster.changes().try_for_each(|change| self.silences.check(cluster, change, notes))
     }
 
     /// Updates a pending call after a step of the member that has it.
     fn receiver_stepped(
         &self,
+        cluster: &ClusterModel,
         (at, machine): (Nanos, MachineId),
         call: &mut Call,
-        (status, version): (&NodeStatus, u64),
+        version: u64,
         has_installed: bool,
     ) -> Result<(), String> {
         if let Some(why) = call.due {
             return Err(format!("{machine} does not answer {}, although {why}", call.change));
         }
-        let (member, Some(config)) = (&self.members[machine], &self.machines[machine].config) else { return Ok(()) };
-        let is_own =
-            |pair: &[ConfState]| call.change.explains(&pair[0], &pair[1]) && self.origins(&pair[0], &pair[1]) == 1;
-        if !has_installed && member.confs.windows(2).any(is_own) {
+        let (member, model) = (&self.members[machine], &cluster[machine]);
+        let MemberModel { status, status_before: before, config: Some(config), .. } = model else { return Ok(()) };
+        let is_own = |pair: &[ConfState]| {
+            call.change.explains(&pair[0], &pair[1]) && self.origins(cluster, &pair[0], &pair[1]) == 1
+        };
+        if !has_installed && model.confs_of_step().windows(2).any(is_own) {
             call.due = Some("it has applied that");
         }
         let (elapsed, timeout) = (at - call.arrived_at, 3 * nanos(config.election_timeout));
@@ -234,11 +209,11 @@ impl Reconfiguration {
             call.due = Some("it has waited three election timeouts for the cluster version");
         }
         // A member that has neither a leader nor links to a quorum refuses an addition by itself.
-        let is_cut_off = member.confs.iter().any(|conf| {
+        let is_cut_off = model.confs_of_step().iter().any(|conf| {
             let is_linked = |id: &&NodeId| member.peers.get(id).and_then(|peer| peer.link).is_none_or(|(up, _)| up);
             conf.voters.iter().filter(is_linked).count() <= conf.voters.len() / 2
         });
-        if call.change.adds() && is_cut_off && [status.leader, member.status.leader].contains(&NodeId(0)) {
+        if call.change.adds() && is_cut_off && [status.leader, before.leader].contains(&NodeId(0)) {
             call.add_cause(Status::Unhealthy);
         }
         Ok(())
@@ -247,21 +222,20 @@ impl Reconfiguration {
     /// Updates a pending call after a step of any member, which may have checked the change if it was a leader.
     fn leader_stepped(
         &self,
+        cluster: &ClusterModel,
         (now, machine): (Nanos, MachineId),
         (receiver, call): (MachineId, &mut Call),
-        (status, version, list): (&NodeStatus, u64, &[Listed]),
+        (version, list): (u64, &[Listed]),
     ) {
-        let (leader, Some(config)) = (&self.members[machine], &self.machines[machine].config) else { return };
-        if leader.status.role != Role::Leader {
+        let (leader, model) = (&self.members[machine], &cluster[machine]);
+        let MemberModel { status, status_before: before, config: Some(config), .. } = model else { return };
+        if before.role != Role::Leader {
             return;
         }
         let step = LeaderStep {
-            now,
-            clocks: self.clocks,
-            config,
-            peers: &leader.peers,
-            is_doubtful: &|id| leader.has_rejected_peer || self.machine(id).is_none_or(|it| it.is_damaged),
-            statuses: [&leader.status, status],
+            contacts: Contacts { now, clocks: self.clocks, config, peers: &leader.peers },
+            is_doubtful: &|id| model.has_rejected_peer || cluster.member(id).is_none_or(|it| it.is_damaged),
+            statuses: [before, status],
             lists: [&leader.list, list],
         };
         step.possible_refusals(&call.change).into_iter().for_each(|cause| call.add_cause(cause));
@@ -269,12 +243,18 @@ impl Reconfiguration {
         if leader.version < CHANGES_SINCE && (removes || self.members[receiver].version >= CHANGES_SINCE) {
             call.add_cause(Status::NotCapable);
         }
-        let is_capable = version >= CHANGES_SINCE || removes && !step.has_heard(call.change.id, Case::Worst);
+        let is_capable = version >= CHANGES_SINCE || removes && !step.contacts.has_heard(call.change.id, Case::Worst);
         call.is_acceptable = call.is_acceptable || is_capable && step.may_accept(&call.change);
     }
 
-    fn answered(&mut self, machine: MachineId, call: &Call, error: Option<Status>) -> Result<(), String> {
-        let (change, confs) = (&call.change, &self.members[machine].confs);
+    fn answered(
+        &mut self,
+        cluster: &ClusterModel,
+        machine: MachineId,
+        call: &Call,
+        error: Option<Status>,
+    ) -> Result<(), String> {
+        let (change, confs) = (&call.change, cluster[machine].confs_of_step());
         let Some(error) = error else {
             let is_applied = match change.action {
                 Action::Update => confs.iter().any(|conf| conf.has(change.id)),
@@ -290,11 +270,11 @@ impl Reconfiguration {
         let is_voter = |conf: &ConfState| conf.voters.contains(&change.id);
         let has_cause = match error {
             Status::MemberBadUrls => change.has_bad_urls(),
-            Status::MemberNotFound if change.adds() => self.removed.contains(&change.id),
+            Status::MemberNotFound if change.adds() => cluster.member(change.id).is_some_and(|it| it.is_removed),
             Status::MemberNotFound => confs.iter().any(|conf| !conf.has(change.id)),
             Status::MemberExists => change.adds() && confs.iter().any(|conf| conf.has(change.id)),
             Status::MemberNotLearner => change.action == Action::Promote && confs.iter().any(is_voter),
-            Status::PeerUrlExists => change.peer_urls.iter().any(|url| self.may_be_in_use(url, change.id)),
+            Status::PeerUrlExists => change.peer_urls.iter().any(|url| self.may_be_in_use(cluster, url, change.id)),
             Status::NotEnoughStarted
             | Status::Unhealthy
             | Status::LearnerNotReady
@@ -314,20 +294,21 @@ impl Reconfiguration {
     }
 
     /// Returns whether a member other than `id` may have, or have had, the peer URL `url`.
-    fn may_be_in_use(&self, url: &String, id: NodeId) -> bool {
-        let configured = self.machines.iter().flat_map(|machine| &machine.config).flat_map(|config| &config.members);
+    fn may_be_in_use(&self, cluster: &ClusterModel, url: &String, id: NodeId) -> bool {
+        let configured = cluster.members().flat_map(|member| &member.config).flat_map(|config| &config.members);
         let requested = self.requested.iter().map(|change| (change.id, &change.peer_urls));
         let mut known = configured.map(|member| (member.id, &member.peer_urls)).chain(requested);
         known.any(|(other, urls)| other != id && urls.contains(url))
     }
 
-    fn received(&mut self, machine: MachineId, from: NodeId, header: &RaftHeader<'_>) {
-        if header.kind == MessageType::MsgAppendResponse && header.term == self.members[machine].status.term {
+    fn received(&mut self, cluster: &ClusterModel, machine: MachineId, from: NodeId, header: &RaftHeader<'_>) {
+        let status = &cluster[machine].status;
+        if header.kind == MessageType::MsgAppendResponse && header.term == status.term {
             let peer = self.members[machine].peers.entry(from).or_default();
             peer.acknowledged = peer.acknowledged.max((header.term, header.index));
         } else if header.kind == MessageType::MsgRequestVoteResponse {
-            let is_empty = self.machine(from).is_some_and(|voter| !voter.has_had_data);
-            let Member { status, list, ballot, .. } = &mut self.members[machine];
+            let is_empty = cluster.ids.machine_of(from).is_some_and(|voter| !self.has_had_data[voter]);
+            let Member { list, ballot, .. } = &mut self.members[machine];
             if header.term > ballot.term {
                 *ballot = Ballot { term: header.term, ..Ballot::default() };
             }
@@ -341,25 +322,25 @@ impl Reconfiguration {
         }
     }
 
-    fn io(&mut self, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
-        let member = &mut self.members[machine];
+    fn io(&mut self, cluster: &ClusterModel, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+        let (peers, member) = (&mut self.members[machine].peers, &cluster[machine]);
+        let is_repairing = |id| cluster.member(id).is_some_and(|it| it.status.phase == Phase::Repairing);
         match event {
-            IoEvent::Recovered(config) => self.machines[machine].config = Some(config.clone()),
             IoEvent::Received { from, frame } => {
-                member.peers.entry(from).or_default().heard_at = Some(at);
+                peers.entry(from).or_default().record_frame(at, is_repairing(from));
                 if let PeerFrame::Raft(header @ RaftHeader { reject: false, .. }) = frame {
-                    self.received(machine, from, header);
+                    self.received(cluster, machine, from, header);
                 }
             }
-            IoEvent::ReceivedOther { from } => member.peers.entry(from).or_default().heard_at = Some(at),
+            IoEvent::ReceivedOther { from } => peers.entry(from).or_default().record_frame(at, is_repairing(from)),
             IoEvent::LinkChanged { peer, is_up } if member.status.phase.takes_part() => {
-                member.peers.entry(peer).or_default().link = Some((is_up, at));
+                peers.entry(peer).or_default().link = Some((is_up, at));
             }
             IoEvent::Called { call, caller, request } => {
                 let Some(change) = Change::of(request) else { return Ok(()) };
                 let waits = !matches!(change.action, Action::Remove | Action::Update);
                 // A request first waits for a first snapshot, the initial corruption check, or a token's confirmation.
-                let compares = self.machines[machine].config.as_ref().is_some_and(|config| config.compares_itself);
+                let compares = member.config.as_ref().is_some_and(|config| config.compares_itself);
                 let is_held = matches!(caller, Caller::Token(_))
                     || member.status.applied == LogIndex(0)
                     || compares && member.status.readiness == Readiness::CatchingUp;
@@ -370,7 +351,8 @@ impl Reconfiguration {
                 self.calls.insert((machine, call), pending);
             }
             IoEvent::Answered { call, error } => {
-                return self.calls.remove(&(machine, call)).map_or(Ok(()), |call| self.answered(machine, &call, error));
+                let call = self.calls.remove(&(machine, call));
+                return call.map_or(Ok(()), |call| self.answered(cluster, machine, &call, error));
             }
             IoEvent::Canceled(call) => drop(self.calls.remove(&(machine, call))),
             _ => {}
@@ -378,11 +360,11 @@ impl Reconfiguration {
         Ok(())
     }
 
-    fn returned(&mut self, op: OpId, outcome: &Outcome) -> Result<(), String> {
+    fn returned(&mut self, cluster: &ClusterModel, op: OpId, outcome: &Outcome) -> Result<(), String> {
         let (Some((change, known)), Outcome::Ok(response)) = (self.open.remove(&op), outcome) else { return Ok(()) };
         let is_right = match (&change, response) {
             (Some(change), _) => change.is_shown_by(response),
-            (None, Response::MemberList(list)) => self.confs[known - 1..].iter().any(|(_, conf)| {
+            (None, Response::MemberList(list)) => cluster.configurations.since(known).any(|conf| {
                 let ids = |role| list.members.iter().filter(move |it| it.is_learner == role).map(|it| NodeId(it.id));
                 ids(false).eq(conf.voters.iter().copied()) && ids(true).eq(conf.learners.iter().copied())
             }),
@@ -402,11 +384,12 @@ impl Call {
 
 impl Member {
     /// Checks that this member, which has just won `term`, did not need a vote that it had to ignore.
-    fn check_ballot(&self, machine: MachineId, term: Term) -> Result<(), String> {
+    /// `members` is the digest of its member list.
+    fn check_ballot(&self, machine: MachineId, term: Term, members: Digest) -> Result<(), String> {
         let Ballot { counted, ignored: Some((ignored, digest)), .. } = &self.ballot else { return Ok(()) };
         let voters = || self.list.iter().filter(|member| !member.is_learner);
         let votes = 1 + voters().filter(|member| counted.contains(&member.id)).count();
-        if self.ballot.term == term && *digest == self.status.members && votes <= voters().count() / 2 {
+        if self.ballot.term == term && *digest == members && votes <= voters().count() / 2 {
             return Err(format!("{machine} wins term {term} by the vote of m{}, which has no data", ignored.0));
         }
         Ok(())
@@ -437,28 +420,35 @@ impl Checker for Reconfiguration {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let judged = match seen.what {
-            Observation::Io { machine, event } => self.io(seen.at, machine, event),
-            Observation::Stepped { machine, notes, status, view } if self.machines[machine].config.is_some() => {
-                self.stepped((seen.at, machine), notes.with_rare(), status, view)
+            Observation::Io { machine, event } => self.io(cluster, seen.at, machine, event),
+            Observation::Stepped { machine, notes, view, .. } if cluster[machine].config.is_some() => {
+                let (step, violation) =
+                    ((seen.at, machine), |name| move |detail| Violation::safety(name, seen.at, detail));
+                self.stepped(cluster, step, notes.with_rare(), view).map_err(violation(NAME))?;
+                return self.check_quorums(cluster, step, notes.all()).map_err(violation(members::NAME));
             }
             Observation::Crashed { machine } => {
                 self.members[machine] = Member::default();
                 self.calls.retain(|(receiver, _), _| *receiver != machine);
                 Ok(())
             }
-            Observation::Damaged { machine, .. } => {
-                self.machines[machine].is_damaged = true;
-                Ok(())
-            }
-            Observation::History(HistoryEvent::Invoke { op, request, .. }) if !self.confs.is_empty() => {
+            Observation::History(HistoryEvent::Invoke { op, request, .. }) => {
                 let change = Change::of(request);
-                if change.is_some() || matches!(request, Request::MemberList(list) if list.linearizable) {
-                    self.open.insert(*op, (change, self.confs.len()));
+                if (change.is_some() || matches!(request, Request::MemberList(list) if list.linearizable))
+                    && cluster.members().any(|member| member.config.is_some())
+                    && let Some((newest, _)) = cluster.configurations.newest()
+                {
+                    self.open.insert(*op, (change, newest));
                 }
                 Ok(())
             }
-            Observation::History(HistoryEvent::Return { op, outcome }) => self.returned(*op, outcome),
+            Observation::History(HistoryEvent::Return { op, outcome }) => self.returned(cluster, *op, outcome),
             _ => Ok(()),
         };
         judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))

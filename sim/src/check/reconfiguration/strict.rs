@@ -2,15 +2,19 @@
 //!
 //! The checker knows neither the leader's clock nor the moment within a step at which it decides. So the model has two
 //! bounds: a refusal needs a cause in the worst case, and an accepted change must be safe in the best case.
+//! [`LeaderStep`] applies them to a pending request. [`Silences`] applies the second to every change in the log.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use detcd_core::api::Status;
+use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId, Term};
-use detcd_core::{NodeConfig, NodeStatus};
+use detcd_core::{NodeConfig, NodeStatus, Note};
 
 use super::change::{Action, Change};
+use crate::check::cluster_model::ClusterModel;
 use crate::check::elapsed::Clocks;
 use crate::history::Nanos;
 
@@ -25,7 +29,9 @@ pub(super) struct Listed {
 /// What was delivered to a member from or about one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Peer {
-    pub heard_at: Option<Nanos>,
+    heard_at: Option<Nanos>,
+    /// The last frame while the peer was not in repair, so that it could have voted.
+    heard_as_voter_at: Option<Nanos>,
     /// The highest index that the peer acknowledged in the latest term.
     pub acknowledged: (Term, LogIndex),
     /// Whether the link is up, and since when. A link without a notification counts as up.
@@ -38,12 +44,108 @@ pub(super) enum Case {
     Best,
 }
 
-/// One step of a leader.
-pub(super) struct LeaderStep<'a> {
+impl Peer {
+    pub fn record_frame(&mut self, now: Nanos, is_repairing: bool) {
+        self.heard_at = Some(now);
+        if !is_repairing {
+            self.heard_as_voter_at = Some(now);
+        }
+    }
+}
+
+/// Returns whether so many `members` are no quorum of `voters`.
+fn is_short(members: usize, voters: usize) -> bool {
+    members <= voters / 2
+}
+
+/// What a leader has received from its peers up to `now`.
+pub(super) struct Contacts<'a> {
     pub now: Nanos,
     pub clocks: Clocks,
     pub config: &'a NodeConfig,
     pub peers: &'a BTreeMap<NodeId, Peer>,
+}
+
+impl Contacts<'_> {
+    /// Returns whether the leader has received a frame from `id` within an election timeout, or is that member.
+    pub fn has_heard(&self, id: NodeId, case: Case) -> bool {
+        id == self.config.node_id || self.is_recent(self.peer(id).heard_at, case)
+    }
+
+    /// Returns whether the leader has no reason to count on the vote of `id`, even in the best case.
+    pub fn is_silent(&self, id: NodeId) -> bool {
+        id != self.config.node_id && !self.is_recent(self.peer(id).heard_as_voter_at, Case::Best)
+    }
+
+    fn is_recent(&self, at: Option<Nanos>, case: Case) -> bool {
+        at.map(|at| self.now - at).is_some_and(|elapsed| {
+            let age = if case == Case::Worst { self.clocks.at_most(elapsed) } else { self.clocks.at_least(elapsed) };
+            age <= nanos(self.config.election_timeout)
+        })
+    }
+
+    fn peer(&self, id: NodeId) -> Peer {
+        self.peers.get(&id).copied().unwrap_or_default()
+    }
+
+    fn is_linked(&self, id: NodeId, case: Case) -> bool {
+        self.peer(id).link.is_none_or(|(is_up, since)| {
+            let elapsed = self.now - since;
+            let age = if case == Case::Worst { self.clocks.at_least(elapsed) } else { self.clocks.at_most(elapsed) };
+            is_up && age >= nanos(self.config.healthy_after)
+        })
+    }
+}
+
+/// The members that were silent when a leader appended its entries. An entry shows that it is a change only when it is
+/// applied, so they are kept for all entries, as runs of entries with the same silent members.
+#[derive(Debug, Default)]
+pub(super) struct Silences(BTreeMap<Term, Vec<(RangeInclusive<LogIndex>, Vec<NodeId>)>>);
+
+impl Silences {
+    /// Records that the leader of `term` has appended an entry.
+    pub fn record(&mut self, (index, term): (LogIndex, Term), silent: impl Iterator<Item = NodeId> + Clone) {
+        let runs = self.0.entry(term).or_default();
+        match runs.last_mut() {
+            Some((entries, _)) if index <= *entries.end() => {}
+            Some((entries, known)) if silent.clone().eq(known.iter().copied()) => *entries = *entries.start()..=index,
+            _ => runs.push((index..=index, silent.collect())),
+        }
+    }
+
+    /// Checks that a change, which a step with these `notes` has applied, leaves a quorum that was not silent.
+    pub fn check(
+        &self,
+        cluster: &ClusterModel,
+        (index, before, after): (LogIndex, &ConfState, &ConfState),
+        notes: &[Note],
+    ) -> Result<(), String> {
+        // The entry need not be the one with the newest term (Raft, figure 8). Recovery reports no terms, so there the
+        // newest is assumed.
+        let term = notes.iter().find_map(|note| match note {
+            Note::Applied { index: at, term, .. } if *at == index => Some(*term),
+            _ => None,
+        });
+        let mut runs = self.0.range(..=term.unwrap_or(Term(u64::MAX))).rev().flat_map(|(_, runs)| runs);
+        let Some((_, silent)) = runs.find(|(entries, _)| entries.contains(&index)) else { return Ok(()) };
+        // A second voter cannot start before it has been added.
+        let is_exempt = |id| before.voters.len() == 1 && cluster.member(id).is_some_and(|it| !it.has_started);
+        let silent = after.voters.iter().filter(|id| silent.contains(id) && !is_exempt(**id));
+        let silent: Vec<String> = silent.map(|id| cluster.ids.name(*id).to_string()).collect();
+        let voters = after.voters.len();
+        if voters != before.voters.len() && is_short(voters - silent.len(), voters) {
+            let silent = silent.join(", ");
+            return Err(format!(
+                "the change at index {index} risks the quorum: of {voters} voters, {silent} were silent"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// One step of a leader.
+pub(super) struct LeaderStep<'a> {
+    pub contacts: Contacts<'a>,
     /// The members whose acknowledgements the leader may have dropped or forgotten.
     pub is_doubtful: &'a dyn Fn(NodeId) -> bool,
     /// The status before and after the step.
@@ -63,16 +165,6 @@ impl LeaderStep<'_> {
         self.lists.iter().any(|list| self.refusals(change, list, Case::Best).is_empty())
     }
 
-    /// Returns whether the leader has received a frame from `id` within an election timeout, or is that member.
-    pub fn has_heard(&self, id: NodeId, case: Case) -> bool {
-        let is_recent = |at| {
-            let elapsed = self.now - at;
-            let age = if case == Case::Worst { self.clocks.at_most(elapsed) } else { self.clocks.at_least(elapsed) };
-            age <= nanos(self.config.election_timeout)
-        };
-        id == self.config.node_id || self.peer(id).heard_at.is_some_and(is_recent)
-    }
-
     fn refusals(&self, change: &Change, list: &[Listed], case: Case) -> Vec<Status> {
         let target = list.iter().find(|member| member.id == change.id);
         let stays = |member: &&Listed| change.action != Action::Remove || member.id != change.id;
@@ -80,13 +172,12 @@ impl LeaderStep<'_> {
         let count = voters().count();
         let started = voters().filter(|id| self.has_started(*id, case)).count();
         let active = voters().filter(|id| self.is_active(*id, case)).count();
-        let connected = voters().filter(|id| self.is_active(*id, case) && self.is_linked(*id, case)).count();
-        let is_short = |members: usize, voters: usize| members <= voters / 2;
+        let connected = voters().filter(|id| self.is_active(*id, case) && self.contacts.is_linked(*id, case)).count();
         let cannot_grow = count != 1 && is_short(connected, count + 1);
         let rules = match (change.action, target.map(|member| member.is_learner)) {
             (Action::AddLearner, _) => [
                 (cannot_grow, Status::Unhealthy),
-                (list.len() - count >= self.config.learners_max, Status::TooManyLearners),
+                (list.len() - count >= self.contacts.config.learners_max, Status::TooManyLearners),
             ]
             .to_vec(),
             (Action::AddVoter, _) => [
@@ -116,10 +207,6 @@ impl LeaderStep<'_> {
         rules.into_iter().filter(|(applies, _)| *applies).map(|(_, status)| status).collect()
     }
 
-    fn peer(&self, id: NodeId) -> Peer {
-        self.peers.get(&id).copied().unwrap_or_default()
-    }
-
     fn has_started(&self, id: NodeId, case: Case) -> bool {
         let lists = if case == Case::Worst { &self.lists[..1] } else { &self.lists[..] };
         lists.iter().copied().flatten().any(|member| member.id == id && member.has_started)
@@ -127,7 +214,7 @@ impl LeaderStep<'_> {
 
     /// Returns the index that `id` has acknowledged in the leader's term, or 0.
     fn matched(&self, id: NodeId, case: Case) -> u64 {
-        let (term, index) = self.peer(id).acknowledged;
+        let (term, index) = self.contacts.peer(id).acknowledged;
         let is_lost = case == Case::Worst && (self.is_doubtful)(id);
         if term == self.statuses[0].term && !is_lost { index.0 } else { 0 }
     }
@@ -136,19 +223,11 @@ impl LeaderStep<'_> {
         // Entries before the commit index may have been evicted from the log, or be of an earlier term.
         let commit = self.statuses[0].commit.max(self.statuses[1].commit);
         let needed = if case == Case::Worst { commit.0.max(1) } else { 1 };
-        id == self.config.node_id || self.has_heard(id, case) && self.matched(id, case) >= needed
+        id == self.contacts.config.node_id || self.contacts.has_heard(id, case) && self.matched(id, case) >= needed
     }
 
     fn is_behind(&self, id: NodeId, case: Case) -> bool {
         let [before, after] = self.statuses.map(|status| status.last.0);
         self.matched(id, case) * 10 < 9 * if case == Case::Worst { before.max(after) } else { before }
-    }
-
-    fn is_linked(&self, id: NodeId, case: Case) -> bool {
-        self.peer(id).link.is_none_or(|(is_up, since)| {
-            let elapsed = self.now - since;
-            let age = if case == Case::Worst { self.clocks.at_least(elapsed) } else { self.clocks.at_most(elapsed) };
-            is_up && age >= nanos(self.config.healthy_after)
-        })
     }
 }

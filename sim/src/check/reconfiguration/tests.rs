@@ -1,15 +1,15 @@
 //! Tests of the `reconfiguration` checker on scripted observations.
 
+use detcd_core::NodeConfig;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::ClusterId;
 
 use super::*;
-use crate::check::observations::{Script, judge};
-use crate::machine::M1;
+use crate::check::observations::{self, Script, judge};
+use crate::machine::{M1, M2};
 
 fn configured(index: u64, voters: &[u64]) -> [Note; 1] {
-    let conf = ConfState { voters: voters.iter().copied().map(NodeId).collect(), ..ConfState::default() };
-    [Note::Configured { index: LogIndex(index), conf }]
+    [observations::configured(index, voters, &[])]
 }
 
 fn remove(id: u64) -> Request {
@@ -42,4 +42,23 @@ fn a_change_needs_a_request() {
 fn a_member_answers_a_change_when_it_applies_it() {
     let found = violation(|run| _ = run.call(M1, &remove(3)).notes(M1, &configured(4, &[1, 2])).notes(M1, &[]));
     assert!(found.expect("the call is still pending").contains("does not answer"));
+}
+
+#[test]
+fn a_change_leaves_a_quorum_that_the_leader_had_heard_when_it_appended_the_change() {
+    let remove_m3 = |appended_ms: u64, phase_of_m2: Phase| {
+        let (index, term) = (LogIndex(4), Term(2));
+        violation(|run| {
+            run.status(M2).phase = phase_of_m2;
+            run.notes(M2, &[]).lead(M1, 2).io(M1, IoEvent::ReceivedOther { from: NodeId(2) });
+            run.at_ms(appended_ms).call(M1, &remove(3)).notes(M1, &[Note::Appended { index, term, entry: Digest(0) }]);
+            run.at_ms(9_000).notes(M1, &[Note::Appended { index: index.next(), term, entry: Digest(0) }]);
+            let [configured] = configured(4, &[1, 2]);
+            run.notes(M1, &[Note::Applied { index, term, state: Digest(0) }, configured]);
+        })
+    };
+    let risk = Some("the change at index 4 risks the quorum: of 2 voters, m2 were silent".to_string());
+    assert_eq!(remove_m3(900, Phase::Serving), None);
+    assert_eq!(remove_m3(1_100, Phase::Serving), risk);
+    assert_eq!(remove_m3(900, Phase::Repairing), risk);
 }

@@ -14,7 +14,7 @@ mod watch_streams;
 
 use std::ops::{Index, IndexMut};
 
-use detcd_core::types::NodeId;
+use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Phase, Role};
 
 use crate::machine::{MachineId, PerMachine};
@@ -36,6 +36,10 @@ pub(super) struct Cluster {
     pub late_start: Option<(MachineId, u64)>,
     /// The highest cluster version that any member has applied.
     pub version: u64,
+    /// The highest commit index of any member.
+    pub commit: LogIndex,
+    /// The highest index at which any member has reported a configuration.
+    pub configured_at: LogIndex,
 }
 
 impl Index<MachineId> for Cluster {
@@ -63,6 +67,8 @@ impl Cluster {
             network: Network::new(prng, &plan.topology),
             late_start: plan.rollout.late_start,
             version: 0,
+            commit: LogIndex(0),
+            configured_at: LogIndex(plan.founders as u64),
         }
     }
 
@@ -143,20 +149,6 @@ impl Cluster {
         self.is_majority(voters().count() - usize::from(has_empty && self.membership.voters.len() % 2 == 1))
     }
 
-    /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
-    /// to start or is in repair. That happens if only a lost disk knew that the last membership change was committed.
-    pub fn has_lost_applied_quorums(&self) -> bool {
-        let is_lost = |host: &Host| host.refuses() || host.process.status.phase == detcd_core::Phase::Repairing;
-        let intact = self.hosts.iter().filter(|host| !is_lost(host));
-        let mut views = intact.filter_map(|host| Some(host.process.node.as_ref()?.view())).peekable();
-        views.peek().is_some()
-            && views.all(|view| {
-                let voters = || view.members().filter(|member| !member.is_learner);
-                let lost = voters().filter(|voter| is_lost(&self[self.machine_of(NodeId(voter.id))])).count();
-                lost > 0 && 2 * lost >= voters().count()
-            })
-    }
-
     /// The healthy voters that reach a quorum of healthy ones, themselves included.
     pub fn reaching_quorum(&self) -> Vec<MachineId> {
         let voters = self.membership.voters.iter().copied();
@@ -176,11 +168,6 @@ impl Cluster {
                 && members.iter().all(all_reach)
                 && self.can_elect(|machine| members.contains(&machine))
         })
-    }
-
-    /// Whether every voter is healthy and reaches a quorum.
-    pub fn is_ring_like(&self) -> bool {
-        self.reaching_quorum().len() == self.membership.voters.len()
     }
 
     pub fn is_healthy(&self, machine: MachineId) -> bool {

@@ -13,10 +13,10 @@ use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamRe
 use detcd_core::types::CallId;
 use prost::Message;
 
-use crate::check::ViolationKind;
 use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
+use crate::observe::Task;
 use crate::prng::{Domain, below, nth, permille};
 use crate::tag;
 use crate::world::World;
@@ -47,8 +47,7 @@ impl World<'_> {
             Ok(done) => done,
             Err(payload) => {
                 self.run.record.say(|| format!("call {call} reads {}", describe::terse(&read.request)));
-                let detail = format!("{machine} panicked while it executed a read: {}", describe::panic(&*payload));
-                return self.run.fail(ViolationKind::Crash, "no-panic", detail);
+                return self.run.report_panic(machine, Task::Read, &*payload);
             }
         };
         if chunks > 1 {
@@ -58,10 +57,8 @@ impl World<'_> {
         self.run.record.say(|| format!("call {call} reads: {}", describe::answer(&result)));
         self.reply(machine, call, Answer::Result(Box::new(result)));
     }
-}
 
-impl World<'_> {
-    /// A hash is taken now, and the member hears of it.
+    /// Computes a hash that is due, and delivers the result to the member.
     pub(in crate::world) fn hash_due(&mut self, machine: MachineId, boot: u32, work: HashWork) {
         if !self.cluster[machine].process.is_running_as(boot) {
             return;
@@ -70,10 +67,7 @@ impl World<'_> {
         self.run.record.number(work.id.0);
         match catch_unwind(AssertUnwindSafe(|| work.execute())) {
             Ok(hashed) => self.step(machine, hashed),
-            Err(payload) => {
-                let why = describe::panic(&*payload);
-                self.run.fail(ViolationKind::Crash, "no-panic", format!("{machine} panicked while it hashed: {why}"));
-            }
+            Err(payload) => self.run.report_panic(machine, Task::Hash, &*payload),
         }
     }
 }

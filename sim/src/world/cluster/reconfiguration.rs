@@ -113,7 +113,7 @@ impl World<'_> {
             let draw = self.run.prng.draw(Domain::Client, &[machine.word(), 7]);
             self.run.after(below(draw, STARTED_WITHIN_MS * MS), Event::Join { machine });
         }
-        self.core_changes();
+        self.report_conditions();
     }
 
     /// Somebody starts a member that was added, and tells it who the others are, as one of them knows it.
@@ -178,6 +178,6 @@ impl World<'_> {
         self.run.mark(Mark::MemberLeft);
         self.cluster.membership.machine_states[machine] = MachineState::Left;
         self.kill(machine, Death::Process);
-        self.core_changes();
+        self.report_conditions();
     }
 }

@@ -2,16 +2,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::{HaltReason, Input, Node, Outputs};
 
 use super::membership::MachineState;
-use crate::check::ViolationKind;
 use crate::clock::Clock;
-use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{IoEvent, Observation};
+use crate::observe::{IoEvent, Observation, Task};
 use crate::prng::{Domain, below, nth};
 use crate::tag;
 use crate::world::World;
@@ -71,10 +68,7 @@ impl World<'_> {
                     self.run.after(MS, Event::MemoryDue { machine, boot: boot + 1 });
                 }
             }
-            Err(payload) => {
-                let why = describe::panic(&*payload);
-                self.run.fail(ViolationKind::Crash, "no-panic", format!("{machine} panicked when opened: {why}"));
-            }
+            Err(payload) => self.run.report_panic(machine, Task::Open, &*payload),
         }
     }
 
@@ -103,56 +97,52 @@ impl World<'_> {
         self.run.observe(Observation::Io { machine, event });
         self.run.observe(Observation::Crashed { machine });
         self.cluster.hint_peers(&mut self.run, machine, false);
-        self.core_changes();
+        self.report_conditions();
     }
 
-    /// The member has stopped cleanly: its process ends by itself.
+    /// Ends the process of a member that has shut down.
     pub(in crate::world) fn stopped(&mut self, machine: MachineId) {
-        if self.cluster[machine].process.is_stopping {
-            // Effects of the same step that come after this one find nobody, as they should.
+        self.report_exit(machine, None);
+        if !self.run.has_failed() {
             self.kill(machine, Death::Process);
-        } else {
-            self.run.fail(ViolationKind::Crash, "no-halt", format!("{machine} stopped without being asked"));
         }
     }
 
-    /// The member says that it must not go on. It may, if its disk has failed.
+    /// Ends the process of a member that halts, and does what its operator would do about that reason.
     pub(in crate::world) fn halted(&mut self, machine: MachineId, reason: &HaltReason) {
-        if let HaltReason::Damaged { file, offset, .. } = reason
-            && self.cluster[machine].drive.damages.are_there()
-        {
-            self.refused(machine, reason, (file, *offset));
-            return;
+        let is_first_to_apply_removal = *reason == HaltReason::Removed
+            && !self.cluster.membership.has_removed(machine)
+            && self.cluster.knows_removed(machine, machine);
+        if is_first_to_apply_removal {
+            self.membership_changes(machine);
         }
-        if *reason == HaltReason::Removed {
-            if !self.cluster.membership.has_removed(machine) && self.cluster.knows_removed(machine, machine) {
-                // It is the first that has applied it.
-                self.membership_changes(machine);
+        self.report_exit(machine, Some(reason));
+        match reason {
+            _ if self.run.has_failed() => {}
+            HaltReason::Removed => self.leaves(machine),
+            HaltReason::EncryptionHeld { .. } => self.withdraw_key(machine),
+            HaltReason::TooOld { .. } => self.replace_old_release(machine),
+            HaltReason::Damaged { .. } => self.stays_down(machine, reason, "start", Mark::DamagedDiskRefused),
+            HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. } => {
+                self.stays_down(machine, reason, "go on", Mark::EmptiedDiskRefused);
             }
-            if self.cluster.membership.has_removed(machine) {
-                self.check_exit(machine);
-                return self.leaves(machine);
+            _ => {
+                self.run.record.say(|| format!("{machine} halts: {reason}"));
+                self.run.mark(Mark::HaltedOverDisk);
+                self.halted_over_disk(machine);
             }
         }
-        if matches!(reason, HaltReason::EncryptionHeld { .. }) && self.run.plan.nodes[machine].holds_version {
-            return self.withdraw_key(machine);
-        }
-        if matches!(reason, HaltReason::TooOld { .. }) && self.run.plan.nodes[machine].version < CLUSTER_VERSION {
-            return self.replace_old_release(machine);
-        }
-        let is_told = matches!(reason, HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. });
-        if is_told && self.cluster[machine].drive.damages.is_emptied {
-            self.refused_as_emptied(machine, reason);
-            return;
-        }
-        let is_excused = matches!(reason, HaltReason::Disk { .. }) && self.cluster[machine].process.has_disk_failed;
-        if is_excused {
-            self.run.record.say(|| format!("{machine} halts: {reason}"));
-            self.run.mark(Mark::HaltedOverDisk);
-            self.halted_over_disk(machine);
-        } else {
-            self.run.fail(ViolationKind::Crash, "no-halt", format!("{machine} halted: {reason}"));
-        }
+    }
+
+    /// Keeps a member down for the rest of the run, because it refuses to do `what` on its corrupt or wiped disk.
+    fn stays_down(&mut self, machine: MachineId, reason: &HaltReason, what: &str, mark: Mark) {
+        let host = &mut self.cluster[machine];
+        host.drive.damages.refusal = Some(reason.to_string());
+        host.faults.downs += 1;
+        self.run.record.say(|| format!("{machine} refuses to {what}: {reason}"));
+        self.run.mark(mark);
+        self.kill(machine, Death::Process);
+        self.do_without(machine);
     }
 
     /// The member is asked to stop, as an operator asks.

@@ -9,12 +9,11 @@ use detcd_core::{
     DiskAction, DiskError, DiskReply, Effect, Input, Instant, NodeStatus, Outputs, Phase, StoreView, StreamOp,
 };
 
-use crate::check::ViolationKind;
 use crate::describe;
 use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
 use crate::machine::MachineId;
-use crate::observe::{IoEvent, Notes, Observation, PeerFrame, StepEnd};
+use crate::observe::{IoEvent, KernelEvent, Notes, Observation, PeerFrame, StepEnd, StepInput, StepOutput, Task};
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
 use crate::tag;
@@ -87,14 +86,17 @@ impl World<'_> {
         let frame = if let Input::Peer { frame, .. } = &input { PeerFrame::decode(frame) } else { None };
         self.run.observe_input(machine, &input, frame.as_ref());
         if let Some(node) = node.current() {
-            host.process.monitor.record_input((node, &self.run.plan.nodes[machine]), local, &input, frame);
+            self.run.report(KernelEvent::Input(&StepInput {
+                machine,
+                now: local,
+                input: &input,
+                frame,
+                view: &node.view(),
+            }));
         }
         match catch_unwind(AssertUnwindSafe(|| node.step(local, input, &mut out))) {
             Ok(()) => self.stepped(machine, &mut out),
-            Err(payload) => {
-                let why = describe::panic(&*payload);
-                self.run.fail(ViolationKind::Crash, "no-panic", format!("{machine} panicked: {why}"));
-            }
+            Err(payload) => self.run.report_panic(machine, Task::Step, &*payload),
         }
         self.outputs = out;
     }
@@ -115,11 +117,20 @@ impl World<'_> {
             self.changed(machine, notes, &status, &view);
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
-        self.monitor_step(machine, &status, out);
+        self.report_output(machine, out, &view);
         self.perform_all(machine, out);
         if let Some(wakeup) = self.cluster.plan_wakeup(&mut self.run, machine) {
             self.report_step_end(machine, out, &status, &view, wakeup);
         }
+    }
+
+    /// Shows the checkers the result of a step, before its effects are performed.
+    fn report_output(&mut self, machine: MachineId, out: &Outputs, view: &StoreView) {
+        let host = &self.cluster.hosts[machine];
+        let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
+        let (now, wakeup, has_watchers) =
+            (host.clock.local(self.run.now()), node.next_wakeup().at, node.watcher_count() > 0);
+        self.run.report(KernelEvent::Output(&StepOutput { machine, now, wakeup, out, view, has_watchers }));
     }
 
     /// Shows the checkers a member whose effects have been performed, unless one of them has ended it.
@@ -168,19 +179,13 @@ impl World<'_> {
         if may_know_others {
             self.membership_changes(machine);
         }
-        if status.commit > self.progress.newest {
-            self.progress.progressed(&mut self.run, &self.cluster, status.commit);
-        }
+        self.report_commit(status.commit);
         if (status.phase == Phase::Serving) != was_serving {
-            self.core_changes();
+            self.report_conditions();
         }
-        match status.phase {
-            Phase::Serving => self.cluster[machine].drive.damages.may_lack = false,
-            Phase::Repairing => self.repairs(machine),
-            _ => {}
-        }
+        self.cluster[machine].drive.damages.may_lack &= status.phase != Phase::Serving;
         self.run.stats.note_leader(status);
-        self.run.report_revisions(machine, view);
+        self.run.report_revisions(view);
         self.run.report_compactions(notes.with_rare());
         self.run.report_users(notes.with_rare(), view);
         let (now, calls) = (self.run.now(), &self.cluster[machine].service.calls);
@@ -228,7 +233,7 @@ impl World<'_> {
         fate.lost |= queued_ns.is_none();
         let sent_at = self.run.now() + queued_ns.unwrap_or(0);
         if is_snapshot && sent_at > self.run.now() && self.cluster.needs_for_quorum(from, to) {
-            self.progress.wait_for_snapshot(sent_at);
+            self.run.report(KernelEvent::SnapshotQueued(sent_at));
         }
         if let Some(fates) = &mut self.run.stats.fates {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);
@@ -260,9 +265,6 @@ impl World<'_> {
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
             if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);
-            }
-            if self.cluster[from.machine].process.status.phase != Phase::Repairing {
-                self.configurations.delivered(from.machine, to, self.run.now());
             }
             self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
         }
@@ -331,9 +333,9 @@ impl World<'_> {
         }
         self.run.observe_io(machine, IoEvent::DiskDone { op, is_refused: matches!(result, Err(DiskError::NoSpace)) });
         self.step(machine, Input::DiskDone { op, result });
-        if is_failed && self.cluster[machine].process.is_running_as(boot) {
-            // What failed once is never known to be durable, whatever a second try says.
-            self.run.fail(ViolationKind::Safety, "no-halt", format!("{machine} went on after disk {op} had failed"));
+        if is_failed {
+            let is_running = self.cluster[machine].process.is_running_as(boot);
+            self.run.report(KernelEvent::DiskFailed { machine, op, is_running });
         }
     }
 

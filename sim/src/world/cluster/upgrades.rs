@@ -3,8 +3,6 @@
 use detcd_core::api::Request;
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
-use detcd_core::types::NodeId;
-use detcd_core::wal::WAL_DIR;
 
 use super::start_stop::Death;
 use crate::check::reconfiguration::CHANGES_SINCE;
@@ -13,7 +11,6 @@ use crate::mark::Mark;
 use crate::plan::Plan;
 use crate::prng::{Domain, permille};
 use crate::release::{Open, open_current};
-use crate::scenario::FaultKind;
 use crate::world::World;
 
 /// A member ID that no simulated member has.
@@ -93,7 +90,7 @@ impl World<'_> {
             self.run.mark(Mark::VersionCrossed);
         }
         if self.cluster.machines().any(|machine| self.cluster.is_too_old(machine)) {
-            self.core_changes();
+            self.report_conditions();
         }
     }
 
@@ -127,37 +124,5 @@ impl World<'_> {
         }
         let is_due = version >= CHANGES_SINCE && !self.clients.have_probed_members.contains(&prober);
         is_due.then_some(Request::MemberPromote(pb::MemberPromoteRequest { id: UNKNOWN_ID }))
-    }
-
-    /// Describes what is missing of the cluster version and the IDs on a member that has caught up, if anything.
-    pub(in crate::world) fn missing_identity(&self, machine: MachineId) -> Option<&'static str> {
-        let (host, plan) = (&self.cluster[machine], &self.run.plan);
-        let view = host.process.node.as_ref()?.view();
-        let listed = || self.cluster.membership.listed();
-        let is_complete = listed().all(|member| self.is_present(member));
-        // A new cluster does not wait for members that have never served.
-        let waits_for = |member: &pb::Member| {
-            !member.client_ur_ls.is_empty() && !self.is_present(self.cluster.machine_of(NodeId(member.id)))
-        };
-        let expected = match listed().map(|member| plan.nodes[member].version).min() {
-            _ if plan.rollout.holds_version || view.members().any(waits_for) => 1,
-            Some(lowest) if is_complete => lowest,
-            _ => 2,
-        };
-        if view.version() < expected {
-            return Some("has a lower cluster version than the members support");
-        } else if view.version() == 1 {
-            return None;
-        } else if is_complete && view.founding() == 0 {
-            return Some("has no cluster incarnation ID");
-        }
-        // A member does without a directory ID if it has no space for the file.
-        if plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace) {
-            return None;
-        }
-        let published = view.directory_of(self.cluster.members.on(machine));
-        let file = format!("{WAL_DIR}/{published:016x}.directory");
-        let is_only_file = host.drive.disk.files().filter(|name| name.ends_with(".directory")).eq([file.as_str()]);
-        (!is_only_file).then_some("has not published the one ID of its data directory")
     }
 }

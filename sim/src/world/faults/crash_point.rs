@@ -63,7 +63,6 @@ impl World<'_> {
         }
         for effect in &mut out.effects {
             self.run.record.effect(effect, &self.cluster.members);
-            self.progress.note_write(machine, &self.cluster[machine], effect);
             let ends = matches!(effect, Effect::Stopped | Effect::Halt(_));
             // Whatever stays in its place is dropped with the list. It is large, and so is moved but once.
             self.perform(machine, std::mem::replace(effect, Effect::Stopped));

@@ -10,6 +10,7 @@ use crate::disk::Failing;
 use crate::faults::Episode;
 use crate::machine::MachineId;
 use crate::network::{Impairment, Network};
+use crate::observe::KernelEvent;
 use crate::plan::Plan;
 use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::FaultKind;
@@ -121,7 +122,7 @@ impl World<'_> {
         }
         // A key change excuses no delay.
         if fault.kind != FaultKind::KeyChange {
-            self.core_changes();
+            self.report_conditions();
         }
     }
 
@@ -231,7 +232,7 @@ impl World<'_> {
         self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
         self.run.record.fault(self.run.now(), index, fault.kind, false);
         if let Some((machine, _)) = self.nemesis.uncounted.get(&index).filter(|_| !fault.kind.cuts_links()) {
-            self.configurations.disturb(*machine, self.run.now());
+            self.run.report(KernelEvent::FaultEnded(*machine));
         }
         self.count_fault(index);
         match struck {
@@ -260,7 +261,7 @@ impl World<'_> {
             ActiveFault::Impaired(..) => self.nemesis.impair(&mut self.cluster.network),
             ActiveFault::Clients(machine) => self.cluster[machine].service.mend(),
         }
-        self.core_changes();
+        self.report_conditions();
     }
 
     /// A member has halted over an operation that failed. It stays down as long as the fault lasts.

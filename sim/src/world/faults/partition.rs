@@ -62,7 +62,7 @@ impl World<'_> {
             }
         }
         let next_ns = flap_ns(&fault, partition.flips);
-        self.core_changes();
+        self.report_conditions();
         self.run.after(next_ns, Event::Flap { index });
         self.run.begin(tag::FLAP, None);
         self.run.record.number(fault.id);

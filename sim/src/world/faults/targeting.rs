@@ -108,7 +108,7 @@ impl World<'_> {
         if round.owed.is_none() && round.waiting.is_empty() {
             self.cue(id, Cue::Ends);
         }
-        let owed = *round.owed.get_or_insert(self.progress.newest);
+        let owed = *round.owed.get_or_insert(self.cluster.commit);
         let is_back = |machine: &MachineId| {
             let (host, status) = (&self.cluster[*machine], &self.cluster[*machine].process.status);
             let serves = host.is_up() && status.phase == Phase::Serving && status.leader != NodeId(0);

@@ -10,6 +10,7 @@ mod marks;
 mod sizes;
 mod source;
 mod targets;
+mod verdicts;
 mod versions;
 mod words;
 

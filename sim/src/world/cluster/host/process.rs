@@ -5,7 +5,6 @@ use detcd_core::{NodeStatus, Phase, StoreView};
 
 use crate::release::Core;
 use crate::world::event::Departure;
-use crate::world::monitor::Monitor;
 
 /// The process of the member on a machine.
 pub(in crate::world) struct Process {
@@ -22,8 +21,6 @@ pub(in crate::world) struct Process {
     pub is_stopping: bool,
     /// In this life it was told that an operation on its disk failed.
     pub has_disk_failed: bool,
-    /// What the checkers `requests` and `timers` know about this incarnation.
-    pub monitor: Monitor,
 }
 
 impl Default for Process {
@@ -36,7 +33,6 @@ impl Default for Process {
             revisions: (0, 0),
             is_stopping: false,
             has_disk_failed: false,
-            monitor: Monitor::default(),
         }
     }
 }
@@ -63,7 +59,7 @@ impl Process {
 
     /// Forgets what a dead process forgets.
     pub fn die(&mut self, now: u64) {
-        (self.node, self.monitor) = (None, Monitor::default());
+        self.node = None;
         self.deaths.push(now);
         (self.status, self.revisions) = (asleep(), (0, 0));
         (self.is_stopping, self.has_disk_failed) = (false, false);

@@ -14,9 +14,10 @@ use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Node, Note, Outputs, Role, StoreView};
+use detcd_core::{Effect, Instant, Note, Outputs, Role, StoreView};
 
 use super::{Cause, Step};
+use crate::observe::StepOutput;
 
 /// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
 const EQUAL_TIMEOUTS_MAX: u32 = 16;
@@ -29,7 +30,7 @@ const IDLE_WAKEUPS_MAX: u32 = 1_000;
 pub(super) struct Timers {
     /// The highest index that each peer has acknowledged to this leader.
     acknowledged: BTreeMap<NodeId, LogIndex>,
-    /// Whether this leader has told a successor to campaign.
+    /// Whether this leader has sent TimeoutNow to a successor.
     has_transferred: bool,
     disk_actions: u64,
     has_disk_error: bool,
@@ -65,7 +66,7 @@ impl Timers {
         self.token_uses.iter().any(|(hash, applied)| view.auth().token_used_at(hash).is_some_and(|at| at <= *applied))
     }
 
-    pub fn check(&mut self, step: &Step<'_>, node: &Node, has_no_calls: bool) -> Result<(), &'static str> {
+    pub fn check(&mut self, step: &Step<'_>, output: &StepOutput<'_>, has_no_calls: bool) -> Result<(), &'static str> {
         if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
             self.acknowledged.clear();
             (self.has_transferred, self.campaigned_at) = (false, None);
@@ -79,14 +80,14 @@ impl Timers {
             self.check_campaign(step)?;
         }
         // A watcher can take many steps to pass over events that it does not want.
-        let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && node.watcher_count() == 0;
+        let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && !output.has_watchers;
         // While a wakeup is late, any number of stale messages may arrive, and the work for it stays pending.
         let is_wasted = matches!(step.cause, Cause::Wakeup) && step.out.effects.is_empty();
         self.idle_wakeups = if is_idle { self.idle_wakeups + u32::from(is_wasted) } else { 0 };
         if self.idle_wakeups >= IDLE_WAKEUPS_MAX {
             return Err("is in a busy loop");
         }
-        step.facts.stop.map_or(Ok(()), |stop| self.check_shutdown(step, &node.view(), stop, has_no_calls))
+        step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls))
     }
 
     /// The election timer restarts when a member learns of its leader. It counts whole heartbeat intervals, and the
@@ -135,17 +136,17 @@ impl Timers {
         let may_report = self.has_seen_token && view.auth().is_enabled();
         let is_done =
             has_no_calls && !may_report && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
-        if (is_done || waited >= 2 * timeout) && !step.facts.is_installing {
+        if (is_done || waited >= 2 * timeout) && !step.member.is_installing {
             return Err("delays its shutdown");
         }
         // Whichever voter the leader has chosen, it can campaign at once if all of them have the whole log.
-        let voters = &step.facts.voters;
+        let voters = step.voters;
         let has_log =
             |voter: &NodeId| *voter == step.config.node_id || self.acknowledged.get(voter) == Some(&step.status.last);
         let has_successor = matches!(step.cause, Cause::Response { from, .. } if voters.contains(&from))
             && voters.iter().all(has_log)
             && step.before.last == step.status.last;
-        let is_stable = !step.is_transition && !step.facts.may_drop_frames;
+        let is_stable = !step.is_transition && !step.may_drop_frames;
         if has_successor && is_stable && waited < timeout && !self.has_transferred {
             return Err("stops without transferring its leadership");
         }

@@ -13,21 +13,24 @@ mod timers;
 use bytes::Bytes;
 use detcd_core::api::{Caller, Status};
 use detcd_core::proto::detcdpeer::{self as pb, forward_reply, forward_request, frame::Body};
-use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::{
-    Effect, Input, Instant, Node, NodeConfig, NodeStatus, Note, Outputs, Phase, Readiness, Role, StreamOp,
-};
+use detcd_core::types::{CallId, LogIndex, NodeId};
+use detcd_core::{Effect, Input, Instant, NodeConfig, NodeStatus, Note, Outputs, Phase, Readiness, Role, StreamOp};
 use prost::Message as _;
 use raft::eraftpb::MessageType;
 
-use crate::check::ViolationKind;
-use crate::machine::MachineId;
-use crate::observe::PeerFrame;
-use crate::world::World;
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::history::Nanos;
+use crate::machine::PerMachine;
+use crate::observe::{KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
 use calls::{Call, Calls, Path};
 use forwards::Forwards;
 use reads::Reads;
 use timers::Timers;
+
+const NAME: &str = "requests";
+/// The name under which the rules of `timers.rs` are reported.
+pub(super) const TIMERS: &str = "timers";
 
 /// The boot count of a member, and the sequence number of its request or ReadIndex round.
 type RequestId = (u64, u64);
@@ -53,19 +56,6 @@ enum Cause {
     Refusal,
 }
 
-/// The facts that several rules share, as of the end of the last step.
-#[derive(Debug, Default)]
-struct Facts {
-    voters: Vec<NodeId>,
-    /// The term of the last entry that was applied in this incarnation.
-    applied_term: Term,
-    is_installing: bool,
-    /// Whether the member has rejected a peer or was offered a snapshot. In both cases it may ignore Raft messages.
-    may_drop_frames: bool,
-    /// When the member was asked to stop, and its last index then.
-    stop: Option<(Instant, LogIndex)>,
-}
-
 /// One step of a member that has finished recovery.
 struct Step<'a> {
     now: Instant,
@@ -76,7 +66,12 @@ struct Step<'a> {
     out: &'a Outputs,
     /// The wakeup that the member requests after the step.
     wakeup: Instant,
-    facts: &'a Facts,
+    member: &'a MemberModel,
+    voters: &'a [NodeId],
+    /// Whether the member has rejected a peer or was offered a snapshot. In both cases it may ignore Raft messages.
+    may_drop_frames: bool,
+    /// When the member was asked to stop, and its last index then.
+    stop: Option<(Instant, LogIndex)>,
     /// Whether the role, the term, the leader or the configuration changed, or a snapshot installation began.
     is_transition: bool,
 }
@@ -133,28 +128,22 @@ fn round_of(context: &[u8]) -> Option<RequestId> {
 
 /// The state of both checkers for one incarnation of a member.
 #[derive(Debug, Default)]
-pub(super) struct Monitor {
-    /// The status after the last step, once recovery has finished.
-    status: Option<NodeStatus>,
+struct Incarnation {
+    /// The cause of the current step.
     cause: Cause,
     /// The valid token of the call that is the cause, if the member must authorize that call at once.
     token: Option<Bytes>,
-    facts: Facts,
+    was_offered_snapshot: bool,
+    stop: Option<(Instant, LogIndex)>,
     calls: Calls,
     reads: Reads,
     forwards: Forwards,
     timers: Timers,
 }
 
-impl Monitor {
-    /// Records the input that `node` is about to process. `frame` is its decoded frame, if it has one.
-    pub fn record_input(
-        &mut self,
-        (node, config): (&Node, &NodeConfig),
-        now: Instant,
-        input: &Input,
-        frame: Option<PeerFrame<'_>>,
-    ) {
+impl Incarnation {
+    /// Records the input that the member is about to process.
+    fn record_input(&mut self, member: &MemberModel, &StepInput { now, input, frame, view, .. }: &StepInput<'_>) {
         if let Input::DiskDone { result, .. } = input {
             self.timers.complete_disk_action(result.is_ok());
         }
@@ -163,10 +152,11 @@ impl Monitor {
         {
             self.timers.has_seen_token = true;
         }
-        let Some(status) = &self.status else { return };
+        let status = &member.status;
+        let Some(config) = member.config.as_ref().filter(|_| status.phase.takes_part()) else { return };
         match input {
             Input::CallBy { caller, call, deadline, request } => {
-                let verdict = node.view().permits(caller, request);
+                let verdict = view.permits(caller, request);
                 let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
                 self.cause = Cause::Call(*call, pending.path);
                 if let Caller::Token(hash) = caller
@@ -181,30 +171,57 @@ impl Monitor {
             Input::Wakeup => self.cause = Cause::Wakeup,
             Input::Cancel { call } => self.cause = Cause::Cancel(*call),
             Input::Link { peer, up } => self.calls.record_link(*peer, *up, now),
-            Input::Stop => self.facts.stop = self.facts.stop.or(Some((now, status.last))),
+            Input::Stop => self.stop = self.stop.or(Some((now, status.last))),
             Input::Peer { from, frame: bytes } => {
                 let is_snapshot = |frame| matches!(frame, PeerFrame::Raft(it) if it.kind == MessageType::MsgSnapshot);
-                self.facts.may_drop_frames |= frame.is_some_and(is_snapshot);
+                self.was_offered_snapshot |= frame.is_some_and(is_snapshot);
                 self.cause = frame.and_then(|frame| cause_of(status, *from, frame, bytes)).unwrap_or_default();
             }
             _ => {}
         }
     }
 
-    /// Updates the facts from the notes of a step, and returns whether it is a transition.
-    fn record_notes(&mut self, notes: &[Note]) -> bool {
-        let mut is_transition = false;
-        for note in notes {
-            match note {
-                Note::Applied { term, .. } => self.facts.applied_term = *term,
-                Note::Installing { .. } => self.facts.is_installing = true,
-                Note::Installed { term, .. } => (self.facts.is_installing, self.facts.applied_term) = (false, *term),
-                Note::Configured { conf, .. } => self.facts.voters.clone_from(&conf.voters),
-                _ => {}
-            }
-            is_transition |= matches!(note, Note::Role { .. } | Note::Configured { .. } | Note::Installing { .. });
+    /// Checks a step of the member, before its effects are performed.
+    fn check_output(&mut self, at: Nanos, cluster: &ClusterModel, output: &StepOutput<'_>) -> Result<(), Violation> {
+        let &StepOutput { machine, now, wakeup, out, .. } = output;
+        let member @ MemberModel { status, .. } = &cluster[machine];
+        self.timers.issue_disk_actions(out);
+        let (cause, token) = (std::mem::take(&mut self.cause), self.token.take());
+        let Some(config) = member.config.as_ref().filter(|_| status.phase.takes_part()) else { return Ok(()) };
+        let mut before = &member.status_before;
+        if !before.phase.takes_part() {
+            self.calls.record_recovery(status, cluster.ids.count());
+            before = status;
         }
-        is_transition
+        let is_transition = !member.applied_confs().is_empty()
+            || out.notes.iter().any(|note| matches!(note, Note::Role { .. } | Note::Installing { .. }));
+        let (voters, stop) = (&member.conf().voters[..], self.stop);
+        let may_drop_frames = member.has_rejected_peer || self.was_offered_snapshot;
+        let step = Step {
+            now,
+            config,
+            cause,
+            before,
+            status,
+            out,
+            wakeup,
+            member,
+            voters,
+            may_drop_frames,
+            stop,
+            is_transition,
+        };
+        if let (Some(hash), Cause::Call(id, _)) = (token, cause)
+            && !step.answers().any(|(call, error)| call == id && error.is_some())
+        {
+            self.timers.record_token_use(hash, before.applied);
+        }
+        let unserved = |what: &str| Violation::safety(NAME, at, format!("{machine} {what}"));
+        self.calls.check(&step).map_err(|what| unserved(&what))?;
+        self.reads.check(&step).map_err(unserved)?;
+        self.forwards.check(&step).map_err(unserved)?;
+        let timed = self.timers.check(&step, output, self.calls.is_empty());
+        timed.map_err(|what| Violation::liveness(TIMERS, at, format!("{machine} {what}")))
     }
 }
 
@@ -233,37 +250,45 @@ fn cause_of(status: &NodeStatus, from: NodeId, frame: PeerFrame<'_>, bytes: &Byt
     }
 }
 
-impl World<'_> {
-    /// Checks a step of a member, before its effects are performed.
-    pub(super) fn monitor_step(&mut self, machine: MachineId, status: &NodeStatus, out: &Outputs) {
-        let host = &mut self.cluster.hosts[machine];
-        let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
-        let monitor = &mut host.process.monitor;
-        monitor.timers.issue_disk_actions(out);
-        let (cause, token) = (std::mem::take(&mut monitor.cause), monitor.token.take());
-        if !status.phase.takes_part() {
-            return;
+/// Checks that members serve requests and run timers when they are due.
+#[derive(Debug)]
+pub(super) struct Requests {
+    own_model: OwnModel,
+    members: PerMachine<Incarnation>,
+}
+
+impl Requests {
+    pub fn new(config: &CheckConfig) -> Requests {
+        let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
+        Requests { own_model: OwnModel::new(&config.members), members }
+    }
+}
+
+impl Checker for Requests {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Kernel(KernelEvent::Input(input)) => {
+                self.members[input.machine].record_input(&cluster[input.machine], input);
+            }
+            Observation::Kernel(KernelEvent::Output(output)) => {
+                return self.members[output.machine].check_output(seen.at, cluster, output);
+            }
+            Observation::Crashed { machine } => self.members[machine] = Incarnation::default(),
+            _ => {}
         }
-        let before = monitor.status.replace(*status).unwrap_or_else(|| {
-            monitor.calls.record_recovery(status, self.run.plan.nodes.count());
-            *status
-        });
-        let is_transition = monitor.record_notes(&out.notes);
-        monitor.facts.may_drop_frames |= status.unheard.is_some();
-        let Monitor { facts, calls, reads, forwards, timers, .. } = monitor;
-        let (now, wakeup) = (host.clock.local(self.run.now()), node.next_wakeup().at);
-        let config = &self.run.plan.nodes[machine];
-        let step = Step { now, config, cause, before: &before, status, out, wakeup, facts, is_transition };
-        if let (Some(hash), Cause::Call(id, _)) = (token, cause)
-            && !step.answers().any(|(call, error)| call == id && error.is_some())
-        {
-            timers.record_token_use(hash, before.applied);
-        }
-        let served = calls.check(&step).and_then(|()| reads.check(&step).map_err(String::from));
-        if let Err(what) = served.and_then(|()| forwards.check(&step).map_err(String::from)) {
-            self.run.fail(ViolationKind::Safety, "requests", format!("{machine} {what}"));
-        } else if let Err(what) = timers.check(&step, node, calls.is_empty()) {
-            self.run.fail(ViolationKind::Liveness, "timers", format!("{machine} {what}"));
-        }
+        Ok(())
     }
 }

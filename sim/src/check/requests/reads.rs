@@ -48,15 +48,15 @@ impl Reads {
     pub fn check(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
         let is_certain = self.record_input(step);
         self.record_outputs(step);
-        let is_voter = || step.facts.voters.contains(&step.config.node_id);
-        if !is_certain || step.is_disrupted() || step.is_leader() && (step.facts.may_drop_frames || !is_voter()) {
+        let is_voter = || step.voters.contains(&step.config.node_id);
+        if !is_certain || step.is_disrupted() || step.is_leader() && (step.may_drop_frames || !is_voter()) {
             let round = self.round.take().map(|round| Round { covers: None, ..round });
             *self = Reads { round, last_round: self.last_round, ..Reads::default() };
         }
         while let Some((_, (reader, _))) = self.pending.first_key_value().filter(|(_, (_, until))| *until <= step.now) {
             self.finish(*reader);
         }
-        let can_start = step.follows() || step.is_leader() && step.facts.applied_term == step.status.term;
+        let can_start = step.follows() || step.is_leader() && step.member.applied_term == step.status.term;
         let covered = self.confirmed.back().map_or(0, |(_, covers)| *covers);
         let mut unconfirmed = self.pending.range(covered + 1..);
         if can_start && unconfirmed.any(|(_, (_, until))| *until > step.now) {
@@ -65,7 +65,7 @@ impl Reads {
                     return Err("sets no timer for a ReadIndex round");
                 }
                 Some(_) => {}
-                None if step.is_leader() && step.facts.voters.len() == 1 => {
+                None if step.is_leader() && step.voters.len() == 1 => {
                     self.confirmed.push_back((step.status.commit, self.arrivals));
                 }
                 None => return Err("starts no ReadIndex round for a waiting read"),
@@ -111,7 +111,7 @@ impl Reads {
         }
         if let Cause::Response { from, .. } = step.cause {
             round.acknowledged_by.extend([from, step.config.node_id]);
-            let voters = &step.facts.voters;
+            let voters = step.voters;
             if voters.iter().filter(|voter| round.acknowledged_by.contains(voter)).count() <= voters.len() / 2 {
                 return true;
             }

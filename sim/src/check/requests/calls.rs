@@ -35,8 +35,12 @@ pub(super) enum Path {
 #[derive(Debug)]
 pub(super) struct Call {
     pub path: Path,
+    /// The name of the request, for messages.
     name: &'static str,
     is_write: bool,
+    /// Whether it may need a log entry.
+    may_propose: bool,
+    is_keep_alive: bool,
     arrival: Instant,
     deadline: Instant,
     /// Whether it may outlast its deadline, because it waits for a compaction or its hash.
@@ -86,6 +90,8 @@ impl Call {
             path: if is_known { path } else { Path::Unknown },
             name: request.name(),
             is_write: request.is_write(),
+            may_propose: request.is_write() || matches!(request, Request::Downgrade(_)),
+            is_keep_alive: matches!(request, Request::LeaseKeepAlive(_)),
             arrival: now,
             deadline: deadline.min(now + REQUEST_TIMEOUT_BASE + 2 * config.election_timeout),
             is_unlimited: match request {
@@ -175,7 +181,7 @@ impl Calls {
             }
         }
         if let Cause::Call(id, _) = step.cause
-            && let Some(call) = self.pending.get(&id).filter(|_| step.facts.stop.is_some())
+            && let Some(call) = self.pending.get(&id).filter(|_| step.stop.is_some())
         {
             return Err(format!("accepts {} during its shutdown", call.describe()));
         }
@@ -202,7 +208,7 @@ impl Calls {
         let fails = |when: &str| Err(format!("fails {} with \"{error}\" {when}", call.describe()));
         let is_new = matches!(step.cause, Cause::Call(new, _) if new == id);
         let is_draining = |(stop_at, _)| step.now >= stop_at + 2 * step.config.election_timeout;
-        if error == Status::Stopped && !is_new && !step.facts.stop.is_some_and(is_draining) {
+        if error == Status::Stopped && !is_new && !step.stop.is_some_and(is_draining) {
             return fails("instead of letting it finish");
         }
         if is_timeout(error) && step.now < call.deadline {
@@ -212,7 +218,7 @@ impl Calls {
         if is_timeout(error) && !step.is_transition {
             let expected = self.expected_timeout(step, call);
             // Any proposal may have been waiting for a leader that accepts it.
-            let may_be_unsent = error == Status::DeadlineExceeded && (call.is_write || call.name == "downgrade");
+            let may_be_unsent = error == Status::DeadlineExceeded && call.may_propose;
             if error != expected && !may_be_unsent {
                 return fails(&format!("instead of \"{expected}\""));
             }
@@ -224,11 +230,7 @@ impl Calls {
     fn expected_timeout(&self, step: &Step<'_>, call: &Call) -> Status {
         let leader = step.status.leader;
         if !call.is_write {
-            return if call.name == "lease_keep_alive" && leader == NodeId(0) {
-                Status::NoLeader
-            } else {
-                Status::Timeout
-            };
+            return if call.is_keep_alive && leader == NodeId(0) { Status::NoLeader } else { Status::Timeout };
         }
         if call.path == Path::Proposal && self.had_leader_at.is_none_or(|at| at < call.arrival) {
             return Status::DeadlineExceeded;
@@ -238,7 +240,7 @@ impl Calls {
             return Status::TimeoutLeaderFail;
         }
         let was_lost = |peer: &NodeId| self.links.get(peer).is_some_and(|since| *since >= call.arrival);
-        let voters = &step.facts.voters;
+        let voters = step.voters;
         let is_cut_off = if step.is_leader() {
             2 * voters.iter().filter(|voter| was_lost(voter)).count() >= voters.len()
         } else {
@@ -259,13 +261,13 @@ impl Calls {
                     return Err("serves a watch before it is ready".into());
                 }
                 let (term, last) = self.recovered;
-                let has_all = step.facts.applied_term > term || last.is_some_and(|last| applied >= last);
+                let has_all = step.member.applied_term > term || last.is_some_and(|last| applied >= last);
                 // An added member first has to publish its data directory.
                 has_all && !step.config.compares_itself && (!step.config.joins || version > 0)
             }
             Readiness::CaughtUp => version > 0,
             Readiness::Ready => false,
         };
-        if is_late && !step.facts.is_installing { Err("has caught up, but is not ready".into()) } else { Ok(()) }
+        if is_late && !step.member.is_installing { Err("has caught up, but is not ready".into()) } else { Ok(()) }
     }
 }

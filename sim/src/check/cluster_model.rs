@@ -1,0 +1,271 @@
+//! What the observations so far say about the members and their configurations.
+//!
+//! The [`super::Suite`] updates one model before it passes an observation on, so a checker sees the state *after* that
+//! observation. The model only records what members report. It is the checkers that judge it.
+
+use std::ops::Index;
+use std::sync::Arc;
+
+use detcd_core::log::ConfState;
+use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::{NodeConfig, NodeStatus, Note, Phase};
+
+use super::configurations::Configurations;
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+use crate::observe::{IoEvent, Notes, Observation, Observed};
+
+/// The state of the cluster that several checkers need. It follows [`super::Interest::CHANGES`] and
+/// [`super::Interest::WALS`].
+#[derive(Clone, Debug)]
+pub struct ClusterModel {
+    pub(super) ids: Members,
+    members: PerMachine<MemberModel>,
+    pub(super) configurations: Configurations,
+    /// The indexes of the membership changes that the last step was the first to apply.
+    changed_at: Vec<LogIndex>,
+    /// How a configuration of the last step contradicts that of another member, if it does.
+    pub(super) conflict: Option<String>,
+}
+
+/// The member on one machine.
+#[derive(Clone, Debug)]
+pub struct MemberModel {
+    /// Its ID.
+    pub id: NodeId,
+    /// Its status after its last step in this incarnation. The phase is `Halted` if there was none.
+    pub status: NodeStatus,
+    /// Its status before that step.
+    pub status_before: NodeStatus,
+    /// The settings with which it last finished recovery. Only the simulator reports them.
+    pub config: Option<NodeConfig>,
+    /// Whether this incarnation has reported its settings.
+    pub has_recovered: bool,
+    /// The term of the last entry that this incarnation applied, or 0.
+    pub applied_term: Term,
+    /// Whether a snapshot is replacing its log.
+    pub is_installing: bool,
+    /// Whether this incarnation has rejected a peer.
+    pub has_rejected_peer: bool,
+    /// Whether it has ever been started.
+    pub has_started: bool,
+    /// Whether its disk has ever been corrupted or wiped.
+    pub is_damaged: bool,
+    /// Whether any member has applied its removal.
+    pub is_removed: bool,
+    /// Its configuration before its last step, followed by those that the step applied.
+    confs: Vec<ConfState>,
+    /// Whether the first of `confs` is from an earlier incarnation, or is the assumed initial one.
+    is_first_conf_stale: bool,
+}
+
+impl ClusterModel {
+    /// Creates the model of a cluster that has not started. All of `ids` are voters until a member reports otherwise.
+    pub(super) fn new(ids: &Members) -> ClusterModel {
+        let initial = ConfState { voters: ids.ids().collect(), ..ConfState::default() };
+        ClusterModel {
+            ids: ids.clone(),
+            members: ids.ids().map(|id| MemberModel::new(id, initial.clone())).collect(),
+            configurations: Configurations::new(initial),
+            changed_at: Vec::new(),
+            conflict: None,
+        }
+    }
+
+    pub(super) fn update(&mut self, what: &Observation<'_>) {
+        match *what {
+            Observation::Stepped { machine, notes, status, .. } => self.record_step(machine, notes, status),
+            Observation::Opened { machine } => {
+                self.members[machine].end_incarnation();
+                self.members[machine].has_started = true;
+            }
+            Observation::Crashed { machine } => self.members[machine].end_incarnation(),
+            Observation::Damaged { machine, .. } => self.members[machine].is_damaged = true,
+            Observation::Io { machine, event: IoEvent::Recovered(config) } => {
+                let member = &mut self.members[machine];
+                (member.config, member.has_recovered) = (Some(config.clone()), true);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the member with this ID, or `None` if no machine has it.
+    pub(super) fn member(&self, id: NodeId) -> Option<&MemberModel> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &MemberModel> + Clone {
+        self.members.iter()
+    }
+
+    /// Returns the membership changes that the last step was the first to apply: the index of each, and the
+    /// configurations before and after it.
+    pub(super) fn changes(&self) -> impl Iterator<Item = (LogIndex, &ConfState, &ConfState)> {
+        self.changed_at.iter().filter_map(|index| {
+            let (before, after) = self.configurations.change_at(*index)?;
+            Some((*index, before, after))
+        })
+    }
+
+    fn record_step(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus) {
+        self.changed_at.clear();
+        self.conflict = None;
+        let member = &mut self.members[machine];
+        member.keep_only_last_conf();
+        member.status_before = std::mem::replace(&mut member.status, *status);
+        member.has_rejected_peer |= status.unheard.is_some();
+        for note in notes.all() {
+            let member = &mut self.members[machine];
+            match note {
+                Note::Applied { term, .. } => member.applied_term = *term,
+                Note::Installing { .. } => member.is_installing = true,
+                Note::Installed { term, .. } => (member.is_installing, member.applied_term) = (false, *term),
+                Note::Configured { index, conf } => {
+                    member.confs.push(conf.clone());
+                    self.record_configuration(*index, conf);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn record_configuration(&mut self, index: LogIndex, conf: &ConfState) {
+        match self.configurations.learn(index, conf) {
+            Ok(false) => {}
+            Ok(true) => {
+                self.changed_at.push(index);
+                for member in self.members.iter_mut() {
+                    member.is_removed |= self.configurations.was_removed(member.id, index);
+                }
+            }
+            Err(conflict) => _ = self.conflict.get_or_insert(conflict),
+        }
+    }
+}
+
+impl Index<MachineId> for ClusterModel {
+    type Output = MemberModel;
+
+    fn index(&self, machine: MachineId) -> &MemberModel {
+        &self.members[machine]
+    }
+}
+
+impl MemberModel {
+    fn new(id: NodeId, conf: ConfState) -> MemberModel {
+        MemberModel {
+            id,
+            status: NodeStatus::of_phase(Phase::Halted),
+            status_before: NodeStatus::of_phase(Phase::Halted),
+            config: None,
+            has_recovered: false,
+            applied_term: Term(0),
+            is_installing: false,
+            has_rejected_peer: false,
+            has_started: false,
+            is_damaged: false,
+            is_removed: false,
+            confs: vec![conf],
+            is_first_conf_stale: true,
+        }
+    }
+
+    /// Returns the last configuration that it applied, in this incarnation or an earlier one.
+    pub fn conf(&self) -> &ConfState {
+        self.confs.last().expect("a member starts with a configuration")
+    }
+
+    /// Returns the configurations that this incarnation had during its last step, in order.
+    pub fn confs_of_step(&self) -> &[ConfState] {
+        &self.confs[usize::from(self.is_first_conf_stale)..]
+    }
+
+    /// Returns the configurations that its last step applied or recovered, in order.
+    pub fn applied_confs(&self) -> &[ConfState] {
+        &self.confs[1..]
+    }
+
+    /// Pairs the notes of its last step with the configuration that it had at each.
+    pub fn confs_at<'a>(&'a self, notes: &'a [Note]) -> impl Iterator<Item = (&'a Note, &'a ConfState)> {
+        let mut applied = 0;
+        notes.iter().map(move |note| {
+            applied += usize::from(matches!(note, Note::Configured { .. }));
+            (note, &self.confs[applied])
+        })
+    }
+
+    /// Returns whether it is a learner, or `None` during recovery and while a snapshot replaces its configuration.
+    pub fn is_learner(&self) -> Option<bool> {
+        self.confs_of_step().last().filter(|_| !self.is_installing).map(|conf| conf.learners.contains(&self.id))
+    }
+
+    fn keep_only_last_conf(&mut self) {
+        if self.confs.len() > 1 {
+            self.confs.drain(..self.confs.len() - 1);
+            self.is_first_conf_stale = false;
+        }
+    }
+
+    fn end_incarnation(&mut self) {
+        let MemberModel { id, has_started, is_damaged, is_removed, .. } = *self;
+        let (config, conf) = (self.config.take(), self.conf().clone());
+        *self = MemberModel { config, has_started, is_damaged, is_removed, ..MemberModel::new(id, conf) };
+    }
+}
+
+/// The model of a checker that is called through [`super::Checker::observe`], outside a [`super::Suite`].
+#[derive(Debug)]
+pub(super) struct OwnModel(Arc<ClusterModel>);
+
+impl OwnModel {
+    pub fn new(ids: &Members) -> OwnModel {
+        OwnModel(Arc::new(ClusterModel::new(ids)))
+    }
+
+    /// Updates the model, and returns it without borrowing the checker that owns it.
+    pub fn update(&mut self, seen: &Observed<'_>) -> Arc<ClusterModel> {
+        Arc::make_mut(&mut self.0).update(&seen.what);
+        Arc::clone(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::observations::configured;
+    use crate::machine::{M1, M2, M3};
+
+    fn step(model: &mut ClusterModel, machine: MachineId, notes: &[Note]) {
+        let (status, view) = (NodeStatus::of_phase(Phase::Serving), Default::default());
+        model.update(&Observation::Stepped { machine, notes: Notes::new(notes), status: &status, view: &view });
+    }
+
+    #[test]
+    fn only_the_first_member_to_apply_a_change_reports_it() {
+        let mut model = ClusterModel::new(&Members::simulated(3));
+        let notes = [configured(3, &[1, 2, 3], &[]), configured(9, &[1, 2], &[])];
+        step(&mut model, M1, &notes);
+        assert!(
+            model
+                .changes()
+                .map(|(index, before, after)| (index.0, before.voters.len(), after.voters.len()))
+                .eq([(9, 3, 2)])
+        );
+        assert!(model[M3].is_removed && !model[M2].is_removed);
+        step(&mut model, M2, &notes);
+        assert_eq!((model.changes().count(), &model.conflict), (0, &None));
+    }
+
+    #[test]
+    fn a_restarted_member_has_no_role_until_it_has_recovered_its_configuration() {
+        let mut model = ClusterModel::new(&Members::simulated(2));
+        step(&mut model, M2, &[configured(3, &[1], &[2])]);
+        assert_eq!(model[M2].is_learner(), Some(true));
+        model.update(&Observation::Crashed { machine: M2 });
+        assert_eq!((model[M2].is_learner(), model[M2].conf().learners.len()), (None, 1));
+        step(&mut model, M2, &[configured(3, &[1], &[2]), configured(4, &[1, 2], &[])]);
+        assert_eq!((model[M2].is_learner(), model[M2].confs_of_step().len()), (Some(false), 2));
+        step(&mut model, M2, &[]);
+        assert_eq!((model[M2].confs_of_step().len(), model[M2].applied_confs().len()), (1, 0));
+    }
+}

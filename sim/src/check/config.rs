@@ -1,0 +1,153 @@
+//! What the checkers know about a run before it starts.
+
+use detcd_core::config::AutoCompaction;
+use detcd_core::time::nanos;
+
+use crate::history::Nanos;
+use crate::machine::{MachineId, PerMachine};
+use crate::members::Members;
+use crate::plan::Plan;
+use crate::scenario::FaultKind;
+
+/// Once the cluster has converged, what must happen for a client must happen within this time.
+const SETTLE_WITHIN_NS: u64 = 2_500_000_000;
+
+/// The parameters of a run that the checkers need in advance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckConfig {
+    /// The members of the cluster. In a simulation these are all potential members, and the checkers learn the actual
+    /// configuration from the members' notes.
+    pub members: Members,
+    /// The maximum drift of a member's clock, fast or slow, in parts per million.
+    pub clock_skew_ppm_max: u64,
+    /// The maximum sum of all forward jumps of the members' clocks during the run.
+    pub clock_steps: Nanos,
+    /// Whether a member's storage quota can be reached, so that it may raise a NOSPACE alarm by itself.
+    pub has_quota: bool,
+    /// Whether a member's disk may be full.
+    pub has_full_disks: bool,
+    /// Whether a member may be low on memory, so that it raises and clears a NOMEMORY alarm by itself.
+    pub has_low_memory: bool,
+    /// Whether members may have encryption keys.
+    pub has_encryption: bool,
+    /// How long an unused simple token stays valid, or `None` if the run has no users.
+    pub token_ttl: Option<Nanos>,
+    /// The auto-compaction mode of each member, or `None` if it is unknown.
+    pub auto_compactions: Option<PerMachine<AutoCompaction>>,
+    /// The smallest `--max-txn-ops` of the members.
+    pub txn_ops_max: usize,
+    /// The deadline of the liveness checks: how long something that must happen may take, counted from the end of the
+    /// faults or from the last event that restarts the wait.
+    pub settle: Nanos,
+    /// The longest time that a peer message or its duplicate can be in flight.
+    pub message_life: Nanos,
+    /// The source of the `Revision` events in the history.
+    pub witness: RevisionSource,
+    /// The parameters of the checkers that only apply to a simulation.
+    #[doc(hidden)]
+    pub simulation: SimulationConfig,
+}
+
+/// The parameters of the checkers that only apply to a simulation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SimulationConfig {
+    /// How much the slowest clock lags, in parts per million, if that is known.
+    pub(super) clock_lag_ppm_max: Option<u64>,
+    /// An upper bound on the number of keys that exist at the same time.
+    pub(super) keys_max: u64,
+    /// The largest quota of any member, if the workload sets one.
+    pub(super) quota_bytes: Option<u64>,
+    /// The longest time that a write and its fsync take on a disk without faults.
+    pub(super) durable_within: Nanos,
+    /// The election timeout.
+    pub(super) election_timeout: Nanos,
+    /// How long a client waits for a response.
+    pub(super) client_timeout: Nanos,
+    /// The rate of client operations.
+    pub(super) ops_per_second: u64,
+    /// The weight of puts in the workload's mix.
+    pub(super) put_weight: u64,
+    /// Whether clients delete keys.
+    pub(super) has_deletions: bool,
+    /// When all faults have ended.
+    pub(super) heal_at: Nanos,
+    /// How long the cluster may take to converge after that.
+    pub(super) converge_within: Nanos,
+    /// Whether upgraded members hold the cluster version.
+    pub(super) holds_version: bool,
+}
+
+impl CheckConfig {
+    /// Returns the configuration for a simulated cluster of `machines` members, with etcd's limits, exact clocks and a
+    /// liveness deadline of 30 s.
+    pub fn new(machines: usize) -> CheckConfig {
+        CheckConfig {
+            members: Members::simulated(machines),
+            clock_skew_ppm_max: 0,
+            clock_steps: 0,
+            has_quota: false,
+            has_full_disks: false,
+            has_low_memory: false,
+            has_encryption: false,
+            token_ttl: None,
+            auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
+            txn_ops_max: 128,
+            settle: 30_000_000_000,
+            message_life: 0,
+            witness: RevisionSource::Live,
+            simulation: SimulationConfig::default(),
+        }
+    }
+}
+
+/// The kind of reference watcher: the trusted source that reports each revision in a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RevisionSource {
+    /// The first replica to apply a revision reports it immediately, so no client can see the revision earlier.
+    Live,
+    /// A watcher on a real cluster reports the revisions, possibly after a client has already seen them.
+    Recorded,
+}
+
+/// The former name of [`RevisionSource`]. History files still call it `witness`.
+pub type Witness = RevisionSource;
+
+/// Returns the configuration of the checkers for a simulation of `plan`.
+pub fn check_config(plan: &Plan) -> CheckConfig {
+    let drift = plan.clock_ppm.iter().map(|rate_ppm| rate_ppm.abs_diff(1_000_000)).max().unwrap_or(0);
+    let lag = plan.clock_ppm.iter().map(|rate_ppm| 1_000_000u64.saturating_sub(*rate_ppm)).max().unwrap_or(0);
+    let skews = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockSkew);
+    let skew = skews.map(|fault| fault.strength * 1_000).max().unwrap_or(0);
+    let delays = plan.faults.iter().filter(|fault| fault.kind == FaultKind::Delay);
+    let delay_ns = delays.map(|fault| fault.strength * 1_000_000).sum();
+    let steps = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockStep);
+    let is_full = plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace);
+    CheckConfig {
+        has_quota: plan.has_quota() || plan.has_low_memory(),
+        has_encryption: plan.has_encryption(),
+        has_low_memory: plan.has_low_memory(),
+        has_full_disks: is_full,
+        token_ttl: plan.users.as_ref().map(|users| nanos(users.token_ttl)),
+        auto_compactions: Some(plan.nodes.iter().map(|config| config.auto_compaction).collect()),
+        message_life: plan.topology.message_life_ns(delay_ns),
+        clock_skew_ppm_max: drift.max(skew),
+        clock_steps: steps.map(|fault| fault.strength * 1_000_000 * plan.targets_max(fault)).sum(),
+        txn_ops_max: plan.nodes.iter().map(|config| config.txn_ops_max).min().unwrap_or(0),
+        settle: SETTLE_WITHIN_NS,
+        simulation: SimulationConfig {
+            clock_lag_ppm_max: Some(lag.max(skew)),
+            keys_max: plan.keys_max(),
+            quota_bytes: plan.workload.quota_bytes,
+            durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
+            election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),
+            client_timeout: plan.workload.timeout_ns,
+            ops_per_second: plan.workload.ops_per_second,
+            put_weight: plan.workload.mix.put.into(),
+            has_deletions: plan.workload.mix.delete > 0,
+            heal_at: plan.heal_at,
+            converge_within: plan.converge_within_ns,
+            holds_version: plan.rollout.holds_version,
+        },
+        ..CheckConfig::new(plan.nodes.count())
+    }
+}

@@ -1,0 +1,314 @@
+//! The `convergence` checker: after all faults have ended, the connected majority must converge, and every client
+//! operation must complete.
+//!
+//! The cluster has converged when all of this holds for the connected members that do not refuse to start:
+//! * All serve, follow one leader, and have applied its log.
+//! * No fault has left a trace: a stale member list entry, a NOMEMORY alarm, files under an old key, a spare segment.
+//! * The cluster has the version that its members support and an incarnation ID, and each member a directory ID.
+//! * A probe has succeeded at each voter, and no client waits for anything.
+//!
+//! A run ends once that has held for a while. If it does not hold at the deadline, the run fails, unless corrupt disks
+//! have cost the quorum.
+
+use std::collections::VecDeque;
+
+use detcd_core::encryption::EncryptionState;
+use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::wal::WAL_DIR;
+use detcd_core::{NodeStatus, Phase, Role};
+
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::describe;
+use crate::history::Nanos;
+use crate::observe::{HostState, KernelEvent, Observation, Observed, Pending, Survey};
+
+const NAME: &str = "convergence";
+
+const MS: u64 = 1_000_000;
+/// The cluster must stay converged for this long, so that the messages in flight arrive.
+const SETTLED_NS: u64 = 3_000 * MS;
+/// An entry that a leader proposes by itself must be applied everywhere within this time.
+const ARRIVES_WITHIN_NS: u64 = 2_000 * MS;
+
+/// Why a run may end without a violation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The cluster has converged.
+    Converged,
+    /// So many members are [lost](HostState::is_lost) that no correct system could converge.
+    QuorumLost,
+}
+
+/// Checks the surveys of the cluster.
+#[derive(Debug)]
+pub(super) struct Convergence {
+    config: CheckConfig,
+    /// Since when the cluster has been converged.
+    settled_since: Option<Nanos>,
+    /// The times of the recent surveys, each with the term and the last index of the newest leader.
+    heads: VecDeque<(Nanos, Term, LogIndex)>,
+    ending: Option<Ending>,
+}
+
+impl Convergence {
+    pub fn new(config: &CheckConfig) -> Convergence {
+        Convergence { config: config.clone(), settled_since: None, heads: VecDeque::new(), ending: None }
+    }
+
+    fn surveyed(&mut self, now: Nanos, survey: &Survey<'_>) -> Result<(), String> {
+        self.record_head(now, survey);
+        let Err(why) = self.check_converged(now, survey) else {
+            if now >= *self.settled_since.get_or_insert(now) + SETTLED_NS {
+                self.ending = Some(Ending::Converged);
+            }
+            return Ok(());
+        };
+        self.settled_since = None;
+        let (heal_at, within) = (self.config.simulation.heal_at, self.config.simulation.converge_within);
+        if now < heal_at + within {
+            return Ok(());
+        }
+        if !survey.can_elect || self.has_lost_applied_quorums(survey) {
+            self.ending = Some(Ending::QuorumLost);
+            return Ok(());
+        }
+        Err(format!("{} ms after all faults: {why}", within / MS))
+    }
+
+    fn record_head(&mut self, now: Nanos, survey: &Survey<'_>) {
+        if let Some(HostState { status, .. }) = newest_leader(survey.hosts.iter()) {
+            self.heads.push_back((now, status.term, status.last));
+        }
+        while self.heads.pop_front_if(|(at, ..)| *at + 2 * ARRIVES_WITHIN_NS < now).is_some() {}
+    }
+
+    /// Returns the last index that this leader had [`ARRIVES_WITHIN_NS`] ago, or `None` if it did not lead then.
+    fn had(&self, head: &NodeStatus, now: Nanos) -> Option<LogIndex> {
+        let before = self.heads.iter().rfind(|(at, ..)| at + ARRIVES_WITHIN_NS <= now);
+        before.filter(|(_, term, _)| *term == head.term).map(|(.., last)| *last)
+    }
+
+    /// Fails with the first condition of convergence that does not hold.
+    fn check_converged(&self, now: Nanos, survey: &Survey<'_>) -> Result<(), String> {
+        let listed = survey.listed.iter().map(|machine| &survey.hosts[*machine]);
+        let mut hosts = listed.filter(|host| host.is_connected && !host.refuses());
+        if let Some(host) = hosts.clone().find(|host| host.status.phase != Phase::Serving) {
+            return Err(format!("{} is {}", host.machine, describe::phase(host.status.phase)));
+        }
+        let leader = newest_leader(hosts.clone()).ok_or("nobody leads")?;
+        let had = if checkpoints_leases(leader) { self.had(leader.status, now) } else { Some(leader.status.last) };
+        hosts.try_for_each(|host| {
+            let machine = host.machine;
+            if !follows(host.status, leader.status, had) {
+                let [its, theirs] = [host, leader].map(|host| describe::status(host.status, &self.config.members));
+                let leader = leader.machine;
+                return Err(format!(
+                    "{machine} differs from the leader {leader}: it is {its}, and {leader} is {theirs}"
+                ));
+            }
+            let flaw = lasting_damage(host).or_else(|| self.missing_identity(survey, host).map(String::from));
+            flaw.map_or(Ok(()), |flaw| Err(format!("{machine} {flaw}")))
+        })?;
+        survey.pending.map_or(Ok(()), |pending| Err(describe_pending(pending)))
+    }
+
+    /// Describes what is missing of the cluster version and the IDs on a member that has caught up, if anything.
+    fn missing_identity(&self, survey: &Survey<'_>, host: &HostState<'_>) -> Option<&'static str> {
+        let view = host.view.as_ref()?;
+        let listed = || survey.listed.iter().map(|machine| &survey.hosts[*machine]);
+        let is_present = |host: &HostState<'_>| host.is_connected && host.view.is_some();
+        let is_complete = listed().all(is_present);
+        // A new cluster does not wait for members that have never served.
+        let waits_for =
+            |member: &pb::Member| !member.client_ur_ls.is_empty() && !is_present(self.host_of(survey, member));
+        let expected = match listed().map(|member| member.config.version).min() {
+            _ if self.config.simulation.holds_version || view.members().any(waits_for) => 1,
+            Some(lowest) if is_complete => lowest,
+            _ => 2,
+        };
+        if view.version() < expected {
+            return Some("has a lower cluster version than the members support");
+        } else if view.version() == 1 {
+            return None;
+        } else if is_complete && view.founding() == 0 {
+            return Some("has no cluster incarnation ID");
+        }
+        // A member does without a directory ID if it has no space for the file.
+        if self.config.has_full_disks {
+            return None;
+        }
+        let file = format!("{WAL_DIR}/{:016x}.directory", view.directory_of(host.config.node_id));
+        let is_only_file = host.drive.disk.files().filter(|name| name.ends_with(".directory")).eq([file.as_str()]);
+        (!is_only_file).then_some("has not published the one ID of its data directory")
+    }
+
+    /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
+    /// to start or is in repair. That happens if only a lost disk knew that the last membership change was committed.
+    fn has_lost_applied_quorums(&self, survey: &Survey<'_>) -> bool {
+        let is_damaged = |host: &HostState<'_>| host.has_started && host.is_lost();
+        let mut views = survey.hosts.iter().filter(|host| !is_damaged(host)).flat_map(|host| &host.view).peekable();
+        views.peek().is_some()
+            && views.all(|view| {
+                let voters = || view.members().filter(|member| !member.is_learner);
+                let lost = voters().filter(|voter| is_damaged(self.host_of(survey, voter))).count();
+                lost > 0 && 2 * lost >= voters().count()
+            })
+    }
+
+    fn host_of<'a>(&self, survey: &'a Survey<'a>, member: &pb::Member) -> &'a HostState<'a> {
+        &survey.hosts[self.config.members.machine_of(NodeId(member.id)).expect("each member has a machine")]
+    }
+}
+
+fn newest_leader<'a>(hosts: impl Iterator<Item = &'a HostState<'a>>) -> Option<&'a HostState<'a>> {
+    hosts.filter(|host| host.status.role == Role::Leader).max_by_key(|host| host.status.term)
+}
+
+/// Returns whether a leader keeps writing without requests, because it checkpoints the remaining TTLs of leases
+/// (contract, section 1.3).
+fn checkpoints_leases(leader: &HostState<'_>) -> bool {
+    leader.config.lease_checkpoint_interval.as_nanos() <= u128::from(SETTLED_NS)
+        && leader.view.as_ref().is_some_and(|view| view.leases().next().is_some())
+}
+
+/// Returns whether a member follows the leader whose status is `head`, and has applied its log up to `had`. If that is
+/// the leader's last index, the logs must be equal.
+fn follows(status: &NodeStatus, head: &NodeStatus, had: Option<LogIndex>) -> bool {
+    let Some(had) = had else { return false };
+    let has_same_leader = (status.term, status.leader) == (head.term, head.leader);
+    let has_applied = status.applied >= had && status.applied <= head.last;
+    let is_equal = status.applied != head.applied || status.state == head.state;
+    let is_complete = had < head.last || (status.applied, status.commit, status.last) == (had, had, had);
+    has_same_leader && has_applied && is_equal && is_complete
+}
+
+/// Describes what a fault has left wrong with a member that has caught up, if anything.
+fn lasting_damage(host: &HostState<'_>) -> Option<String> {
+    let (view, config) = (host.view.as_ref()?, host.config);
+    let listed = view.members().find(|member| member.id == config.node_id.0)?;
+    let own = config.members.iter().find(|member| member.id == config.node_id)?;
+    if listed.name != own.name || listed.client_ur_ls != config.client_urls {
+        let [is, own] = [(&listed.name, &listed.client_ur_ls), (&own.name, &config.client_urls)]
+            .map(|(name, urls)| format!("\"{name}\" at \"{}\"", urls.join(",")));
+        return Some(format!("is in the member list as {is} instead of {own}"));
+    }
+    if view.alarms().iter().any(|alarm| alarm.alarm == i32::from(AlarmType::Nomemory)) {
+        return Some("has a NOMEMORY alarm, although no member is low on memory".into());
+    }
+    let encryption = host.status.encryption;
+    if encryption.state == EncryptionState::Rewriting
+        || host.keys.is_some_and(|keys| keys.active_id() != encryption.key)
+    {
+        return Some("has not rewritten its files for its encryption key".into());
+    }
+    let is_preallocated = |file: &&str| file.starts_with(WAL_DIR) && file.ends_with(".tmp");
+    let preallocated = host.drive.disk.files().filter(is_preallocated).count();
+    (preallocated > 1).then(|| "keeps a WAL segment that it will never use".into())
+}
+
+fn describe_pending(pending: Pending) -> String {
+    match pending {
+        Pending::WriteProbe(machine) => format!("nobody can write at {machine}"),
+        Pending::ReadProbe(machine) => format!("nobody can read at {machine}"),
+        Pending::ClusterProbe(machine) => format!("nobody can change the cluster at {machine}"),
+        Pending::Operation(client, op) => {
+            format!("client {client} still waits for operation {}", op.map_or(0, |op| op.0))
+        }
+        Pending::LockSession(worker) => format!("lock worker {worker} has not ended its session"),
+        Pending::LockCall(machine) => format!("{machine} has not ended all conversations about locks"),
+        Pending::Watch(op) => format!("nobody confirmed the watch of operation {op}"),
+    }
+}
+
+impl Checker for Convergence {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::KERNEL
+    }
+
+    fn ending(&self) -> Option<Ending> {
+        self.ending
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let Observation::Kernel(KernelEvent::Surveyed(survey)) = seen.what else { return Ok(()) };
+        self.surveyed(seen.at, survey).map_err(|detail| Violation::liveness(NAME, seen.at, detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::observations::Host;
+    use crate::machine::{M1, PerMachine};
+    use detcd_core::digest::Digest;
+
+    fn status(applied: u64, last: u64, state: u128) -> NodeStatus {
+        NodeStatus {
+            term: Term(3),
+            leader: NodeId(1),
+            commit: LogIndex(applied),
+            applied: LogIndex(applied),
+            last: LogIndex(last),
+            state: Digest(state),
+            ..NodeStatus::of_phase(Phase::Serving)
+        }
+    }
+
+    #[test]
+    fn a_run_ends_after_it_has_converged_and_fails_at_the_deadline_unless_the_quorum_is_lost() {
+        let result = |role, can_elect| {
+            let (mut config, mut host) = (CheckConfig::new(1), Host::new(M1));
+            config.simulation.converge_within = SETTLED_NS;
+            host.status = NodeStatus { role, ..status(5, 5, 7) };
+            let survey =
+                Survey { hosts: PerMachine::new(1, |_| host.state()), listed: vec![M1], can_elect, pending: None };
+            let mut checker = Convergence::new(&config);
+            assert_eq!((checker.surveyed(0, &survey), checker.ending), (Ok(()), None));
+            checker.surveyed(SETTLED_NS, &survey).map(|()| checker.ending)
+        };
+        assert_eq!(result(Role::Leader, true), Ok(Some(Ending::Converged)));
+        assert_eq!(result(Role::Follower, true), Err("3000 ms after all faults: nobody leads".into()));
+        assert_eq!(result(Role::Follower, false), Ok(Some(Ending::QuorumLost)));
+    }
+
+    #[test]
+    fn without_writes_a_member_must_have_the_leaders_whole_log() {
+        let head = status(10, 10, 7);
+        assert!(follows(&status(10, 10, 7), &head, Some(LogIndex(10))));
+        assert!(!follows(&status(9, 10, 7), &head, Some(LogIndex(10))), "it lags");
+        assert!(!follows(&status(10, 11, 7), &head, Some(LogIndex(10))), "it has something else");
+        assert!(!follows(&status(10, 10, 8), &head, Some(LogIndex(10))), "it differs");
+        assert!(!follows(&NodeStatus { term: Term(2), ..head }, &head, Some(LogIndex(10))), "of another term");
+        let lags = status(9, 10, 7);
+        assert!(!follows(&lags, &lags, Some(LogIndex(10))), "a leader has to have applied it, too");
+    }
+
+    /// A leader checkpoints the remaining TTLs for as long as leases exist.
+    #[test]
+    fn while_a_leader_keeps_writing_a_member_must_have_its_earlier_entries() {
+        let head = status(11, 12, 7);
+        for behind in [status(10, 10, 1), status(10, 12, 1), status(11, 12, 7), status(12, 12, 9)] {
+            assert!(follows(&behind, &head, Some(LogIndex(10))), "{behind:?}");
+        }
+        assert!(!follows(&status(9, 12, 1), &head, Some(LogIndex(10))), "it had that before");
+        assert!(!follows(&status(11, 12, 8), &head, Some(LogIndex(10))), "it differs");
+        assert!(!follows(&status(13, 13, 8), &head, Some(LogIndex(10))), "nobody wrote that");
+        assert!(!follows(&head, &head, None), "the leader is new");
+    }
+
+    #[test]
+    fn what_a_leader_had_is_known_only_if_it_led() {
+        let mut convergence = Convergence::new(&CheckConfig::new(1));
+        convergence.heads.extend([(0, Term(2), LogIndex(5)), (100 * MS, Term(3), LogIndex(6))]);
+        convergence.heads.push_back((3_000 * MS, Term(3), LogIndex(9)));
+        let head = status(9, 9, 1);
+        assert_eq!(convergence.had(&head, 1_000 * MS), None, "too early");
+        assert_eq!(convergence.had(&head, 2_050 * MS), None, "another led");
+        assert_eq!(convergence.had(&head, 3_000 * MS), Some(LogIndex(6)));
+    }
+}

@@ -1,0 +1,221 @@
+//! The `no-halt` checker: a member exits, or enters repair, if and only if it has a reason (contract, section 7).
+//!
+//! * It stops only when it is asked to. It halts only after an I/O error, on a corrupt or wiped disk, when it was
+//!   removed, or when its release or its held version cannot do what the cluster or its key file requires.
+//! * It halts at once after an I/O error that has dropped data. A retry that succeeds proves nothing.
+//! * It enters repair only if its disk was corrupted since it last served. No crash can look like corruption.
+//! * With a corrupt disk, it repairs itself if its peers can elect a leader without it, and otherwise refuses to start.
+//!   What counts is the last configuration that it applied. A repair without such peers discards the only copy of
+//!   data, so that violation has the name of [`super::durability`].
+
+use detcd_core::config::CLUSTER_VERSION;
+use detcd_core::types::LogIndex;
+use detcd_core::{HaltReason, Phase};
+
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation, durability};
+use crate::disk::MARKS_FILE;
+use crate::history::Nanos;
+use crate::machine::{MachineId, PerMachine};
+use crate::observe::{HostState, KernelEvent, Observation, Observed};
+
+const NAME: &str = "no-halt";
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Member {
+    /// When it last applied a configuration, or a fault on its machine ended.
+    quiet_since: Nanos,
+    /// Whether its disk was corrupted or wiped since it last served.
+    may_lack_data: bool,
+    /// Whether its peers can repair the latest corruption, if it had the time to record its configuration.
+    is_repairable: Option<bool>,
+}
+
+/// Checks the reasons for which members exit or enter repair.
+#[derive(Debug)]
+pub(super) struct NoHalt {
+    own_model: OwnModel,
+    members: PerMachine<Member>,
+    /// How long a member may take to record its configuration in the watermark.
+    records_within: Nanos,
+    excuses: Excuses,
+}
+
+impl NoHalt {
+    pub fn new(config: &CheckConfig) -> NoHalt {
+        NoHalt {
+            own_model: OwnModel::new(&config.members),
+            members: PerMachine::new(config.members.count(), |_| Member::default()),
+            // One watermark may be in flight, and the next takes a write and an fsync.
+            records_within: 4 * config.simulation.durable_within,
+            excuses: Excuses::default(),
+        }
+    }
+
+    fn stepped(&mut self, now: Nanos, machine: MachineId, model: &MemberModel) -> Result<(), Violation> {
+        let member = &mut self.members[machine];
+        if !model.applied_confs().is_empty() {
+            member.quiet_since = now;
+        }
+        member.may_lack_data &= model.status.phase != Phase::Serving;
+        if model.status.phase != Phase::Repairing {
+            return Ok(());
+        }
+        if !member.may_lack_data {
+            let detail = format!("{machine} is in repair, and nothing was wrong with its disk since it last served");
+            return Err(Violation::crash(NAME, now, detail));
+        }
+        if member.is_repairable.take() == Some(false) {
+            let detail = format!("{machine} discarded data for a repair, although no leader can be elected without it");
+            return Err(Violation::safety(durability::NAME, now, detail));
+        }
+        Ok(())
+    }
+
+    /// Decides how a member must react to the corruption that its disk is about to suffer.
+    fn expect_repair_or_refusal(&mut self, now: Nanos, host: &HostState<'_>, has_fault: bool) {
+        let member = &mut self.members[host.machine];
+        let is_settled = member.quiet_since + self.records_within < now && !member.may_lack_data && !has_fault;
+        let view = host.view.as_ref().filter(|view| is_settled && view.applied() > LogIndex(0));
+        member.is_repairable = view.map(|view| {
+            let voters: Vec<u64> = view.members().filter(|it| !it.is_learner).map(|it| it.id).collect();
+            voters.len() > 2 || !voters.contains(&host.config.node_id.0)
+        });
+    }
+
+    fn check_halt(&mut self, host: &HostState<'_>, reason: &HaltReason, is_removed: bool) -> Result<(), String> {
+        let damages = &host.drive.damages;
+        match reason {
+            HaltReason::Damaged { file, offset, .. } if damages.are_there() => {
+                return self.check_refusal(host, reason, (file, *offset));
+            }
+            HaltReason::Removed if is_removed => {}
+            HaltReason::EncryptionHeld { .. } if host.config.holds_version => {}
+            HaltReason::TooOld { .. } if host.config.version < CLUSTER_VERSION => {}
+            HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. } if damages.is_emptied => {
+                self.excuses.count(Excuse::HaltAfterWipe);
+            }
+            HaltReason::Disk { .. } if host.has_disk_failed => self.excuses.count(Excuse::HaltAfterIoError),
+            _ => return Err(format!("halted: {reason}")),
+        }
+        Ok(())
+    }
+
+    /// Checks a member that refuses to start on its corrupt disk, and blames this offset of this file.
+    fn check_refusal(
+        &mut self,
+        host: &HostState<'_>,
+        reason: &HaltReason,
+        (file, offset): (&str, u64),
+    ) -> Result<(), String> {
+        let is_corrupt = |file: &str| host.drive.damages.files.iter().any(|damaged| &**damaged == file);
+        // The checksums are one chain, so what is missing at the end of a segment shows at the start of the next.
+        let is_segment_start = offset == 0 && file.ends_with(".wal");
+        if !is_corrupt(file) && !is_corrupt(MARKS_FILE) && !is_segment_start {
+            return Err(format!("halted, and nothing is wrong with that file: {reason}"));
+        }
+        match self.members[host.machine].is_repairable.take().filter(|_| !is_corrupt(MARKS_FILE)) {
+            Some(true) => return Err(format!("halted, although its peers could repair it: {reason}")),
+            Some(false) => {}
+            None => self.excuses.count(Excuse::RefusalInsteadOfRepair),
+        }
+        Ok(())
+    }
+}
+
+impl Checker for NoHalt {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::CHANGES.and(Interest::KERNEL)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Stepped { machine, .. } => return self.stepped(seen.at, machine, &cluster[machine]),
+            Observation::Damaged { machine, .. } => self.members[machine].may_lack_data = true,
+            Observation::Kernel(KernelEvent::FaultEnded(machine)) => self.members[machine].quiet_since = seen.at,
+            Observation::Kernel(KernelEvent::BeforeDamage { host, has_fault }) => {
+                self.expect_repair_or_refusal(seen.at, host, has_fault);
+            }
+            Observation::Kernel(KernelEvent::Exits { host, reason }) => {
+                let checked = match reason {
+                    Some(reason) => self.check_halt(host, reason, cluster[host.machine].is_removed),
+                    None if host.is_stopping => Ok(()),
+                    None => Err("stopped without being asked".into()),
+                };
+                return checked.map_err(|what| Violation::crash(NAME, seen.at, format!("{} {what}", host.machine)));
+            }
+            Observation::Kernel(KernelEvent::DiskFailed { machine, op, is_running: true }) => {
+                return Err(Violation::safety(NAME, seen.at, format!("{machine} went on after disk {op} had failed")));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::types::DiskOp;
+
+    use super::*;
+    use crate::check::observations::{Host, Script, judge};
+    use crate::machine::M1;
+
+    fn violation(script: impl FnOnce(&mut Script)) -> Option<String> {
+        judge(NoHalt::new(&CheckConfig::new(3)), script).err().map(|violation| violation.detail)
+    }
+
+    #[test]
+    fn a_member_stops_only_when_it_is_asked_to() {
+        let stop = |is_stopping| {
+            let host = Host::new(M1);
+            let host = &HostState { is_stopping, ..host.state() };
+            violation(|run| _ = run.kernel(KernelEvent::Exits { host, reason: None }))
+        };
+        assert_eq!(stop(true), None);
+        assert_eq!(stop(false).as_deref(), Some("m1 stopped without being asked"));
+    }
+
+    #[test]
+    fn a_member_that_was_not_removed_may_not_halt_as_removed() {
+        let (host, reason) = (Host::new(M1), Some(&HaltReason::Removed));
+        let found = violation(|run| _ = run.kernel(KernelEvent::Exits { host: &host.state(), reason }));
+        assert!(found.expect("it is a member").starts_with("m1 halted: "));
+    }
+
+    #[test]
+    fn a_member_does_not_survive_an_io_error() {
+        let failed = |is_running| KernelEvent::DiskFailed { machine: M1, op: DiskOp(7), is_running };
+        assert_eq!(violation(|run| _ = run.kernel(failed(false))), None);
+        assert!(violation(|run| _ = run.kernel(failed(true))).expect("it must halt").contains("went on"));
+    }
+
+    #[test]
+    fn a_repair_needs_corruption_since_the_member_last_served() {
+        let repair = |has_served: bool| {
+            violation(|run| {
+                run.tell(Observation::Damaged { machine: M1, is_emptied: false, is_known: true });
+                if has_served {
+                    run.notes(M1, &[]);
+                }
+                run.status(M1).phase = Phase::Repairing;
+                run.notes(M1, &[]);
+            })
+        };
+        assert_eq!(repair(false), None);
+        assert!(repair(true).expect("it was intact").contains("nothing was wrong"));
+    }
+}

@@ -1,0 +1,31 @@
+//! The `no-panic` checker: no input makes a member panic.
+
+use super::{Checker, Interest, Violation};
+use crate::observe::{KernelEvent, Observation, Observed, Task};
+
+const NAME: &str = "no-panic";
+
+/// Reports every panic.
+#[derive(Debug)]
+pub(super) struct NoPanic;
+
+impl Checker for NoPanic {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::KERNEL
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let Observation::Kernel(KernelEvent::Panicked { machine, task, message }) = seen.what else { return Ok(()) };
+        let when = match task {
+            Task::Open => " when opened",
+            Task::Step => "",
+            Task::Read => " while it executed a read",
+            Task::Hash => " while it hashed",
+        };
+        Err(Violation::crash(NAME, seen.at, format!("{machine} panicked{when}: {message}")))
+    }
+}

@@ -1,0 +1,149 @@
+//! The `work` checker: the work of a step and the memory of the store are bounded.
+//!
+//! * A step deletes at most two slices of keys, and scans at most twice the limit. It stops once it has reached the
+//!   slice or the limit, and its last entry may do as much again.
+//! * Small requests do not take the store far beyond its quota. The limit on uncommitted data bounds the growth that
+//!   requests carry themselves. A put with `ignore_value` carries nothing, and stores a value again. Every other value
+//!   of the workload is unique, so such puts show in the history of revisions. Those in flight when the quota is
+//!   reached may add at most the quota (contract, section 1.5 NOSPACE).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use detcd_core::proto::mvccpb::Event;
+use detcd_core::types::LogIndex;
+use detcd_core::{NodeConfig, Note};
+
+use super::cluster_model::{ClusterModel, OwnModel};
+use super::{CheckConfig, Checker, Interest, Violation};
+use crate::history::HistoryEvent;
+use crate::observe::{Observation, Observed};
+
+const NAME: &str = "work";
+
+/// Checks the work of each step, and the growth of the store beyond its quota.
+#[derive(Debug)]
+pub(super) struct Work {
+    own_model: OwnModel,
+    /// An upper bound on the number of keys that exist at the same time.
+    keys_max: u64,
+    quota: Option<QuotaBound>,
+}
+
+impl Work {
+    pub fn new(config: &CheckConfig) -> Work {
+        let quota = config.simulation.quota_bytes.map(|quota_bytes| QuotaBound { quota_bytes, ..Default::default() });
+        Work { own_model: OwnModel::new(&config.members), keys_max: config.simulation.keys_max, quota }
+    }
+
+    fn check_step(&self, config: &NodeConfig, notes: &[Note]) -> Result<(), String> {
+        let (mut scanned_keys, mut deleted_keys) = (0, 0);
+        for note in notes {
+            match note {
+                Note::Scanned { keys } => scanned_keys += keys,
+                Note::Deleted { keys } => deleted_keys += keys,
+                _ => {}
+            }
+        }
+        let slice_keys = config.apply_slice_keys;
+        if deleted_keys > 0 && deleted_keys >= slice_keys.saturating_mul(2) {
+            return Err(format!("deleted {deleted_keys} keys in one step, with slices of {slice_keys}"));
+        }
+        let keys_max = config.scan_keys_max.max(self.keys_max).saturating_mul(2);
+        if scanned_keys > keys_max {
+            return Err(format!("scanned {scanned_keys} keys in one step, and the limit is {keys_max}"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks how much is stored again after the largest quota of any member has been reached.
+#[derive(Debug, Default)]
+struct QuotaBound {
+    quota_bytes: u64,
+    values: BTreeMap<Bytes, Bytes>,
+    applied: LogIndex,
+    /// The size of the values that were stored again since the store was last below the quota.
+    kept_bytes: u64,
+}
+
+impl QuotaBound {
+    /// Returns the size of the values that `events` store again.
+    fn count_kept(&mut self, events: &[Event]) -> u64 {
+        let written = events.iter().flat_map(|event| &event.kv);
+        let kept =
+            written.filter(|kv| self.values.insert(kv.key.clone(), kv.value.clone()).as_ref() == Some(&kv.value));
+        kept.map(|kv| kv.value.len() as u64).sum()
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Stepped { view, .. } if view.applied() > self.applied => {
+                self.applied = view.applied();
+                if view.logical_bytes().0.unsigned_abs() < self.quota_bytes {
+                    self.kept_bytes = 0;
+                }
+            }
+            Observation::History(HistoryEvent::Revision { revision, events }) => {
+                let (before, more) = (self.kept_bytes, self.count_kept(events));
+                self.kept_bytes += more;
+                if more > 0 && before > self.quota_bytes {
+                    let quota = self.quota_bytes;
+                    let detail = format!(
+                        "revision {revision} stores values again, after {before} such bytes beyond a quota of {quota}"
+                    );
+                    return Err(Violation::safety(NAME, seen.at, detail));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Work {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        let steps = Interest::RARE_STEPS.and(Interest::WALS);
+        if self.quota.is_some() { steps.and(Interest::CHANGES).and(Interest::HISTORY) } else { steps }
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        if let Observation::Stepped { machine, notes, .. } = seen.what
+            && let Some(config) = &cluster[machine].config
+        {
+            let checked = self.check_step(config, notes.with_rare());
+            checked.map_err(|what| Violation::liveness(NAME, seen.at, format!("{machine} {what}")))?;
+        }
+        self.quota.as_mut().map_or(Ok(()), |quota| quota.observe(seen))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::types::{ClusterId, NodeId};
+
+    use super::*;
+    use crate::check::observations::judge;
+    use crate::machine::M1;
+
+    #[test]
+    fn a_step_may_exceed_its_slice_or_its_limit_only_by_its_last_entry() {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let passes = |notes: &[Note]| {
+            judge(Work::new(&CheckConfig::new(1)), |run| _ = run.recover(M1, &[1]).notes(M1, notes)).is_ok()
+        };
+        let (deleted, scanned) = (|keys| Note::Deleted { keys }, |keys| Note::Scanned { keys });
+        let (slice, limit) = (config.apply_slice_keys, config.scan_keys_max);
+        assert!(passes(&[deleted(slice - 1), deleted(slice)]) && !passes(&[deleted(slice), deleted(slice)]));
+        assert!(passes(&[scanned(limit), scanned(limit)]) && !passes(&[scanned(limit), scanned(limit + 1)]));
+    }
+}
