@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 pub use crate::check::check_config;
-use crate::check::{CheckConfig, Checker};
+use crate::check::{CheckConfig, Checker, Excuses};
 use crate::machine::MachineId;
 pub use crate::options::{CrashPoint, Moment, RunOptions, Turn};
 use crate::report::{RunReport, TraceLine};
@@ -15,6 +15,11 @@ use crate::world::World;
 /// The run is deterministic: the same arguments give the same report, on every machine and in every build.
 pub fn run(scenario: &Scenario, seed: u64, options: &RunOptions) -> RunReport {
     World::new(scenario, seed, options, None).run()
+}
+
+/// Like [`run`], but also returns how often the checkers have used each excuse.
+pub fn run_counting_excuses(scenario: &Scenario, seed: u64, options: &RunOptions) -> (RunReport, Excuses) {
+    World::new(scenario, seed, options, None).run_counting_excuses()
 }
 
 /// Like [`run`], but also calls `sink` with a trace line for every event.

@@ -9,12 +9,12 @@
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
 
 use detcd_core::log::ConfState;
-use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::types::{LogIndex, Term};
 use detcd_core::{NodeStatus, Role};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::fsynced_terms::FsyncedTerms;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
 
@@ -26,28 +26,38 @@ pub const NAME: &str = "commit-rule";
 pub struct CommitRule {
     own_model: OwnModel,
     fsynced: PerMachine<FsyncedTerms>,
+    excuses: Excuses,
 }
 
 impl CommitRule {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> CommitRule {
         let fsynced = PerMachine::new(config.members.count(), |_| FsyncedTerms::default());
-        CommitRule { own_model: OwnModel::new(&config.members), fsynced }
+        CommitRule { own_model: OwnModel::new(&config.members), fsynced, excuses: Excuses::default() }
     }
 
-    fn stepped(&self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
+    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
         let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
-        let has_advanced = status.role == Role::Leader && before.phase.takes_part() && before.commit < status.commit;
-        if !has_advanced || !member.has_recovered {
+        if !member.has_recovered || !before.phase.takes_part() || status.commit <= before.commit {
+            return Ok(());
+        }
+        if status.role != Role::Leader {
+            self.excuses.count(Excuse::FollowersCommit);
             return Ok(());
         }
         self.check_term(machine, status.commit, status.term)?;
-        let count = |conf: &ConfState| (self.holders(cluster, &conf.voters, status), conf.voters.len());
-        let mut counts = member.confs_of_step().iter().map(count);
-        if counts.clone().any(|(holders, voters)| holders > voters / 2) {
+        let confs = member.confs_of_step();
+        let has_quorum = |counts_damaged| {
+            confs.iter().any(|conf| self.holders(cluster, conf, status, counts_damaged) > conf.voters.len() / 2)
+        };
+        if has_quorum(false) {
+            return Ok(());
+        } else if has_quorum(true) {
+            self.excuses.count(Excuse::LostCopyCommits);
             return Ok(());
         }
-        let (holders, voters) = counts.next().unwrap_or_default();
+        let count = |conf: &ConfState| (self.holders(cluster, conf, status, true), conf.voters.len());
+        let (holders, voters) = confs.first().map(count).unwrap_or_default();
         Err(format!(
             "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
             status.commit, status.term
@@ -62,9 +72,10 @@ impl CommitRule {
         Err(format!("{leader} commits index {index} in term {term}, but no disk has an entry of that term up to there"))
     }
 
-    /// Returns how many of `voters` have fsynced the entry at the commit index of the leader with this status.
-    fn holders(&self, cluster: &ClusterModel, voters: &[NodeId], leader: &NodeStatus) -> usize {
-        let machines = voters.iter().filter_map(|voter| cluster.ids.machine_of(*voter));
+    /// Returns how many voters of `conf` have fsynced the entry at the commit index of the leader with this status.
+    fn holders(&self, cluster: &ClusterModel, conf: &ConfState, leader: &NodeStatus, counts_damaged: bool) -> usize {
+        let machines = conf.voters.iter().filter_map(|voter| cluster.ids.machine_of(*voter));
+        let machines = machines.filter(|machine| counts_damaged || !cluster[*machine].is_damaged);
         machines.filter(|machine| self.fsynced[*machine].reaches(leader.commit, Some(leader.term))).count()
     }
 }
@@ -76,6 +87,10 @@ impl Checker for CommitRule {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -57,6 +57,10 @@ pub struct SimulationConfig {
     pub(super) keys_max: u64,
     /// The largest quota of any member, if the workload sets one.
     pub(super) quota_bytes: Option<u64>,
+    /// The smallest quota of any member, if one can be reached.
+    pub(super) quota_bytes_min: Option<i64>,
+    /// The smallest request size limit of any member, if that is known.
+    pub(super) request_bytes_max: Option<usize>,
     /// The longest time that a write and its fsync take on a disk without faults.
     pub(super) durable_within: Nanos,
     /// The election timeout.
@@ -73,6 +77,8 @@ pub struct SimulationConfig {
     pub(super) heal_at: Nanos,
     /// How long the cluster may take to converge after that.
     pub(super) converge_within: Nanos,
+    /// The initial member that starts late, if there is one.
+    pub(super) late_starter: Option<MachineId>,
     /// Whether upgraded members hold the cluster version.
     pub(super) holds_version: bool,
 }
@@ -121,6 +127,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
     let delays = plan.faults.iter().filter(|fault| fault.kind == FaultKind::Delay);
     let delay_ns = delays.map(|fault| fault.strength * 1_000_000).sum();
     let steps = plan.faults.iter().filter(|fault| fault.kind == FaultKind::ClockStep);
+    let quotas = plan.nodes.iter().map(|config| config.quota_bytes).filter(|bytes| *bytes >= 0);
     let is_full = plan.faults.iter().any(|fault| fault.kind == FaultKind::NoSpace);
     CheckConfig {
         has_quota: plan.has_quota() || plan.has_low_memory(),
@@ -138,6 +145,8 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             clock_lag_ppm_max: Some(lag.max(skew)),
             keys_max: plan.keys_max(),
             quota_bytes: plan.workload.quota_bytes,
+            quota_bytes_min: quotas.min().filter(|_| plan.has_quota()),
+            request_bytes_max: plan.nodes.iter().map(|config| config.request_bytes_max).min(),
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
             election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),
             client_timeout: plan.workload.timeout_ns,
@@ -146,6 +155,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             has_deletions: plan.workload.mix.delete > 0,
             heal_at: plan.heal_at,
             converge_within: plan.converge_within_ns,
+            late_starter: plan.rollout.late_start.map(|(machine, _)| machine),
             holds_version: plan.rollout.holds_version,
         },
         ..CheckConfig::new(plan.nodes.count())

@@ -22,7 +22,7 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 use prost::Message as _;
 
-use super::{Checker, Interest, Violation};
+use super::{Checker, Excuse, Excuses, Interest, Violation};
 use crate::describe;
 use crate::history::{HistoryEvent, Outcome};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -53,6 +53,7 @@ pub struct Contents {
     store_reads: u64,
     /// The alarms that each digest of alarms has stood for.
     alarms: BTreeMap<Digest, Vec<AlarmMember>>,
+    excuses: Excuses,
 }
 
 /// A write in the history.
@@ -135,6 +136,7 @@ impl Contents {
     fn check_hash(&mut self, response: &HashKvResponse) -> Result<(), String> {
         let HashKvResponse { hash, hash_revision: revision, compact_revision: compacted, .. } = *response;
         if !self.knows(revision) || !spend(&mut self.hash_reads, self.records, HASH_READS) {
+            self.excuses.count(Excuse::ContentsSampled);
             return Ok(());
         }
         let expected = self.hash(revision, compacted);
@@ -170,10 +172,12 @@ impl Contents {
     fn check_store(&mut self, view: &StoreView) -> Result<(), String> {
         let (revision, compacted) = (view.revision(), view.compacted());
         let (_, digest) = view.digests().into_iter().find(|(part, _)| *part == "alarms").expect("alarms have a digest");
-        if *self.alarms.entry(digest).or_insert_with(|| view.alarms()) != view.alarms() {
+        let alarms = view.alarms();
+        if *self.alarms.entry(digest).or_insert_with(|| alarms.clone()) != alarms {
             return Err(format!("has the digest of other alarms at index {}", view.applied()));
         }
         if !self.knows(revision) || !spend(&mut self.store_reads, self.records, STORE_READS) {
+            self.excuses.count(Excuse::ContentsSampled);
             return Ok(());
         }
         let recent = self.records_until(revision).map(|record| record.kv).take_while(|kv| kv.mod_revision >= compacted);
@@ -203,6 +207,10 @@ impl Checker for Contents {
 
     fn interest(&self) -> Interest {
         Interest::RARE_STEPS.and(Interest::CLIENTS_BUT_KV).and(Interest::WALS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

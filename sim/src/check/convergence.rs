@@ -18,9 +18,10 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{NodeStatus, Phase, Role};
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::describe;
 use crate::history::Nanos;
+use crate::machine::MachineId;
 use crate::observe::{HostState, KernelEvent, Observation, Observed, Pending, Survey};
 
 const NAME: &str = "convergence";
@@ -49,17 +50,25 @@ pub(super) struct Convergence {
     /// The times of the recent surveys, each with the term and the last index of the newest leader.
     heads: VecDeque<(Nanos, Term, LogIndex)>,
     ending: Option<Ending>,
+    excuses: Excuses,
 }
 
 impl Convergence {
     pub fn new(config: &CheckConfig) -> Convergence {
-        Convergence { config: config.clone(), settled_since: None, heads: VecDeque::new(), ending: None }
+        Convergence {
+            config: config.clone(),
+            settled_since: None,
+            heads: VecDeque::new(),
+            ending: None,
+            excuses: Excuses::default(),
+        }
     }
 
     fn surveyed(&mut self, now: Nanos, survey: &Survey<'_>) -> Result<(), String> {
         self.record_head(now, survey);
         let Err(why) = self.check_converged(now, survey) else {
             if now >= *self.settled_since.get_or_insert(now) + SETTLED_NS {
+                self.excuses.count_if(self.config.has_full_disks, Excuse::DirectoryIdOnFullDisk);
                 self.ending = Some(Ending::Converged);
             }
             return Ok(());
@@ -70,6 +79,8 @@ impl Convergence {
             return Ok(());
         }
         if !survey.can_elect || self.has_lost_applied_quorums(survey) {
+            let abstains = |late: MachineId| survey.hosts[late].status.version == 0;
+            self.excuses.count_if(self.config.simulation.late_starter.is_some_and(abstains), Excuse::LateStarter);
             self.ending = Some(Ending::QuorumLost);
             return Ok(());
         }
@@ -232,6 +243,10 @@ impl Checker for Convergence {
 
     fn ending(&self) -> Option<Ending> {
         self.ending
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -16,6 +16,7 @@
 //! simulated disk when it is made, and [`super::log_matching`] with the log after a crash. [`super::revisions`] and
 //! [`super::replicas_agree`] check that a revision keeps its contents.
 
+use detcd_core::api::Response;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Revision, Term};
 use detcd_core::{Note, Role};
@@ -243,6 +244,12 @@ impl Checker for Durability {
                 if has_effect(response) =>
             {
                 self.record_ack(cluster, *op, header_revision(response).unwrap_or(0))
+            }
+            Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(response), .. }) => {
+                use Response::{Compact, DeleteRange, LeaseGrant, LeaseRevoke};
+                let is_write = matches!(response, Compact(_) | DeleteRange(_) | LeaseGrant(_) | LeaseRevoke(_));
+                self.excuses.count_if(is_write, Excuse::WriteWithoutRevision);
+                Ok(())
             }
             _ => Ok(()),
         };

@@ -257,6 +257,7 @@ impl Checker for Elections {
                 Ok(())
             }
             Observation::Damaged { machine, is_emptied: true, is_known: false } => {
+                self.excuses.count(Excuse::UndetectedWipe);
                 // Nobody can tell it from a member that joins for the first time, so it has the same rights.
                 self.members[machine] = Member { is_emptied: self.members[machine].is_emptied, ..Member::default() };
                 Ok(())

@@ -127,7 +127,10 @@ impl Errors {
             | Status::MemberBadUrls
             | Status::NotEnoughStarted
             | Status::Unhealthy => call.kind == CallKind::MembershipChange,
-            Status::NotLeader | Status::BadLeaderTransferee => call.kind == CallKind::MoveLeader,
+            Status::NotLeader | Status::BadLeaderTransferee => {
+                self.excuses.count(Excuse::MoveLeaderError);
+                call.kind == CallKind::MoveLeader
+            }
             Status::Stopped => !matches!(member.status.phase, Phase::Serving | Phase::Repairing) || member.is_removed,
             Status::TooManyRequests if call.is_write && !call.is_over_limit => {
                 self.excuses.count(Excuse::LeaderBusy);

@@ -41,7 +41,7 @@ use detcd_core::{Note, Role, StoreView};
 
 use self::deadlines::Deadlines;
 use self::reuse::Reuse;
-use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
@@ -137,6 +137,7 @@ pub struct Leases {
     checkpoint_index: LogIndex,
     witness: RevisionSource,
     deadlines: Deadlines,
+    excuses: Excuses,
 }
 
 impl Leases {
@@ -162,6 +163,7 @@ impl Leases {
             checkpoint_index: LogIndex(0),
             witness: config.witness,
             deadlines: Deadlines::new(config.members.count()),
+            excuses: Excuses::default(),
         }
     }
 
@@ -256,6 +258,7 @@ impl Leases {
         match (before.renewed, before.gone) {
             (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.reuse.is_reused(lease)) => {
                 // The responses do not show which of two leases ended while the grant was pending. `Reuse` checks them.
+                self.excuses.count(Excuse::LeaseIdReused);
                 self.lives.remove(&lease);
                 return Ok(());
             }
@@ -420,6 +423,10 @@ impl Leases {
         let gone = Gone { at, index };
         let life = self.lives.entry(lease.0).or_default();
         life.gone = Some(gone);
+        let (is_revoked, may_be_revoked, earliest, ttl_s) = (life.revoked, life.excused(), life.earliest, life.ttl_s);
+        let nominal_end = earliest.saturating_add(scale(ttl_s, 1, 1) - self.shortest(ttl_s));
+        self.excuses.count_if(!is_revoked && may_be_revoked && at < earliest, Excuse::RevocationUnknown);
+        self.excuses.count_if(!may_be_revoked && at < nominal_end, Excuse::LeaseClockError);
         self.check_gone(lease.0, gone)
     }
 
@@ -488,7 +495,7 @@ impl Leases {
                 self.revision(seen.at, events);
                 Ok(())
             }
-            Observation::Io { machine, event } => self.deadlines.observe(machine, event),
+            Observation::Io { machine, event } => self.deadlines.observe(machine, event, &mut self.excuses),
             Observation::Healed => {
                 self.healed = Some(seen.at);
                 Ok(())
@@ -539,6 +546,10 @@ impl Checker for Leases {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::CLIENTS).and(Interest::WALS).and(Interest::STEP_ENDS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

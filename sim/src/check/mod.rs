@@ -67,7 +67,7 @@ pub use config::{CheckConfig, RevisionSource, Witness};
 pub use config::{SimulationConfig, check_config};
 #[doc(hidden)]
 pub use convergence::Ending;
-pub use excuses::{Excuse, Excuses};
+pub use excuses::{Excuse, ExcuseKind, Excuses};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
@@ -113,7 +113,7 @@ pub trait Checker {
         None
     }
 
-    /// Returns how often the checker has used each of its excuses so far, if it counts them.
+    /// Returns how often the checker has used each of its excuses so far, if it has any.
     fn excuses(&self) -> Option<&Excuses> {
         None
     }

@@ -25,7 +25,7 @@ use detcd_core::effect::FileName;
 use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
 
-use super::{CheckConfig, Checker, Interest, SimulationConfig, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Violation};
 use crate::history::Nanos;
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
@@ -73,6 +73,7 @@ pub(super) struct Progress {
     full_disks: Vec<MachineId>,
     /// The segment and the offset at which each member's last WAL write to a full disk ended.
     wal_ends: BTreeMap<MachineId, (FileName, u64)>,
+    excuses: Excuses,
 }
 
 impl Progress {
@@ -110,6 +111,7 @@ impl Progress {
             return Ok(());
         }
         if self.conditions.has_full_disks && !self.has_space_for_deletions(voters) {
+            self.excuses.count(Excuse::NoWalSpace);
             return Ok(());
         }
         let quorum: Vec<String> = self.conditions.reaching_quorum.iter().map(ToString::to_string).collect();
@@ -128,6 +130,10 @@ impl Checker for Progress {
         Interest::KERNEL.and(Interest::COMMITS).and(Interest::DISKS)
     }
 
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::Kernel(KernelEvent::Committed { index, voters }) => {
@@ -137,10 +143,13 @@ impl Checker for Progress {
             Observation::Kernel(KernelEvent::ConditionsChanged { conditions, voters }) => {
                 self.check_stall(seen.at, voters)?;
                 self.stalls_since = is_required(&self.config, conditions).then_some(seen.at);
+                self.excuses
+                    .count_if(self.stalls_since.is_none() && !conditions.is_healed, Excuse::ProgressNotRequired);
                 self.conditions.clone_from(conditions);
                 self.full_disks = voters.iter().filter(|it| it.drive.no_space > 0).map(|it| it.machine).collect();
             }
             Observation::Kernel(KernelEvent::SnapshotQueued(until)) => {
+                self.excuses.count(Excuse::SnapshotWaitsForBandwidth);
                 self.snapshot_sent_at = self.snapshot_sent_at.max(until);
             }
             Observation::Io {

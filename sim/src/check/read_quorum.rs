@@ -23,7 +23,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::serializability::{is_linearizable, may_write};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
 
@@ -191,6 +191,7 @@ impl Member {
 pub struct ReadQuorum {
     own_model: OwnModel,
     members: PerMachine<Member>,
+    excuses: Excuses,
 }
 
 impl ReadQuorum {
@@ -200,6 +201,7 @@ impl ReadQuorum {
         ReadQuorum {
             own_model: OwnModel::new(&config.members),
             members: PerMachine::new(config.members.count(), member),
+            excuses: Excuses::default(),
         }
     }
 }
@@ -213,6 +215,10 @@ impl Checker for ReadQuorum {
         Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS)
     }
 
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let cluster = self.own_model.update(seen);
         self.check(seen, &cluster)
@@ -221,6 +227,9 @@ impl Checker for ReadQuorum {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Io { machine, event } => {
+                if let IoEvent::Answered { call, error: Some(_) } = event {
+                    self.excuses.count_if(self.members[machine].reads.contains_key(&call), Excuse::FailedRead);
+                }
                 return self.members[machine].io(event, &cluster[machine].conf().voters).map_err(|request| {
                     let request = request.replace('_', " ");
                     let why = "but no quorum has confirmed a leader since it arrived";

@@ -24,7 +24,7 @@ use detcd_core::{NodeStatus, StoreView};
 
 use super::serializability::header;
 use super::window::Window;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -108,6 +108,7 @@ pub struct Revisions {
     open: InOrder<(ClientId, u64), OpId>,
     /// What each client was told last, by each member that it spoke to.
     sessions: BTreeMap<ClientId, Vec<Session>>,
+    excuses: Excuses,
 }
 
 impl Revisions {
@@ -122,6 +123,7 @@ impl Revisions {
             contents: Window::new(WINDOW_REVISIONS),
             open: InOrder::default(),
             sessions: BTreeMap::new(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -147,7 +149,9 @@ impl Revisions {
             }
         }
         let known = before.map_or(1, |before| before.revision);
-        let first = (known + 1).max(now.compacted).max(now.revision - LEAP_REVISIONS);
+        let oldest = (known + 1).max(now.compacted);
+        let first = oldest.max(now.revision - LEAP_REVISIONS);
+        self.excuses.count_if(first > oldest, Excuse::RevisionsAfterLeap);
         self.compare(machine, first, now.revision, view)
     }
 
@@ -217,6 +221,7 @@ impl Revisions {
             let (before, member) = (before.revision, self.members.name(member));
             return Err(format!("client {} was told revision {revision} by {member} after {before}", client.0));
         }
+        self.excuses.count_if(revision < before.revision, Excuse::RevisionAcrossRestart);
         Ok(())
     }
 }
@@ -269,6 +274,10 @@ impl Checker for Revisions {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::CLIENTS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

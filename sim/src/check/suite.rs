@@ -1,7 +1,7 @@
 //! Passes the observations of a run to its checkers, and keeps the first violation.
 
 use super::cluster_model::ClusterModel;
-use super::{CheckConfig, Checker, Ending, Kind, Violation, ViolationKind};
+use super::{CheckConfig, Checker, Ending, Excuse, Excuses, Kind, Violation, ViolationKind};
 use crate::history::Nanos;
 use crate::observe::{KernelEvent, Observation, Observed};
 use crate::record::Record;
@@ -12,6 +12,8 @@ pub(crate) struct Suite<'a> {
     all: Vec<Box<dyn Checker + 'a>>,
     /// For each kind of observation, the positions in `all` of the checkers that need it.
     interested: [Vec<usize>; Kind::COUNT],
+    /// The uses of the excuses that apply to all checkers.
+    excuses: Excuses,
     /// The first violation that was found.
     pub violation: Option<Violation>,
 }
@@ -19,7 +21,13 @@ pub(crate) struct Suite<'a> {
 impl<'a> Suite<'a> {
     pub fn new(config: &CheckConfig, checkers: Vec<Box<dyn Checker>>) -> Suite<'a> {
         let cluster = ClusterModel::new(&config.members);
-        let mut suite = Suite { cluster, all: Vec::new(), interested: Default::default(), violation: None };
+        let mut suite = Suite {
+            cluster,
+            all: Vec::new(),
+            interested: Default::default(),
+            excuses: Excuses::default(),
+            violation: None,
+        };
         checkers.into_iter().for_each(|checker| suite.add(checker));
         suite
     }
@@ -56,8 +64,16 @@ impl<'a> Suite<'a> {
         self.all.iter().find_map(|checker| checker.ending())
     }
 
+    /// Returns how often the checkers have used each excuse.
+    pub fn excuses(&self) -> Excuses {
+        let mut all = self.excuses.clone();
+        self.all.iter().filter_map(|checker| checker.excuses()).for_each(|excuses| all.merge(excuses));
+        all
+    }
+
     /// Runs the end-of-run check of every checker. A cluster that has lost its quorum owes no liveness.
     pub fn finish(&mut self, at: Nanos, is_quorum_lost: bool) {
+        self.excuses.count_if(is_quorum_lost, Excuse::QuorumLost);
         let counts = |violation: &Violation| !is_quorum_lost || violation.kind != ViolationKind::Liveness;
         for found in self.all.iter_mut().filter_map(|checker| checker.finish(at).err()).filter(counts) {
             self.violation.get_or_insert(found);

@@ -22,7 +22,7 @@ use detcd_core::{Readiness, StoreView};
 
 use super::elapsed::Clocks;
 use super::reconfiguration::CHANGES_SINCE;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -61,6 +61,7 @@ pub struct Versions {
     /// The number of members at that index.
     member_count: Option<usize>,
     is_finalizing: bool,
+    excuses: Excuses,
 }
 
 impl Versions {
@@ -73,6 +74,7 @@ impl Versions {
             newest: (LogIndex(0), 1, 0),
             member_count: None,
             is_finalizing: false,
+            excuses: Excuses::default(),
         }
     }
 
@@ -88,6 +90,7 @@ impl Versions {
             return Err(format!("index {index} adds a member at cluster version {version}"));
         }
         if version == before || before == 1 {
+            self.excuses.count_if(version != before, Excuse::FirstVersionRise);
             return Ok(());
         }
         let served = view.members().filter(|member| !member.client_ur_ls.is_empty());
@@ -145,6 +148,10 @@ impl Checker for Versions {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -28,7 +28,7 @@ mod timeline;
 
 use detcd_core::Outputs;
 
-use crate::check::{self, CheckConfig, Checker, Suite, Violation};
+use crate::check::{self, CheckConfig, Checker, Excuses, Suite, Violation};
 use crate::machine::MachineId;
 use crate::options::{RunOptions, Turn};
 use crate::plan::Plan;
@@ -145,13 +145,26 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Runs the event loop until the cluster has converged or a violation is found.
+    /// Runs the simulation to its end.
     pub(crate) fn run(mut self) -> RunReport {
+        self.run_event_loop();
+        self.report()
+    }
+
+    /// Like [`World::run`], but also returns how often the checkers have used each excuse.
+    pub(crate) fn run_counting_excuses(mut self) -> (RunReport, Excuses) {
+        self.run_event_loop();
+        let excuses = self.run.checkers.excuses();
+        (self.report(), excuses)
+    }
+
+    /// Executes events until the cluster has converged or a violation is found.
+    fn run_event_loop(&mut self) {
         self.run.at(self.run.plan.heal_at, Event::Heal);
         while !self.run.has_failed() && !self.healing.is_over {
             let Some(event) = self.run.time.pass() else { break };
             if self.until.is_some_and(|until| until <= self.run.now()) {
-                return self.report();
+                return;
             }
             self.run.record.comes(self.run.time.counts(), matches!(event, Event::OpDue { .. }));
             if let Some(turn) = self.turn.take_if(|turn| turn.at <= self.run.time.now()) {
@@ -168,7 +181,6 @@ impl<'a> World<'a> {
         if !self.run.has_failed() {
             self.finish();
         }
-        self.report()
     }
 
     /// Returns the clients' side of the world, which can read the machines but not change them.

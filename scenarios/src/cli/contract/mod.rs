@@ -2,14 +2,15 @@
 //! excuse.
 
 mod table;
-mod tally;
 #[cfg(test)]
 mod tests;
 
 use std::io::{self, Write};
 
-use self::table::{Extent, Kind, Table};
-use self::tally::Counts;
+use detcd_sim::check::{Excuse, ExcuseKind, Excuses};
+use detcd_sim::run::{RunOptions, run_counting_excuses};
+
+use self::table::{Extent, Table};
 use crate::catalogue;
 use crate::cli::args::ContractArgs;
 use crate::usage::UsageError;
@@ -22,16 +23,17 @@ use crate::usage::UsageError;
 pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageError> {
     let (table, scenario) =
         (Table::built_in(), catalogue::one_of_core_level(&args.scenario).inspect(catalogue::warn_about)?.scenario);
-    let (mut counts, mut operations, mut failures) = (Counts::default(), 0, Vec::new());
+    let (mut counts, mut operations, mut failures) = (Excuses::default(), 0, Vec::new());
     for seed in 0..args.runs {
-        let report = counts.add_run(&scenario, seed);
+        let (report, excuses) = run_counting_excuses(&scenario, seed, &RunOptions::default());
+        counts.merge(&excuses);
         operations += report.ops;
         failures.extend(report.verdict.violation().map(|violation| format!("seed {seed} failed: {violation}")));
     }
     let status = u8::from(!failures.is_empty());
     let mut lines = rule_lines(&table);
     lines.push(String::new());
-    lines.extend(excuse_lines(&table, (args.runs > 0).then_some(&counts)));
+    lines.extend(excuse_lines((args.runs > 0).then_some(&counts)));
     lines.push(String::new());
     lines.extend(summary_lines(&table));
     if args.runs > 0 {
@@ -53,15 +55,15 @@ fn rule_lines(table: &Table) -> Vec<String> {
     align(&rows)
 }
 
-fn excuse_lines(table: &Table, counts: Option<&Counts>) -> Vec<String> {
-    let uses = table.excuses.iter().map(|excuse| match counts.filter(|_| !excuse.counters.is_empty()) {
-        Some(counts) => excuse.counters.iter().map(|counter| counts.get(counter)).sum::<u64>().to_string(),
+fn excuse_lines(counts: Option<&Excuses>) -> Vec<String> {
+    let uses = Excuse::ALL.iter().map(|excuse| match counts.filter(|_| excuse.kind() != ExcuseKind::Trusts) {
+        Some(counts) => counts.get(*excuse).to_string(),
         None => "-".to_string(),
     });
     let uses: Vec<String> = uses.collect();
     let mut rows = vec![["checker", "kind", "uses", "what"]];
-    let excuses = table.excuses.iter().zip(&uses);
-    rows.extend(excuses.map(|(excuse, uses)| [&excuse.checker, excuse.kind.name(), uses, &excuse.what]));
+    let excuses = Excuse::ALL.iter().zip(&uses);
+    rows.extend(excuses.map(|(excuse, uses)| [excuse.checker(), excuse.kind().name(), uses, excuse.shows()]));
     align(&rows)
 }
 
@@ -72,9 +74,9 @@ fn summary_lines(table: &Table) -> Vec<String> {
     let [fully, partly, not] = [Extent::Fully, Extent::Partly, Extent::NotAtAll]
         .map(|extent| rules(true).filter(|rule| rule.extent() == extent).count());
     let (all, outside) = (rules(true).count() + rules(false).count(), rules(false).count());
-    let [excuses, skips, trusts] = [Kind::Excuses, Kind::Skips, Kind::Trusts]
-        .map(|kind| table.excuses.iter().filter(|excuse| excuse.kind == kind).count());
-    let (places, counted) = (table.excuses.len(), table.excuses.iter().filter(|it| !it.counters.is_empty()).count());
+    let [excuses, skips, trusts] = [ExcuseKind::Excuses, ExcuseKind::Skips, ExcuseKind::Trusts]
+        .map(|kind| Excuse::ALL.iter().filter(|excuse| excuse.kind() == kind).count());
+    let (places, counted) = (Excuse::ALL.len(), excuses + skips);
     vec![
         format!("{all} rules: {fully} judged, {partly} partly judged, {not} not judged, {outside} not simulated"),
         format!("{places} places: {excuses} excuse, {skips} skip, {trusts} trust a member; {counted} are counted"),

@@ -1,4 +1,4 @@
-//! The contents of `scenarios/contract.toml`: the rules of the contract with their checkers, and the checkers' excuses.
+//! The contents of `scenarios/contract.toml`: the rules of the contract with their checkers.
 
 use serde::Deserialize;
 
@@ -14,8 +14,6 @@ pub(super) const NOT_APPLICABLE: &str = "-";
 pub(super) struct Table {
     #[serde(rename = "section")]
     pub sections: Vec<Section>,
-    #[serde(rename = "excuse")]
-    pub excuses: Vec<Excuse>,
 }
 
 /// A section of the contract.
@@ -50,30 +48,6 @@ pub(super) enum Extent {
     NotAtAll,
 }
 
-/// A place where a checker accepts less than the contract promises.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Excuse {
-    pub checker: String,
-    pub kind: Kind,
-    pub what: String,
-    /// The counters whose sum says how often it was used. Empty if it is not counted.
-    #[serde(default)]
-    pub counters: Vec<String>,
-}
-
-/// The way in which a checker accepts less.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Kind {
-    /// It accepts an error or a loss because something may explain it.
-    Excuses,
-    /// It does not judge a case.
-    Skips,
-    /// It relies on what a member says about itself.
-    Trusts,
-}
-
 impl Table {
     /// Returns the table that is built into the program.
     pub fn built_in() -> Table {
@@ -95,16 +69,6 @@ impl Rule {
             Extent::Partly
         } else {
             Extent::Fully
-        }
-    }
-}
-
-impl Kind {
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::Excuses => "excuses",
-            Kind::Skips => "skips",
-            Kind::Trusts => "trusts",
         }
     }
 }

@@ -1,17 +1,10 @@
-//! Compares the table with the contract, and with the checkers and counters that exist.
+//! Compares the table with the contract, and with the checkers that exist.
 
-use detcd_core::api::Status;
-use detcd_sim::check::{self, CheckConfig, Excuse};
+use detcd_sim::check;
 
-use super::tally::UNKNOWN_OUTCOMES;
 use super::*;
-use crate::coverage_marks;
 
 const CONTRACT: &str = include_str!("../../../../docs/reference/contract.md");
-
-fn checkers() -> Vec<Box<dyn check::Checker>> {
-    check::all(&CheckConfig { token_ttl: Some(1), ..CheckConfig::new(3) })
-}
 
 /// Returns the heading of each section of the contract, with the names of its rules: the first cells of its tables,
 /// and the emphasized words that start a paragraph or an item.
@@ -53,7 +46,7 @@ fn every_named_checker_exists_and_every_checker_is_named() {
     let table = Table::built_in();
     let known = check::names();
     let rules = table.sections.iter().flat_map(|section| &section.rules);
-    let excused = table.excuses.iter().map(|excuse| excuse.checker.as_str());
+    let excused = Excuse::ALL.iter().map(|excuse| excuse.checker());
     let named: Vec<&str> = rules.flat_map(|rule| rule.checkers()).chain(excused).collect();
     assert_eq!(named.iter().find(|name| !known.contains(name)), None, "there is no such checker");
     assert_eq!(known.iter().find(|name| !named.contains(name)), None, "add it to scenarios/contract.toml");
@@ -62,28 +55,21 @@ fn every_named_checker_exists_and_every_checker_is_named() {
 }
 
 #[test]
-fn every_named_counter_exists_and_every_counted_excuse_is_listed() {
-    let table = Table::built_in();
-    let named: Vec<&String> = table.excuses.iter().flat_map(|excuse| &excuse.counters).collect();
-    let mut known: Vec<String> = Excuse::ALL.iter().map(|excuse| format!("excuse:{excuse}")).collect();
-    let skipping = checkers().into_iter().filter(|checker| checker.passed_over().is_some());
-    known.extend(skipping.map(|checker| format!("skipped:{}", checker.name())));
-    known.push(UNKNOWN_OUTCOMES.to_string());
-    assert_eq!(known.iter().find(|counter| !named.contains(counter)), None, "add it to scenarios/contract.toml");
-    known.extend(Status::ALL.iter().map(|status| format!("error:{status:?}")));
-    known.extend(coverage_marks::known().map(|mark| format!("mark:{mark}")));
-    assert_eq!(named.iter().find(|counter| !known.contains(counter)), None, "there is no such counter");
+fn the_manual_lists_the_excuses_of_the_code() {
+    let row = |excuse: &Excuse| format!("| `{}` | {} | {} |\n", excuse.checker(), excuse.kind().name(), excuse.shows());
+    let rows: String = Excuse::ALL.iter().map(row).collect();
+    crate::doc_tables::check("docs/reference/excuses.md", "## All excuses", &rows);
 }
 
 #[test]
-fn a_run_counts_the_excuses_and_the_errors_that_it_meets() {
-    let (mut counts, swarm) = (Counts::default(), catalogue::one("swarm").expect("it is built in").scenario);
-    let counters = [UNKNOWN_OUTCOMES, "error:Compacted", "excuse:acknowledgements: unknown term"];
+fn a_run_counts_the_excuses_that_it_uses() {
+    let (mut counts, swarm) = (Excuses::default(), catalogue::one("swarm").expect("it is built in").scenario);
+    let expected = [Excuse::UnknownOutcome, Excuse::FollowersCommit, Excuse::AcknowledgedTermUnknown];
     let is_complete = (0..20).any(|seed| {
-        counts.add_run(&swarm, seed);
-        counters.iter().all(|counter| counts.get(counter) > 0)
+        counts.merge(&run_counting_excuses(&swarm, seed, &RunOptions::default()).1);
+        expected.iter().all(|excuse| counts.get(*excuse) > 0)
     });
-    assert!(is_complete, "{counts:?}");
+    assert!(is_complete, "{:?}", Vec::from_iter(counts.iter()));
 }
 
 #[test]
@@ -92,5 +78,5 @@ fn the_command_prints_a_row_for_each_rule_and_each_excuse() {
     assert_eq!(contract(&ContractArgs { scenario: "swarm".into(), runs: 0 }, &mut output), Ok(0));
     let output = String::from_utf8(output).expect("it is text");
     assert!(table.sections.iter().flat_map(|section| &section.rules).all(|rule| output.contains(&rule.name)));
-    assert!(table.excuses.iter().all(|excuse| output.contains(&excuse.what)));
+    assert!(Excuse::ALL.iter().all(|excuse| output.contains(excuse.shows())));
 }

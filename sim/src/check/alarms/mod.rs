@@ -9,9 +9,11 @@
 //!   a run without full disks.
 //! * After such a rejection, the alarm list contains an alarm of that type, unless it may have been deactivated since.
 //! * The alarm list contains exactly the active alarms of the requested type. A member that reaches its quota activates
-//!   its own alarm.
+//!   its own alarm. In a simulation, no request is rejected for NOSPACE before a store has come near its quota.
 //! * `NOMEMORY` is listed, and requests that add data are rejected for it, only if a member may be low on memory. An
 //!   entry that is applied while it is active stores no value and grants no lease.
+
+mod quota;
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ use detcd_core::{Note, StoreView};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use self::quota::QuotaUse;
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -114,6 +117,8 @@ impl Open {
 pub struct Alarms {
     /// Members may put their alarm NOSPACE on by themselves.
     has_quota: bool,
+    /// `None` if members may raise it at any size: in a recorded history, or when they are low on memory.
+    quota_use: Option<QuotaUse>,
     has_full_disks: bool,
     has_low_memory: bool,
     /// The newest applied index of any member, and the revision there if `NOMEMORY` is active.
@@ -124,6 +129,7 @@ pub struct Alarms {
     alarms: BTreeMap<Alarm, Known>,
     /// By kind: since at the latest then some alarm is on, whosever it is, as a write was refused for it.
     refused_since: BTreeMap<i32, Nanos>,
+    excuses: Excuses,
 }
 
 impl Alarms {
@@ -131,6 +137,7 @@ impl Alarms {
     pub fn new(config: &CheckConfig) -> Alarms {
         Alarms {
             has_quota: config.has_quota,
+            quota_use: config.simulation.quota_bytes_min.filter(|_| !config.has_low_memory).map(QuotaUse::new),
             has_full_disks: config.has_full_disks,
             has_low_memory: config.has_low_memory,
             newest: (LogIndex(0), None),
@@ -138,6 +145,7 @@ impl Alarms {
             open: InOrder::default(),
             alarms: BTreeMap::new(),
             refused_since: BTreeMap::new(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -154,6 +162,7 @@ impl Alarms {
 
     /// Checks the first step that applies an entry. Within a step of several entries, the alarm may have changed.
     fn stepped(&mut self, notes: &[Note], view: &StoreView) -> Result<(), String> {
+        self.quota_use.iter_mut().for_each(|quota| quota.record_store(notes, view));
         let applied = view.applied();
         if applied <= self.newest.0 {
             return Ok(());
@@ -172,6 +181,7 @@ impl Alarms {
     fn take(&mut self, now: Nanos, event: &HistoryEvent) -> Result<(), String> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
+                self.quota_use.iter_mut().for_each(|quota| quota.record_request(request));
                 let Some(open) = Open::new(now, request) else { return Ok(()) };
                 if let Some((alarm, activates)) = open.change() {
                     let known = self.known(alarm);
@@ -192,8 +202,11 @@ impl Alarms {
                 match outcome {
                     Outcome::Ok(response) => self.succeeded(now, op.0, &open, response),
                     Outcome::Failed(status) => self.failed(now, &open, *status),
-                    // A change stays open for ever.
-                    Outcome::Unknown => Ok(()),
+                    Outcome::Unknown => {
+                        // The change may still take effect at any time, so it stays open.
+                        self.excuses.count_if(open.change().is_some(), Excuse::AlarmChangeUnknown);
+                        Ok(())
+                    }
                 }
             }
             _ => Ok(()),
@@ -277,9 +290,15 @@ impl Alarms {
             Status::NoSpace | Status::NoMemory if !open.is_costly => {
                 return Err(format!("\"{status}\", but the request adds no data"));
             }
-            Status::DiskFull if self.has_full_disks => return Ok(()),
+            Status::DiskFull if self.has_full_disks => {
+                self.excuses.count(Excuse::DiskFull);
+                return Ok(());
+            }
             Status::DiskFull => return Err(format!("\"{status}\", but no disk was full")),
-            Status::NoMemory if self.has_low_memory => return Ok(()),
+            Status::NoMemory if self.has_low_memory => {
+                self.excuses.count(Excuse::NoMemory);
+                return Ok(());
+            }
             Status::NoMemory => return Err(format!("\"{status}\", but no member was low on memory")),
             Status::NoSpace => (NOSPACE, open.is_costly),
             Status::Corrupt => (CORRUPT, open.is_write),
@@ -289,6 +308,10 @@ impl Alarms {
             self.refused_for(kind, open.invoked, now);
         }
         if kind == NOSPACE && self.has_quota {
+            if self.quota_use.as_ref().is_some_and(|quota| !quota.may_have_alarm()) {
+                return Err(format!("\"{status}\", but no store has come near its quota"));
+            }
+            self.excuses.count(Excuse::NoSpace);
             return Ok(());
         }
         let may_be_on = |known: &Known| known.off_since.is_none_or(|since| since > open.invoked);
@@ -364,7 +387,12 @@ impl Checker for Alarms {
     }
 
     fn interest(&self) -> Interest {
-        if self.has_low_memory { Interest::OPERATIONS.and(Interest::CHANGES) } else { Interest::OPERATIONS }
+        let needs_stores = self.has_low_memory || self.quota_use.is_some();
+        if needs_stores { Interest::OPERATIONS.and(Interest::CHANGES) } else { Interest::OPERATIONS }
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

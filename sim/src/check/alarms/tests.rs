@@ -140,3 +140,22 @@ fn lists_have_what_is_on_and_nothing_else() {
     let other = [ask(1, AlarmAction::Get, pb::AlarmType::Corrupt), done(1, SPACE)];
     assert!(judge(true, &other).is_err());
 }
+
+#[test]
+fn in_a_simulation_nospace_needs_a_store_near_its_quota() {
+    use crate::check::observations::{self, Replica, failed, invoke};
+    let passes = |stored_bytes: usize, put_bytes: usize| {
+        let mut config = CheckConfig { has_quota: true, ..CheckConfig::new(1) };
+        config.simulation.quota_bytes_min = Some(10_000);
+        let verdict = observations::judge(Alarms::new(&config), |run| {
+            let mut replica = Replica::new();
+            replica.put("k", &"v".repeat(stored_bytes));
+            run.view(crate::machine::M1, replica.view()).notes(crate::machine::M1, &[]);
+            let put = pb::PutRequest { key: "k".into(), value: vec![0; put_bytes].into(), ..Default::default() };
+            run.history(&invoke(1, 1, Request::Put(put))).history(&failed(1, Status::NoSpace));
+        });
+        verdict.is_ok()
+    };
+    assert!(passes(9_900, 1) && passes(1, 9_900) && passes(5_000, 5_000));
+    assert!(!passes(4_000, 4_000));
+}

@@ -25,7 +25,7 @@ use detcd_core::config::AutoCompaction;
 use detcd_core::types::{NodeId, Revision};
 use detcd_core::{Note, Role};
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -98,7 +98,13 @@ impl Member {
     }
 
     /// Judges a proposal that it makes by itself.
-    fn proposes(&mut self, at: Nanos, revision: Revision, clock: ClockError) -> Result<(), String> {
+    fn proposes(
+        &mut self,
+        at: Nanos,
+        revision: Revision,
+        clock: ClockError,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         if !self.leads {
             return Err("although it does not lead".into());
         }
@@ -118,6 +124,7 @@ impl Member {
                     let (age_ms, period_ms) = ((at - reached) / 1_000_000, period.as_millis());
                     return Err(format!("which it reached {age_ms} ms before, although it keeps {period_ms} ms"));
                 }
+                excuses.count_if(Duration::from_nanos(at - reached) < period, Excuse::CompactionClockError);
                 period.min(PERIOD_MAX) / LOOKS_PER_PERIOD
             }
         };
@@ -144,6 +151,7 @@ pub struct Compactions {
     proposed: BTreeMap<(NodeId, u64), Revision>,
     head: Revision,
     compacted: Revision,
+    excuses: Excuses,
 }
 
 impl Compactions {
@@ -158,6 +166,7 @@ impl Compactions {
             proposed: BTreeMap::new(),
             head: 1,
             compacted: 0,
+            excuses: Excuses::default(),
         }
     }
 
@@ -185,7 +194,7 @@ impl Compactions {
                 Note::Role { role, .. } => member.leads = role == Role::Leader,
                 Note::CompactionProposed { revision, request } => {
                     let say = |why| format!("{machine} proposed by itself to compact revision {revision}, {why}");
-                    member.proposes(at, revision, self.clock).map_err(say)?;
+                    member.proposes(at, revision, self.clock, &mut self.excuses).map_err(say)?;
                     self.proposed.insert((self.cluster.on(machine), request), revision);
                 }
                 Note::Compacted { revision, proposer, request } if revision > self.compacted => {
@@ -245,6 +254,10 @@ impl Checker for Compactions {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::CLIENTS_BUT_KV)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use detcd_core::types::{LeaseId, Term};
 use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role, StoreView};
 
+use crate::check::{Excuse, Excuses};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
 
@@ -66,7 +67,12 @@ impl Deadlines {
         Deadlines(PerMachine::new(machines, |_| None))
     }
 
-    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    pub(super) fn observe(
+        &mut self,
+        machine: MachineId,
+        event: IoEvent<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         match event {
             IoEvent::Recovered(config) => {
                 let (config, excused_until) = (config.clone(), Instant::default());
@@ -75,7 +81,7 @@ impl Deadlines {
             }
             IoEvent::StepEnded(end) => match &mut self.0[machine] {
                 Some(member) if end.status.role == Role::Leader || member.leadership.is_some() => {
-                    member.finished(end).map_err(|what| format!("{machine} {what}"))
+                    member.finished(end, excuses).map_err(|what| format!("{machine} {what}"))
                 }
                 _ => Ok(()),
             },
@@ -85,7 +91,7 @@ impl Deadlines {
 }
 
 impl Member {
-    fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), String> {
+    fn finished(&mut self, end: &StepEnd<'_>, excuses: &mut Excuses) -> Result<(), String> {
         for note in end.notes {
             match *note {
                 Note::Role { role, term, .. } => {
@@ -104,6 +110,7 @@ impl Member {
         if leadership.leases.len() > FEW_LEASES {
             self.excused_until = Instant::NEVER;
         }
+        excuses.count_if(end.now < self.excused_until, Excuse::LeaseLateness);
         if end.status.phase != Phase::Serving || end.now < self.excused_until {
             return Ok(());
         }

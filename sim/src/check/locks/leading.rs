@@ -41,6 +41,8 @@ pub(super) struct Leading {
     states: VecDeque<State>,
     /// Older states were forgotten.
     is_cut: bool,
+    /// The responses to observers that have skipped a state, since the checker last took this count.
+    pub misses: u64,
     /// When who looks on asked, and the create and the mod revision of what it was told last.
     lookers: BTreeMap<ClientId, (Nanos, Option<(Revision, Revision)>)>,
 }
@@ -102,17 +104,19 @@ impl Leading {
     }
 
     /// Of what one leader proclaims after what is told, nothing is left out.
-    fn check_missed(&self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
+    fn check_missed(&mut self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
         let this = (kv.create_revision, kv.mod_revision);
         if before >= this {
             return Err(format!("it is told of {} after {} {}", describe(kv), before.0, before.1));
         }
         let is_between = |kv: &&KeyValue| {
             let state = (kv.create_revision, kv.mod_revision);
-            kv.create_revision == before.0 && state > before && state < this
+            state > before && state < this
         };
+        // The states of the former leader come first.
         let missed = self.states.iter().filter_map(|state| state.leader.as_ref()).find(is_between);
-        match missed.filter(|_| compacted <= before.1) {
+        self.misses += u64::from(missed.is_some());
+        match missed.filter(|kv| kv.create_revision == before.0 && compacted <= before.1) {
             Some(missed) => Err(format!("it is told of {}, and was never told of {}", describe(kv), describe(missed))),
             None => Ok(()),
         }

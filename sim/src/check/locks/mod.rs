@@ -43,7 +43,7 @@ use self::leading::Leading;
 use self::resigning::{deleted, resigned};
 use super::leases::shortest_life;
 use super::model::show;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::observe::{LockEvent, Observation, Observed};
 use crate::workload::locks::{LooksOn, Mutex};
@@ -121,6 +121,7 @@ pub struct Locks {
     compacted: Revision,
     /// When each lock worker, and each conversation for one, asked for something last.
     asked: BTreeMap<ClientId, Nanos>,
+    excuses: Excuses,
 }
 
 impl Locks {
@@ -141,6 +142,7 @@ impl Locks {
             cleanups: BTreeSet::new(),
             compacted: 0,
             asked: BTreeMap::new(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -189,6 +191,7 @@ impl Locks {
                     (LooksOn::Observes, Some(leader)) => leading.observed(*worker, leader, self.compacted),
                     (LooksOn::Asks, _) | (_, None) => leading.answered(seen.at, *worker, *leader),
                 };
+                self.excuses.add(Excuse::ObserverMisses, std::mem::take(&mut leading.misses));
                 told.map_err(|why| format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix)))
             }
             _ => Ok(()),
@@ -350,6 +353,10 @@ impl Locks {
         let may_own = |owner: &Owner| leases.get(&owner.lease).is_some_and(|lease| at < lease.earliest);
         lock.owners.retain(|other| may_own(other) || lock.keys.contains_key(&other.created));
         let is_other = |other: &&Owner| (&other.key, other.created) != (&owner.key, owner.created);
+        self.excuses.count_if(
+            lock.owners.iter().any(|other| is_other(&other) && !may_own(other)) || !may_own(&owner),
+            Excuse::OwnerMayHaveExpired,
+        );
         let mut others = lock.owners.iter().filter(|other| is_other(other) && may_own(other));
         if let Some(other) = others.find(|other| other.created < created || at < lease.earliest) {
             let ms = (leases[&other.lease].earliest - at) / NANOS_PER_MS;
@@ -462,6 +469,10 @@ impl Checker for Locks {
 
     fn interest(&self) -> Interest {
         Interest::RARE_STEPS.and(Interest::CLIENTS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -38,7 +38,7 @@ use self::token_uses::TokenUses;
 use super::cluster_model::{ClusterModel, OwnModel};
 use super::model::{has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
-use super::{CheckConfig, Checker, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::observe::{CallerRequest, Observation, Observed};
 
@@ -206,6 +206,8 @@ impl Permissions {
                 if Some(idle_ms * (1_000_000 + clock_skew_ppm_max) + clock_steps) < token_ttl {
                     return Err(format!("entry {index} ended token {}, {idle_ms} ms after its last use", show(hash)));
                 }
+                let is_unreported = self.token_uses.may_be_reported(hash);
+                self.token_uses.excuses.count_if(is_unreported, Excuse::TokenUseUnreported);
             }
         }
         self.epochs.push(Epoch { index, revision, model: next });
@@ -223,8 +225,9 @@ impl Permissions {
         found
     }
 
-    fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<(), String> {
-        let Open { request, begun, arrived: Some((caller, oldest)) } = open else { return Ok(()) };
+    /// Checks the outcome of an operation. Returns the excuse that applied to it, if any.
+    fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<Option<Excuse>, String> {
+        let Open { request, begun, arrived: Some((caller, oldest)) } = open else { return Ok(None) };
         let (told, response) = match outcome {
             Outcome::Ok(response) => (None, Some(response)),
             Outcome::Failed(status) if status.refuses_caller() => (Some(*status), None),
@@ -237,7 +240,8 @@ impl Permissions {
                 | Status::UserNotFound
                 | Status::RoleNotFound,
             ) => (None, None),
-            Outcome::Failed(_) | Outcome::Unknown => return Ok(()),
+            Outcome::Failed(_) => return Ok(Some(Excuse::ErrorNeedsNoPermission)),
+            Outcome::Unknown => return Ok(None),
         };
         let (first, from) = if is_answered_alone(request) { (*oldest, self.epochs[*oldest].revision) } else { *begun };
         let revisions = response.and_then(place_of).unwrap_or(from..=self.told.1);
@@ -255,7 +259,7 @@ impl Permissions {
         let fits =
             |wanted: Option<Status>| wanted == told || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
         if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| fits(verdict(epoch, caller)))) {
-            return Ok(());
+            return Ok((epochs.len() > 1).then_some(Excuse::AuthorizedByAnyState));
         }
         let why = match epochs.last().map(|epoch| (self.epochs[epoch].index, verdict(epoch, caller))) {
             Some((index, wanted)) if wanted != told => format!("after entry {index} it had to be {}", fate(wanted)),
@@ -322,7 +326,11 @@ impl Permissions {
                 self.open.insert(*op, Open { request: request.clone(), begun, arrived: None });
             }
             HistoryEvent::Return { op, outcome } => {
-                return self.open.remove(op).map_or(Ok(()), |open| self.ended(*op, &open, outcome));
+                if let Some(open) = self.open.remove(op)
+                    && let Some(excuse) = self.ended(*op, &open, outcome)?
+                {
+                    self.token_uses.excuses.count(excuse);
+                }
             }
             HistoryEvent::WatchOpen { watcher, request, .. } => {
                 let need = Need::Keys(READ, request.key.clone(), request.range_end.clone());

@@ -146,6 +146,8 @@ impl TokenUses {
             }
             Observation::Crashed { machine } => {
                 let member = std::mem::take(&mut self.members[machine]);
+                let lost = self.answered.iter().filter(|(_, used)| used.machine == machine && used.is_accepted);
+                self.excuses.add(Excuse::TokenUseBeforeCrash, lost.count() as u64);
                 self.answered.retain(|(_, used)| used.machine != machine);
                 if member.last_step.is_some_and(|(status, _)| status.role == Role::Leader) {
                     self.disturb_all(seen.at);

@@ -35,7 +35,7 @@ use self::strict::{Case, Contacts, LeaderStep, Listed, Peer, Silences};
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::configurations::show;
 use super::elapsed::Clocks;
-use super::{CheckConfig, Checker, Interest, Violation, members};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation, members};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -93,6 +93,7 @@ pub struct Reconfiguration {
     silences: Silences,
     /// The clients' open changes and linearizable lists, each with the index of the newest configuration at its start.
     open: BTreeMap<OpId, (Option<Change>, LogIndex)>,
+    excuses: Excuses,
 }
 
 impl Reconfiguration {
@@ -107,6 +108,7 @@ impl Reconfiguration {
             requested: Vec::new(),
             silences: Silences::default(),
             open: BTreeMap::new(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -285,6 +287,7 @@ impl Reconfiguration {
         if !has_cause {
             return Err(format!("{machine} refuses {change} with \"{error}\", which nothing explains"));
         }
+        self.excuses.count_if(matches!(error, Status::LearnerNotReady | Status::Unhealthy), Excuse::StrictCheckRefuses);
         if (says_nothing_was_done(error) || error == Status::Unhealthy)
             && let Some(place) = self.requested.iter().position(|other| other == change)
         {
@@ -417,6 +420,10 @@ impl Checker for Reconfiguration {
 
     fn interest(&self) -> Interest {
         Interest::MEMBERS.and(Interest::IO).and(Interest::OPERATIONS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -14,6 +14,7 @@ use detcd_core::types::{CallId, LogIndex, NodeId, Term};
 use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness};
 
 use super::{Cause, Step};
+use crate::check::{Excuse, Excuses};
 
 /// The documented limit on the duration of a request is this plus two election timeouts.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
@@ -163,14 +164,18 @@ impl Calls {
         self.pending.is_empty()
     }
 
-    pub fn check(&mut self, step: &Step<'_>) -> Result<(), String> {
+    pub fn check(&mut self, step: &Step<'_>, excuses: &mut Excuses) -> Result<(), String> {
         self.record_leaders(step);
         if let Cause::Cancel(id) = step.cause {
             self.finish(id);
         }
         for (id, error) in step.answers() {
             let call = self.finish(id).ok_or("answers a call that is not pending")?;
-            self.check_answer(step, id, &call, error)?;
+            self.check_answer(step, (id, &call), error, excuses)?;
+            excuses.count_if(call.is_unlimited && step.now > call.deadline, Excuse::RequestWithoutDeadline);
+        }
+        if step.is_transition {
+            excuses.add(Excuse::RequestDuringTransition, self.pending.len() as u64);
         }
         if let Some((deadline, id)) = self.deadlines.first() {
             if *deadline <= step.now {
@@ -200,7 +205,13 @@ impl Calls {
         }
     }
 
-    fn check_answer(&self, step: &Step<'_>, id: CallId, call: &Call, error: Option<Status>) -> Result<(), String> {
+    fn check_answer(
+        &self,
+        step: &Step<'_>,
+        (id, call): (CallId, &Call),
+        error: Option<Status>,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         let Some(error) = error else {
             let is_ready = step.status.readiness >= call.needs;
             return if is_ready { Ok(()) } else { Err(format!("serves {} before it is ready", call.describe())) };
@@ -214,6 +225,7 @@ impl Calls {
         if is_timeout(error) && step.now < call.deadline {
             return fails("before its deadline");
         }
+        excuses.count_if(is_timeout(error), Excuse::TimeoutAtDeadline);
         // In a transition it is not known whether the timeout came before or after the change.
         if is_timeout(error) && !step.is_transition {
             let expected = self.expected_timeout(step, call);
@@ -222,6 +234,7 @@ impl Calls {
             if error != expected && !may_be_unsent {
                 return fails(&format!("instead of \"{expected}\""));
             }
+            excuses.count_if(error != expected, Excuse::WriteMayBeUnsent);
         }
         Ok(())
     }

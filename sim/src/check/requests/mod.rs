@@ -19,7 +19,7 @@ use prost::Message as _;
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuses, Interest, Violation};
 use crate::history::Nanos;
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
@@ -182,7 +182,13 @@ impl Incarnation {
     }
 
     /// Checks a step of the member, before its effects are performed.
-    fn check_output(&mut self, at: Nanos, cluster: &ClusterModel, output: &StepOutput<'_>) -> Result<(), Violation> {
+    fn check_output(
+        &mut self,
+        at: Nanos,
+        cluster: &ClusterModel,
+        output: &StepOutput<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<(), Violation> {
         let &StepOutput { machine, now, wakeup, out, .. } = output;
         let member @ MemberModel { status, .. } = &cluster[machine];
         self.timers.issue_disk_actions(out);
@@ -217,10 +223,10 @@ impl Incarnation {
             self.timers.record_token_use(hash, before.applied);
         }
         let unserved = |what: &str| Violation::safety(NAME, at, format!("{machine} {what}"));
-        self.calls.check(&step).map_err(|what| unserved(&what))?;
+        self.calls.check(&step, excuses).map_err(|what| unserved(&what))?;
         self.reads.check(&step).map_err(unserved)?;
         self.forwards.check(&step).map_err(unserved)?;
-        let timed = self.timers.check(&step, output, self.calls.is_empty());
+        let timed = self.timers.check(&step, output, self.calls.is_empty(), excuses);
         timed.map_err(|what| Violation::liveness(TIMERS, at, format!("{machine} {what}")))
     }
 }
@@ -255,12 +261,13 @@ fn cause_of(status: &NodeStatus, from: NodeId, frame: PeerFrame<'_>, bytes: &Byt
 pub(super) struct Requests {
     own_model: OwnModel,
     members: PerMachine<Incarnation>,
+    excuses: Excuses,
 }
 
 impl Requests {
     pub fn new(config: &CheckConfig) -> Requests {
         let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
-        Requests { own_model: OwnModel::new(&config.members), members }
+        Requests { own_model: OwnModel::new(&config.members), members, excuses: Excuses::default() }
     }
 }
 
@@ -271,6 +278,10 @@ impl Checker for Requests {
 
     fn interest(&self) -> Interest {
         Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -284,7 +295,7 @@ impl Checker for Requests {
                 self.members[input.machine].record_input(&cluster[input.machine], input);
             }
             Observation::Kernel(KernelEvent::Output(output)) => {
-                return self.members[output.machine].check_output(seen.at, cluster, output);
+                return self.members[output.machine].check_output(seen.at, cluster, output, &mut self.excuses);
             }
             Observation::Crashed { machine } => self.members[machine] = Incarnation::default(),
             _ => {}

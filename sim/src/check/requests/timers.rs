@@ -17,6 +17,7 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Effect, Instant, Note, Outputs, Role, StoreView};
 
 use super::{Cause, Step};
+use crate::check::{Excuse, Excuses};
 use crate::observe::StepOutput;
 
 /// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
@@ -66,7 +67,13 @@ impl Timers {
         self.token_uses.iter().any(|(hash, applied)| view.auth().token_used_at(hash).is_some_and(|at| at <= *applied))
     }
 
-    pub fn check(&mut self, step: &Step<'_>, output: &StepOutput<'_>, has_no_calls: bool) -> Result<(), &'static str> {
+    pub fn check(
+        &mut self,
+        step: &Step<'_>,
+        output: &StepOutput<'_>,
+        has_no_calls: bool,
+        excuses: &mut Excuses,
+    ) -> Result<(), &'static str> {
         if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
             self.acknowledged.clear();
             (self.has_transferred, self.campaigned_at) = (false, None);
@@ -87,7 +94,7 @@ impl Timers {
         if self.idle_wakeups >= IDLE_WAKEUPS_MAX {
             return Err("is in a busy loop");
         }
-        step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls))
+        step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls, excuses))
     }
 
     /// The election timer restarts when a member learns of its leader. It counts whole heartbeat intervals, and the
@@ -121,6 +128,7 @@ impl Timers {
         view: &StoreView,
         (stop_at, last): (Instant, LogIndex),
         has_no_calls: bool,
+        excuses: &mut Excuses,
     ) -> Result<(), &'static str> {
         let (waited, timeout) = (step.now - stop_at, step.config.election_timeout);
         if step.is_log_stopped() {
@@ -134,9 +142,9 @@ impl Timers {
             };
         }
         let may_report = self.has_seen_token && view.auth().is_enabled();
-        let is_done =
-            has_no_calls && !may_report && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
-        if (is_done || waited >= 2 * timeout) && !step.member.is_installing {
+        let is_drained = has_no_calls && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
+        excuses.count_if(is_drained && may_report, Excuse::ShutdownWithToken);
+        if (is_drained && !may_report || waited >= 2 * timeout) && !step.member.is_installing {
             return Err("delays its shutdown");
         }
         // Whichever voter the leader has chosen, it can campaign at once if all of them have the whole log.
@@ -146,6 +154,7 @@ impl Timers {
         let has_successor = matches!(step.cause, Cause::Response { from, .. } if voters.contains(&from))
             && voters.iter().all(has_log)
             && step.before.last == step.status.last;
+        excuses.count_if(step.is_leader() && !self.has_transferred && !voters.iter().all(has_log), Excuse::NoSuccessor);
         let is_stable = !step.is_transition && !step.may_drop_frames;
         if has_successor && is_stable && waited < timeout && !self.has_transferred {
             return Err("stops without transferring its leadership");

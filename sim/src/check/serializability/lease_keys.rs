@@ -7,6 +7,7 @@ use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
 use detcd_core::types::Revision;
 
 use super::Serializability;
+use crate::check::Excuse;
 use crate::check::model::show;
 
 impl Serializability {
@@ -14,7 +15,7 @@ impl Serializability {
     /// lease; but that may as well be the work of a deletion just before, so it claims nothing.
     pub(super) fn check_revocation(&mut self, lease: i64, header: Revision) -> Result<(), String> {
         if header < self.store.floor() {
-            self.unjudged += 1;
+            self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
         match self.keys_of(lease, header).first() {
@@ -32,7 +33,7 @@ impl Serializability {
         header: Revision,
     ) -> Result<(), String> {
         if header < self.store.floor() {
-            self.unjudged += 1;
+            self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
         let is_unknown = told.ttl == -1 && told.granted_ttl == 0;

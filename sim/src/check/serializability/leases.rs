@@ -86,11 +86,13 @@ impl LeaseHistories {
         }
     }
 
-    /// Judges that an operation invoked at `invoked` found the lease alive.
+    /// Returns whether a grant without an ID may have created a lease whose ID is not known.
+    pub(super) fn may_have_any_id(&self) -> bool {
+        !self.anonymous.is_empty()
+    }
+
+    /// Checks that an operation invoked at `invoked` can have found the lease alive, by the grants with known IDs.
     pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
-        if !self.anonymous.is_empty() {
-            return Ok(());
-        }
         let Some(life) = self.by_id.get(&lease).filter(|life| life.granted_from.is_some()) else {
             return Err(format!("it used lease {lease:x}, which nobody asked for"));
         };

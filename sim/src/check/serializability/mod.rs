@@ -26,6 +26,8 @@
 //!   "compacted" requires a compaction that may have happened, "future revision" a position at which the revision did
 //!   not exist yet, "key not found" a position without the key, and "lease already exists" another grant. "lease not
 //!   found" requires a lease in the request, and [`super::leases`] checks that it is not early.
+//! * In a simulation, "request is too large" requires a request near the limit, and no request of the KV and Lease
+//!   services fails with "not capable".
 //! * Availability errors only claim that the request had no effect.
 //!
 //! A violation names the smallest set of operations that cannot be ordered, given the reported revisions. That is one
@@ -55,7 +57,7 @@ pub(super) use self::operation::{header, may_write, summary};
 pub use self::operation::{header_revision, is_linearizable};
 use self::ownership::Ownership;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
-use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -88,11 +90,12 @@ pub struct Serializability {
     witness: RevisionSource,
     members: Members,
     txn_ops_max: usize,
+    /// The smallest request size limit of the members, in a simulation.
+    request_bytes_max: Option<usize>,
     store: Store,
     /// The position in the history.
     seq: u64,
     steps: u64,
-    unjudged: u64,
     /// The newest revision in any answer so far.
     returned_max: Known,
     /// Boxed, so that the table is small and they need not be moved.
@@ -109,6 +112,7 @@ pub struct Serializability {
     compacted_told: Revision,
     /// Compactions that may have happened, newest revision last; the ones acknowledged and the ones unknown.
     compacted_possible: BTreeSet<(Revision, OpId)>,
+    excuses: Excuses,
 }
 
 impl Serializability {
@@ -118,10 +122,10 @@ impl Serializability {
             witness: config.witness,
             members: config.members.clone(),
             txn_ops_max: config.txn_ops_max,
+            request_bytes_max: config.simulation.request_bytes_max,
             store: Store::new(),
             seq: 0,
             steps: 0,
-            unjudged: 0,
             returned_max: Known { revision: 1, by: None },
             open: InOrder::default(),
             open_writes: InOrder::default(),
@@ -132,6 +136,7 @@ impl Serializability {
             compacted_certain: Known { revision: NEVER_COMPACTED, by: None },
             compacted_told: NEVER_COMPACTED,
             compacted_possible: BTreeSet::new(),
+            excuses: Excuses::default(),
         }
     }
 
@@ -143,7 +148,7 @@ impl Serializability {
     /// Returns the number of cases that could not be checked: responses older than the retained states, and revisions
     /// whose owner depends on state that was discarded.
     pub fn unjudged(&self) -> u64 {
-        self.unjudged + self.ownership.unjudged()
+        self.excuses.get(Excuse::StateForgotten)
     }
 
     /// Checks the next event of the history.
@@ -235,7 +240,10 @@ impl Serializability {
                     self.ownership.add_finished(op, operation, Err(*status));
                 }
             }
-            Outcome::Unknown => self.outcome_unknown(op, *operation),
+            Outcome::Unknown => {
+                self.excuses.count(Excuse::UnknownOutcome);
+                self.outcome_unknown(op, *operation);
+            }
         }
         self.settle()
     }
@@ -328,7 +336,7 @@ impl Serializability {
             }
             (Request::LeaseGrant(_), Response::LeaseGrant(_)) => Ok(()),
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(_)) => {
-                self.leases.check_use(revoke.id, operation.invoked)?;
+                self.check_lease_use(revoke.id, operation.invoked)?;
                 self.check_revocation(revoke.id, header)
             }
             (Request::LeaseTimeToLive(asked), Response::LeaseTimeToLive(told)) => {
@@ -366,6 +374,15 @@ impl Serializability {
         }
     }
 
+    fn check_lease_use(&mut self, lease: i64, invoked: u64) -> Result<(), String> {
+        let checked = self.leases.check_use(lease, invoked);
+        if checked.is_err() && self.leases.may_have_any_id() {
+            self.excuses.count(Excuse::GrantWithoutId);
+            return Ok(());
+        }
+        checked
+    }
+
     fn check_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), String> {
         if revision > header {
             return Err(format!("it compacted at {revision}, a future revision at {header}"));
@@ -387,7 +404,7 @@ impl Serializability {
         let effect = has_effect(response);
         let base = if effect { header - 1 } else { header };
         if base < self.store.floor() {
-            self.unjudged += 1;
+            self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
         let before = operation.compacted;
@@ -404,7 +421,7 @@ impl Serializability {
                 },
             )?;
         for lease in done.leases {
-            self.leases.check_use(lease, operation.invoked)?;
+            self.check_lease_use(lease, operation.invoked)?;
         }
         if !effect {
             return Ok(());
@@ -423,12 +440,15 @@ impl Serializability {
             store: &self.store,
             leases: &self.leases,
             txn_ops_max: self.txn_ops_max,
+            request_bytes_max: self.request_bytes_max,
+            compacted_certain: self.compacted_certain.revision,
             compacted_possible: self
                 .compacted_possible
                 .last()
                 .map_or(self.compacted_told, |(revision, _)| self.compacted_told.max(*revision)),
             now: self.seq,
             steps: &mut self.steps,
+            excuses: &mut self.excuses,
         }
         .allows(op, operation, status);
         match legal {
@@ -448,7 +468,7 @@ impl Serializability {
     /// Settles every revision that no open operation can own any more.
     fn settle(&mut self) -> Result<(), String> {
         let open_since = self.open_writes.first().unwrap_or(u64::MAX);
-        self.ownership.settle(open_since, &self.store, &mut self.steps)?;
+        self.ownership.settle(open_since, &self.store, &mut self.steps, &mut self.excuses)?;
         self.forget();
         Ok(())
     }
@@ -475,6 +495,10 @@ impl Checker for Serializability {
 
     fn interest(&self) -> Interest {
         Interest::HISTORY
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

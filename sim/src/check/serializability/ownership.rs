@@ -17,6 +17,7 @@ use pb::request_op::Request as Op;
 
 use super::operation::{Operation, may_write};
 use crate::check::model::{KeyRange, NEVER_COMPACTED, Store, execute, show_kv};
+use crate::check::{Excuse, Excuses};
 use crate::history::OpId;
 
 /// How many finished writes are kept, only to explain a revision without an owner.
@@ -78,8 +79,6 @@ pub(super) struct Ownership {
     free: BTreeSet<(WriteKey, OpId)>,
     /// Operations with a revision that they may still exchange.
     taken: BTreeSet<(WriteKey, OpId)>,
-    /// Revisions whose ownership hangs on states that are forgotten.
-    unjudged: u64,
     /// The latest writes that can own no further revision, each with its revision or its error.
     finished: VecDeque<(OpId, Box<Operation>, Result<Revision, Status>)>,
 }
@@ -88,11 +87,6 @@ impl Ownership {
     /// The newest settled revision.
     pub(super) fn settled(&self) -> Revision {
         self.settled.unwrap_or(1)
-    }
-
-    /// Revisions that nobody seems to own, but whose owner may be one that got an older, forgotten one.
-    pub(super) fn unjudged(&self) -> u64 {
-        self.unjudged
     }
 
     fn slot(&mut self, revision: Revision) -> Option<&mut Unsettled> {
@@ -132,19 +126,33 @@ impl Ownership {
     }
 
     /// Settles the revisions that came before `open_since`, the position of the oldest open operation's invocation.
-    pub(super) fn settle(&mut self, open_since: u64, store: &Store, steps: &mut u64) -> Result<(), String> {
+    pub(super) fn settle(
+        &mut self,
+        open_since: u64,
+        store: &Store,
+        steps: &mut u64,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         while self.unsettled.front().is_some_and(|front| front.seq < open_since) {
             let Some(front) = self.unsettled.pop_front() else { break };
             let revision = self.settled() + 1;
             self.settled = Some(revision);
+            excuses.count_if(front.owner.is_none() && front.ends_lease, Excuse::RevisionOfLeaseEnd);
             if front.owner.is_none() && !front.ends_lease {
-                self.find_owner(revision, front.seq, store, steps)?;
+                self.find_owner(revision, front.seq, store, steps, excuses)?;
             }
         }
         Ok(())
     }
 
-    fn find_owner(&mut self, revision: Revision, seq: u64, store: &Store, steps: &mut u64) -> Result<(), String> {
+    fn find_owner(
+        &mut self,
+        revision: Revision,
+        seq: u64,
+        store: &Store,
+        steps: &mut u64,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         let write_keys = self.write_keys_of(revision, store);
         if let Some(op) = self.free_owner(&write_keys, revision, seq, store, steps) {
             let alternatives = write_keys
@@ -161,7 +169,7 @@ impl Ownership {
         match self.exchange(revision, seq, store, &mut tried, steps) {
             Exchange::Found => Ok(()),
             Exchange::Forgotten => {
-                self.unjudged += 1;
+                excuses.count(Excuse::StateForgotten);
                 Ok(())
             }
             Exchange::None => {

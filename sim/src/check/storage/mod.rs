@@ -27,7 +27,7 @@ use self::checkpoints::{Checkpoints, Replayed, States};
 use self::compression::Compression;
 use self::files::Files;
 use self::memory::Memory;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
@@ -209,13 +209,14 @@ pub struct Storage {
     members: PerMachine<Incarnation>,
     sizes: EntrySizes,
     states: States,
+    excuses: Excuses,
 }
 
 impl Storage {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Storage {
         let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
-        Storage { members, sizes: EntrySizes::new(), states: States::default() }
+        Storage { members, sizes: EntrySizes::new(), states: States::default(), excuses: Excuses::default() }
     }
 
     fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), String> {
@@ -260,7 +261,12 @@ impl Storage {
             return Err("reports a full disk, but no allocation has failed".into());
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
-        if member.in_flight == 0 { running.check_at_rest(step) } else { Ok(()) }
+        if member.in_flight == 0 {
+            running.check_at_rest(step)?;
+        }
+        self.excuses.count_if(!running.is_checked, Excuse::StorageNotAtRest);
+        self.excuses.count_if(running.lacks_sizes, Excuse::EntrySizeUnknown);
+        Ok(())
     }
 
     fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
@@ -304,6 +310,10 @@ impl Checker for Storage {
 
     fn interest(&self) -> Interest {
         Interest::FATES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::DISKS).and(Interest::STEP_ENDS)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

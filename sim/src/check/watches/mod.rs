@@ -39,7 +39,7 @@ use detcd_core::types::Revision;
 use self::streams::Streams;
 use self::watcher::Watcher;
 use super::model::Store;
-use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::observe::{Observation, Observed};
 
@@ -149,8 +149,8 @@ pub struct Watches {
     ended: BTreeSet<WatcherId>,
     compactions_open: BTreeMap<OpId, Revision>,
     compacted_certain: Revision,
-    unjudged: u64,
     streams: Streams,
+    excuses: Excuses,
 }
 
 impl Watches {
@@ -167,14 +167,14 @@ impl Watches {
             ended: BTreeSet::new(),
             compactions_open: BTreeMap::new(),
             compacted_certain: 0,
-            unjudged: 0,
             streams: Streams::new(config.members.count()),
+            excuses: Excuses::default(),
         }
     }
 
     /// Returns the number of watchers that were not checked because they started before the retained revisions.
     pub fn unjudged(&self) -> u64 {
-        self.unjudged
+        self.excuses.get(Excuse::WatcherTooOld)
     }
 
     /// Checks the next event of the history, which happened at the time `at`.
@@ -284,7 +284,7 @@ impl Watches {
             return Ok(());
         }
         if !was_created && watcher.is_created() {
-            self.unjudged += u64::from(!watcher.is_judged());
+            self.excuses.count_if(!watcher.is_judged(), Excuse::WatcherTooOld);
             match watcher.range().point() {
                 Some(key) => drop(self.by_key.entry(key.clone()).or_default().insert(id)),
                 None => drop(self.of_ranges.insert(id)),
@@ -350,13 +350,18 @@ impl Checker for Watches {
             .and(Interest::STEP_ENDS)
     }
 
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::History(event) => {
                 self.take(seen.at, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Io { machine, event } => {
-                self.streams.observe(machine, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                let checked = self.streams.observe(machine, event, &mut self.excuses);
+                checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Healed => {
                 self.healed = Some(seen.at);
@@ -369,7 +374,7 @@ impl Checker for Watches {
     fn passed_over(&self) -> Option<(&'static str, u64)> {
         Some((
             "watchers of what was compacted long before, or never witnessed",
-            self.unjudged + self.ended.len() as u64,
+            self.unjudged() + self.ended.len() as u64,
         ))
     }
 

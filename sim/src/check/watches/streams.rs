@@ -25,6 +25,7 @@ use prost::Message;
 
 use super::watcher::{NO_WATCH_ID, mod_revision, watched_range};
 use crate::check::model::KeyRange;
+use crate::check::{Excuse, Excuses};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
 
@@ -43,14 +44,19 @@ impl Streams {
         Streams(PerMachine::new(machines, |_| None))
     }
 
-    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    pub(super) fn observe(
+        &mut self,
+        machine: MachineId,
+        event: IoEvent<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
         let slot = &mut self.0[machine];
         match (event, slot.as_mut()) {
             (IoEvent::Recovered(config), _) => *slot = Some(Member::new(config)),
             (IoEvent::StepEnded(end), Some(member))
                 if matches!(end.status.phase, Phase::Serving | Phase::Repairing) =>
             {
-                member.finished(end).map_err(|what| format!("{machine} {what}"))?;
+                member.finished(end, excuses).map_err(|what| format!("{machine} {what}"))?;
             }
             (IoEvent::StepEnded(_), Some(_)) => *slot = None,
             (IoEvent::StreamInput { stream, op }, Some(member)) => member.input(stream, op),
@@ -59,7 +65,9 @@ impl Streams {
                     .pushed(stream, batch, now)
                     .map_err(|what| format!("{machine} sent stream {} {what}", stream.0))?;
             }
-            (IoEvent::StreamEnded(stream), Some(member)) => drop(member.streams.remove(&stream)),
+            (IoEvent::StreamEnded(stream), Some(member)) => {
+                excuses.count_if(member.streams.remove(&stream).is_some(), Excuse::StreamEnds);
+            }
             _ => {}
         }
         Ok(())
@@ -192,12 +200,13 @@ impl Member {
         Ok(())
     }
 
-    fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), String> {
+    fn finished(&mut self, end: &StepEnd<'_>, excuses: &mut Excuses) -> Result<(), String> {
         self.revision = end.view.revision();
         if self.responses > 0 {
             self.check_events_of_step(end)?;
         }
         if end.wakeup <= end.now || end.status.readiness == Readiness::CatchingUp {
+            excuses.count_if(!self.streams.is_empty(), Excuse::WatchResponseLate);
             return Ok(());
         }
         self.is_prompt = true;
@@ -440,17 +449,8 @@ mod tests {
             let view = StoreView::default();
             let (wakeup, disk, log_base) = (Instant::NEVER, &Disk::default(), LogIndex(0));
             let (status, view) = (&status, &view);
-            member.finished(&StepEnd {
-                now,
-                wakeup,
-                notes: &[],
-                events: &[],
-                status,
-                view,
-                log_base,
-                log_bytes: 0,
-                disk,
-            })
+            let end = StepEnd { now, wakeup, notes: &[], events: &[], status, view, log_base, log_bytes: 0, disk };
+            member.finished(&end, &mut Excuses::default())
         };
         assert_eq!((verdict(1, true), verdict(0, false)), (Ok(()), Ok(())));
         assert!(verdict(1, false).expect_err("it is late").contains("is owed"));

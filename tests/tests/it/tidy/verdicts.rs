@@ -1,4 +1,4 @@
-//! The simulation kernel only drives a run. Every verdict is made in `sim/src/check`.
+//! The simulation kernel only drives a run. Every verdict is made in `sim/src/check`, which counts its excuses.
 
 use super::expect_none;
 use super::source::{Source, tree};
@@ -25,4 +25,26 @@ fn the_kernel_makes_no_verdict() {
     let sample = [Source::new("sim/src/world/a.rs", text), Source::new("sim/src/check/a.rs", text)];
     assert_eq!(verdicts_in_the_kernel(&sample), ["sim/src/world/a.rs:2"]);
     expect_none("verdicts that belong in sim/src/check", &verdicts_in_the_kernel(&tree()));
+}
+
+/// Returns the declared excuses and skips that no checker counts.
+fn uncounted_excuses(tree: &[Source]) -> Vec<String> {
+    let checkers: String = tree
+        .iter()
+        .filter(|source| source.path.starts_with("sim/src/check/"))
+        .map(Source::code_without_tests)
+        .collect();
+    let declared = checkers.lines().filter_map(|line| {
+        let (kind, rest) = line.trim_start().split_once(' ')?;
+        Some(rest.split_once(" = ")?.0).filter(|_| ["Excuses", "Skips"].contains(&kind))
+    });
+    let is_counted = |name: &&str| [")", ","].iter().any(|end| checkers.contains(&format!("Excuse::{name}{end}")));
+    declared.filter(|name| !is_counted(name)).map(String::from).collect()
+}
+
+#[test]
+fn every_excuse_is_counted() {
+    let text = "Excuses A = \"a\",\nSkips B = \"b\",\nTrusts C = \"c\",\nexcuses.count(Excuse::A);\n";
+    assert_eq!(uncounted_excuses(&[Source::new("sim/src/check/a.rs", text)]), ["B"]);
+    expect_none("excuses that no checker counts", &uncounted_excuses(&tree()));
 }
