@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_before_a_majority_is_durable_is_a_violation() {
-        let told = |holders: usize| {
+        let checked = |holders: usize| {
             let mut run = script();
             let mut replica = Replica::new();
             for machine in MachineId::first(1 + holders).skip(1) {
@@ -296,14 +296,14 @@ mod tests {
             run.history(&put_answered(7, 2));
             run.verdict()
         };
-        assert!(told(1).expect_err("one of three").detail.contains("only 1 of 3"));
+        assert!(checked(1).expect_err("one of three").detail.contains("only 1 of 3"));
         // The leader's own write may still be on its way.
-        assert_eq!(told(2), Ok(()));
+        assert_eq!(checked(2), Ok(()));
     }
 
     #[test]
     fn what_a_member_held_before_its_disk_was_damaged_counts() {
-        let told = |damaged: bool| {
+        let checked = |damaged: bool| {
             let mut run = script();
             let mut replica = Replica::new();
             run.notes(M2, &[durable(1)]).notes(M3, &[durable(1)]).notes(M1, &[leads(M1, 1)]);
@@ -315,13 +315,13 @@ mod tests {
             run.open(M3).notes(M3, &[durable(0)]).history(&put_answered(7, 2));
             run.verdict()
         };
-        assert_eq!(told(true), Ok(()));
-        assert!(told(false).expect_err("it lost it").detail.contains("only 1 of 3"));
+        assert_eq!(checked(true), Ok(()));
+        assert!(checked(false).expect_err("it lost it").detail.contains("only 1 of 3"));
     }
 
     #[test]
     fn a_new_leader_without_an_acknowledged_revision_is_a_violation() {
-        let told = |kept: bool, term: u64| {
+        let checked = |kept: bool, term: u64| {
             let mut run = script();
             let mut replica = Replica::new();
             let empty = replica.view();
@@ -337,15 +337,15 @@ mod tests {
             );
             run.verdict()
         };
-        assert!(told(false, 3).expect_err("lost").detail.contains("was acknowledged before"));
-        assert_eq!(told(true, 3), Ok(()));
+        assert!(checked(false, 3).expect_err("lost").detail.contains("was acknowledged before"));
+        assert_eq!(checked(true, 3), Ok(()));
         // A leader of an older term that does not know yet that it is deposed.
-        assert_eq!(told(false, 1), Ok(()));
+        assert_eq!(checked(false, 1), Ok(()));
     }
 
     #[test]
     fn a_member_that_applied_as_far_without_the_revision_is_a_violation() {
-        let told = |index: u64| {
+        let checked = |index: u64| {
             let mut run = script();
             let mut replica = Replica::new();
             let empty = replica.view();
@@ -356,7 +356,7 @@ mod tests {
             run.view(M2, empty).notes(M2, &[applied(index, 1)]);
             run.verdict()
         };
-        assert!(told(1).expect_err("lost").detail.contains("lies before that index"));
-        assert_eq!(told(0), Ok(()));
+        assert!(checked(1).expect_err("lost").detail.contains("lies before that index"));
+        assert_eq!(checked(0), Ok(()));
     }
 }

@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_member_whose_disk_came_back_empty_has_no_say() {
-        let told = |is_emptied: bool, after: Note| {
+        let checked = |is_emptied: bool, after: Note| {
             judge(|run| {
                 run.notes(M1, &[voted(5, 2)]).crash(M1);
                 run.tell(Observation::Damaged { machine: M1, is_emptied, is_known: true }).open(M1);
@@ -293,10 +293,10 @@ mod tests {
             })
         };
         let follows = || Note::Role { role: Role::Follower, term: Term(1), leader: NodeId(0) };
-        assert_eq!(told(true, follows()), Ok(()));
-        assert!(told(false, follows()).expect_err("it forgot its term").detail.contains("after term 5"));
-        assert!(told(true, voted(6, 3)).expect_err("it does not know").detail.contains("has a say"));
-        assert!(told(true, leader(6, 1)).is_err());
+        assert_eq!(checked(true, follows()), Ok(()));
+        assert!(checked(false, follows()).expect_err("it forgot its term").detail.contains("after term 5"));
+        assert!(checked(true, voted(6, 3)).expect_err("it does not know").detail.contains("has a say"));
+        assert!(checked(true, leader(6, 1)).is_err());
     }
 
     fn leader(term: u64, leader: u64) -> Note {
@@ -313,14 +313,14 @@ mod tests {
 
     #[test]
     fn two_leaders_in_one_term_are_a_violation_and_in_two_terms_are_not() {
-        let told = |second: u64| {
+        let checked = |second: u64| {
             judge(|run| {
                 run.notes(M2, &[voted(2, 1)]).notes(M1, &[voted(2, 1), leader(2, 1)]);
                 run.notes(M2, &[leader(second, 2)]);
             })
         };
-        assert!(told(2).expect_err("one term").detail.contains("two leaders"));
-        assert!(told(4).expect_err("no votes").detail.contains("only 0 of 3"));
+        assert!(checked(2).expect_err("one term").detail.contains("two leaders"));
+        assert!(checked(4).expect_err("no votes").detail.contains("only 0 of 3"));
         let fine = judge(|run| {
             run.notes(M2, &[voted(2, 1)]).notes(M1, &[voted(2, 1), leader(2, 1)]);
             run.notes(M3, &[voted(3, 2)]).notes(M2, &[voted(3, 2), leader(3, 2)]);
@@ -330,78 +330,78 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_majority_of_durable_votes_is_a_violation() {
-        let told = |vote: Option<Note>| {
+        let checked = |vote: Option<Note>| {
             judge(|run| {
                 run.notes(M2, vote.as_slice()).notes(M1, &[voted(2, 1), leader(2, 1)]);
             })
         };
-        assert!(told(None).expect_err("its own only").detail.contains("only 1 of 3"));
-        assert!(told(Some(voted(2, 3))).is_err());
-        assert_eq!(told(Some(voted(2, 1))), Ok(()));
+        assert!(checked(None).expect_err("its own only").detail.contains("only 1 of 3"));
+        assert!(checked(Some(voted(2, 3))).is_err());
+        assert_eq!(checked(Some(voted(2, 1))), Ok(()));
         // The voter's next term became durable together with its vote.
-        assert_eq!(told(Some(durable(3, 0))), Ok(()));
+        assert_eq!(checked(Some(durable(3, 0))), Ok(()));
     }
 
     #[test]
     fn a_vote_that_recovery_has_fsynced_counts() {
-        let told = |candidate: u64| {
+        let checked = |candidate: u64| {
             judge(|run| {
                 run.crash(M2).open(M2).fsync(M2, &[WalRecord::HardState(Term(2), NodeId(candidate))]);
                 run.notes(M1, &[voted(2, 1), leader(2, 1)]);
             })
         };
-        assert_eq!(told(1), Ok(()));
-        assert!(told(3).expect_err("another candidate").detail.contains("only 1 of 3"));
+        assert_eq!(checked(1), Ok(()));
+        assert!(checked(3).expect_err("another candidate").detail.contains("only 1 of 3"));
     }
 
     #[test]
     fn a_leader_that_is_noticed_after_a_newer_one_is_legal() {
-        let told = judge(|run| {
+        let checked = judge(|run| {
             run.notes(M2, &[voted(2, 2)]).notes(M3, &[voted(2, 2)]);
             run.notes(M3, &[voted(3, 1)]).notes(M1, &[voted(3, 1), leader(3, 1)]);
             run.notes(M2, &[leader(2, 2)]);
         });
-        assert_eq!(told, Ok(()));
+        assert_eq!(checked, Ok(()));
     }
 
     #[test]
     fn a_second_vote_in_a_term_is_a_violation_even_after_a_crash() {
-        let told = |second: u64, term: u64| {
+        let checked = |second: u64, term: u64| {
             judge(|run| {
                 run.term(M3, 4).notes(M3, &[voted(4, 1)]);
                 run.crash(M3).open(M3);
                 run.term(M3, term).notes(M3, &[voted(term, second)]);
             })
         };
-        assert!(told(2, 4).expect_err("two candidates").detail.contains("voted for"));
-        assert_eq!(told(1, 4), Ok(()));
-        assert_eq!(told(2, 5), Ok(()));
+        assert!(checked(2, 4).expect_err("two candidates").detail.contains("voted for"));
+        assert_eq!(checked(1, 4), Ok(()));
+        assert_eq!(checked(2, 5), Ok(()));
     }
 
     #[test]
     fn a_term_below_the_durable_one_after_a_crash_is_a_violation() {
-        let told = |after: u64| {
+        let checked = |after: u64| {
             judge(|run| {
                 run.term(M1, 7).notes(M1, &[durable(6, 0)]);
                 run.crash(M1).open(M1);
                 run.term(M1, after).notes(M1, &[]);
             })
         };
-        assert!(told(5).expect_err("went back").detail.contains("after term 6"));
+        assert!(checked(5).expect_err("went back").detail.contains("after term 6"));
         // Term 7 was never durable, so it may be forgotten.
-        assert_eq!(told(6), Ok(()));
+        assert_eq!(checked(6), Ok(()));
     }
 
     #[test]
     fn a_durable_vote_that_vanishes_is_a_violation() {
-        let told = |vote: u64| {
+        let checked = |vote: u64| {
             judge(|run| {
                 run.term(M1, 6).notes(M1, &[durable(6, 2)]);
                 run.crash(M1).open(M1);
                 run.term(M1, 6).notes(M1, &[durable(6, vote)]);
             })
         };
-        assert!(told(0).expect_err("forgotten").detail.contains("forgot"));
-        assert_eq!(told(2), Ok(()));
+        assert!(checked(0).expect_err("forgotten").detail.contains("forgot"));
+        assert_eq!(checked(2), Ok(()));
     }
 }

@@ -30,7 +30,7 @@ impl Hashes {
         Hashes { known: BTreeMap::new() }
     }
 
-    fn told(&mut self, response: &HashKvResponse) -> Result<(), String> {
+    fn check_response(&mut self, response: &HashKvResponse) -> Result<(), String> {
         let at = (response.hash_revision, response.compact_revision);
         if at.1 > at.0 {
             return Err(format!("a hash of revision {}, which is compacted at {}", at.0, at.1));
@@ -62,7 +62,7 @@ impl Checker for Hashes {
         else {
             return Ok(());
         };
-        self.told(response).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        self.check_response(response).map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 
@@ -72,18 +72,18 @@ mod tests {
 
     #[test]
     fn one_history_has_one_hash() {
-        let told = |hash, hash_revision, compact_revision| HashKvResponse {
+        let checked = |hash, hash_revision, compact_revision| HashKvResponse {
             hash,
             hash_revision,
             compact_revision,
             ..Default::default()
         };
         let mut hashes = Hashes::new(&CheckConfig::new(3));
-        assert_eq!(hashes.told(&told(1, 10, -1)), Ok(()));
-        assert_eq!(hashes.told(&told(2, 10, 9)), Ok(()), "a compaction makes another history of it");
-        assert_eq!(hashes.told(&told(1, 10, -1)), Ok(()));
+        assert_eq!(hashes.check_response(&checked(1, 10, -1)), Ok(()));
+        assert_eq!(hashes.check_response(&checked(2, 10, 9)), Ok(()), "a compaction makes another history of it");
+        assert_eq!(hashes.check_response(&checked(1, 10, -1)), Ok(()));
         let wrong = "the keys of revision 10, compacted at 9, have the hashes 00000002 and 00000001";
-        assert_eq!(hashes.told(&told(1, 10, 9)), Err(wrong.into()));
-        assert!(hashes.told(&told(3, 10, 11)).is_err());
+        assert_eq!(hashes.check_response(&checked(1, 10, 9)), Err(wrong.into()));
+        assert!(hashes.check_response(&checked(3, 10, 11)).is_err());
     }
 }

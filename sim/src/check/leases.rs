@@ -117,7 +117,7 @@ pub struct Leases {
     settle: Nanos,
     message_life: Nanos,
     open: BTreeMap<OpId, Open>,
-    lives: BTreeMap<i64, LeaseIncarnation>,
+    incarnations: BTreeMap<i64, LeaseIncarnation>,
     reuse: Reuse,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
@@ -149,7 +149,7 @@ impl Leases {
             settle: config.settle,
             message_life: config.message_life,
             open: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             reuse: Reuse::default(),
             gone_index: LogIndex(0),
             ended: VecDeque::new(),
@@ -182,20 +182,20 @@ impl Leases {
         match request {
             // In etcd, a deposed leader may answer it.
             Request::LeaseTimeToLive(asked) if self.witness == RevisionSource::Live => {
-                promised = self.lives.get(&asked.id).map_or(0, |life| life.earliest);
+                promised = self.incarnations.get(&asked.id).map_or(0, |incarnation| incarnation.earliest);
             }
             Request::LeaseGrant(grant) if grant.id != 0 => {
                 let is_same = |open: &Open| matches!(&open.request, Request::LeaseGrant(other) if other.id == grant.id);
-                let life = self.lives.entry(grant.id).or_default();
-                if life.gone.is_some() && !self.open.values().any(is_same) {
-                    *life = life.next();
+                let incarnation = self.incarnations.entry(grant.id).or_default();
+                if incarnation.gone.is_some() && !self.open.values().any(is_same) {
+                    *incarnation = incarnation.next();
                 }
-                if life.renewed.is_none() {
-                    life.asked.get_or_insert((at, grant.ttl));
+                if incarnation.renewed.is_none() {
+                    incarnation.asked.get_or_insert((at, grant.ttl));
                 }
             }
             Request::LeaseRevoke(revoke) => {
-                self.lives.entry(revoke.id).or_default().revocations.insert(op);
+                self.incarnations.entry(revoke.id).or_default().revocations.insert(op);
             }
             // A put without a lease cannot be refused for want of one: that is for the serializability checker.
             Request::Put(put) if put.lease == 0 => return,
@@ -209,44 +209,44 @@ impl Leases {
         let Some(open) = self.open.remove(&op) else { return Ok(()) };
         self.reuse.returned(op, outcome);
         match (&open.request, outcome) {
-            (Request::LeaseGrant(_), Outcome::Ok(Response::LeaseGrant(told))) => {
-                self.granted(op, open.at, at, told.id, told.ttl)
+            (Request::LeaseGrant(_), Outcome::Ok(Response::LeaseGrant(response))) => {
+                self.granted(op, open.at, at, response.id, response.ttl)
             }
-            (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(told))) if told.ttl > 0 => {
-                self.renewed(op, open.at, at, keep.id, told.ttl)
+            (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(response))) if response.ttl > 0 => {
+                self.renewed(op, open.at, at, keep.id, response.ttl)
             }
             (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(_))) => {
-                self.told_gone(op, keep.id, open.at, at, "was answered with TTL 0")?;
+                self.check_reported_gone(op, keep.id, open.at, at, "was answered with TTL 0")?;
                 self.check_revoked(op, keep.id, open.at)
             }
             (Request::LeaseKeepAlive(keep), _) => {
-                if let Some(life) = self.lives.get_mut(&keep.id) {
-                    life.touched = at;
+                if let Some(incarnation) = self.incarnations.get_mut(&keep.id) {
+                    incarnation.touched = at;
                 }
                 Ok(())
             }
-            (Request::LeaseTimeToLive(asked), Outcome::Ok(Response::LeaseTimeToLive(told))) => {
-                self.time_to_live(op, &open, at, asked.id, told)
+            (Request::LeaseTimeToLive(asked), Outcome::Ok(Response::LeaseTimeToLive(response))) => {
+                self.time_to_live(op, &open, at, asked.id, response)
             }
             (Request::LeaseRevoke(revoke), Outcome::Ok(_)) => {
-                let life = self.lives.entry(revoke.id).or_default();
-                life.revocations.remove(&op);
-                life.revoked = true;
+                let incarnation = self.incarnations.entry(revoke.id).or_default();
+                incarnation.revocations.remove(&op);
+                incarnation.revoked = true;
                 Ok(())
             }
             (Request::LeaseRevoke(revoke), Outcome::Failed(status)) => {
-                let life = self.lives.entry(revoke.id).or_default();
-                life.revocations.remove(&op);
-                if let Some(gone) = life.gone {
+                let incarnation = self.incarnations.entry(revoke.id).or_default();
+                incarnation.revocations.remove(&op);
+                if let Some(gone) = incarnation.gone {
                     self.check_gone(revoke.id, gone)?;
                 }
                 if *status == Status::LeaseNotFound {
-                    return self.told_gone(op, revoke.id, open.at, at, "was refused");
+                    return self.check_reported_gone(op, revoke.id, open.at, at, "was refused");
                 }
                 Ok(())
             }
             (Request::Put(put), Outcome::Failed(Status::LeaseNotFound)) => {
-                self.told_gone(op, put.lease, open.at, at, "was refused")
+                self.check_reported_gone(op, put.lease, open.at, at, "was refused")
             }
             _ => Ok(()),
         }
@@ -254,34 +254,34 @@ impl Leases {
 
     fn granted(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), String> {
         let earliest = from.saturating_add(self.shortest(ttl_s));
-        let before = self.lives.entry(lease).or_default();
+        let before = self.incarnations.entry(lease).or_default();
         match (before.renewed, before.gone) {
             (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.reuse.is_reused(lease)) => {
                 // The responses do not show which of two leases ended while the grant was pending. `Reuse` checks them.
                 self.excuses.count(Excuse::LeaseIdReused);
-                self.lives.remove(&lease);
+                self.incarnations.remove(&lease);
                 return Ok(());
             }
             (_, Some(gone)) if gone.at < from => *before = before.next(),
             (Some(_), None) => {
                 // Granted anew: the life before it has ended.
                 let next = before.next();
-                self.told_gone(op, lease, from, at, "granted it anew")?;
-                self.lives.insert(lease, next);
+                self.check_reported_gone(op, lease, from, at, "granted it anew")?;
+                self.incarnations.insert(lease, next);
             }
             _ => {}
         }
         // It may have ended before its grant was answered.
-        self.lives_on(lease, at, ttl_s, earliest)
+        self.extend(lease, at, ttl_s, earliest)
     }
 
     /// The lease was acknowledged at `at` to live until `earliest` at least.
-    fn lives_on(&mut self, lease: i64, at: Nanos, ttl_s: i64, earliest: Nanos) -> Result<(), String> {
-        let life = self.lives.entry(lease).or_default();
-        life.ttl_s = ttl_s;
-        life.earliest = life.earliest.max(earliest);
-        life.renewed = Some(at);
-        match life.gone {
+    fn extend(&mut self, lease: i64, at: Nanos, ttl_s: i64, earliest: Nanos) -> Result<(), String> {
+        let incarnation = self.incarnations.entry(lease).or_default();
+        incarnation.ttl_s = ttl_s;
+        incarnation.earliest = incarnation.earliest.max(earliest);
+        incarnation.renewed = Some(at);
+        match incarnation.gone {
             Some(gone) => self.check_gone(lease, gone),
             None => self.check_checkpoint(lease),
         }
@@ -289,11 +289,13 @@ impl Leases {
 
     /// Checks that a new leader, which starts from the lease's checkpoint, would not expire it early.
     fn check_checkpoint(&self, lease: i64) -> Result<(), String> {
-        let life = self.lives.get(&lease).filter(|_| !self.reuse.is_reused(lease));
-        let Some((life, (at, remaining_s))) = life.and_then(|life| Some((life, life.checkpoint?))) else {
+        let incarnation = self.incarnations.get(&lease).filter(|_| !self.reuse.is_reused(lease));
+        let Some((incarnation, (at, remaining_s))) =
+            incarnation.and_then(|incarnation| Some((incarnation, incarnation.checkpoint?)))
+        else {
             return Ok(());
         };
-        let early = life.earliest.saturating_sub(at.saturating_add(self.longest(remaining_s))) / 1_000_000;
+        let early = incarnation.earliest.saturating_sub(at.saturating_add(self.longest(remaining_s))) / 1_000_000;
         if early == 0 {
             return Ok(());
         }
@@ -309,26 +311,26 @@ impl Leases {
         open: &Open,
         at: Nanos,
         lease: i64,
-        told: &LeaseTimeToLiveResponse,
+        response: &LeaseTimeToLiveResponse,
     ) -> Result<(), String> {
-        let life = self.lives.get(&lease).filter(|_| open.promised > 0 && !self.reuse.is_reused(lease));
-        let Some(life) = life else { return Ok(()) };
-        if (told.ttl, told.granted_ttl) == (-1, 0) {
-            return self.told_gone(op, lease, open.at, at, "was answered with TTL -1");
+        let incarnation = self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.reuse.is_reused(lease));
+        let Some(incarnation) = incarnation else { return Ok(()) };
+        if (response.ttl, response.granted_ttl) == (-1, 0) {
+            return self.check_reported_gone(op, lease, open.at, at, "was answered with TTL -1");
         }
         // The remaining seconds are truncated.
-        let ends_by = at.saturating_add(self.longest(told.ttl.saturating_add(1)));
-        if told.granted_ttl == life.ttl_s && ends_by >= open.promised {
+        let ends_by = at.saturating_add(self.longest(response.ttl.saturating_add(1)));
+        if response.granted_ttl == incarnation.ttl_s && ends_by >= open.promised {
             return Ok(());
         }
-        let (ttl_s, granted_s) = (told.ttl, told.granted_ttl);
+        let (ttl_s, granted_s) = (response.ttl, response.granted_ttl);
         Err(format!("operation {} was told that lease {lease:x} has only {ttl_s} of {granted_s} s left", op.0))
     }
 
     fn renewed(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), String> {
         let earliest = from.saturating_add(self.shortest(ttl_s));
-        let life = self.lives.entry(lease).or_default();
-        if let Some(gone) = life.gone
+        let incarnation = self.incarnations.entry(lease).or_default();
+        if let Some(gone) = incarnation.gone
             && gone.at < from
         {
             return Err(format!(
@@ -337,26 +339,29 @@ impl Leases {
                 (from - gone.at) / 1_000_000
             ));
         }
-        self.lives_on(lease, at, ttl_s, earliest)
+        self.extend(lease, at, ttl_s, earliest)
     }
 
     /// An operation that began at `from` learnt that the lease is gone.
-    fn told_gone(&mut self, op: OpId, lease: i64, from: Nanos, at: Nanos, how: &str) -> Result<(), String> {
-        let Some(life) = self.lives.get(&lease) else { return Ok(()) };
+    fn check_reported_gone(&mut self, op: OpId, lease: i64, from: Nanos, at: Nanos, how: &str) -> Result<(), String> {
+        let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
         // Before its grant was acknowledged it may not have existed; while it is revoked it may be gone.
-        let known = life.renewed.is_some_and(|renewed| renewed < from);
-        if !known || life.gone.is_some() || life.excused() || at >= life.earliest {
+        let known = incarnation.renewed.is_some_and(|renewed| renewed < from);
+        if !known || incarnation.gone.is_some() || incarnation.excused() || at >= incarnation.earliest {
             return Ok(());
         }
-        let early = (life.earliest - at) / 1_000_000;
+        let early = (incarnation.earliest - at) / 1_000_000;
         Err(format!("operation {} {how}, as if lease {lease:x} were gone, {early} ms too early", op.0))
     }
 
     /// Checks that the lease for which a keepalive from `from` got TTL 0 has ended. That is known only if members are
     /// observed.
     fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
-        let life = self.lives.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.reuse.is_reused(lease));
-        if life.is_some_and(|life| life.gone.is_none() && life.renewed.is_some_and(|renewed| renewed < from)) {
+        let incarnation =
+            self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.reuse.is_reused(lease));
+        if incarnation.is_some_and(|incarnation| {
+            incarnation.gone.is_none() && incarnation.renewed.is_some_and(|renewed| renewed < from)
+        }) {
             return Err(format!("operation {} was answered with TTL 0 before lease {lease:x} was revoked", op.0));
         }
         Ok(())
@@ -375,7 +380,7 @@ impl Leases {
             Note::LeaseCheckpointed { lease, remaining_s, index } if *index >= self.checkpoint_index => {
                 self.checkpoint_index = *index;
                 let checkpoint = (*remaining_s > 0).then_some((at, *remaining_s));
-                self.lives.entry(lease.0).and_modify(|life| life.checkpoint = checkpoint);
+                self.incarnations.entry(lease.0).and_modify(|incarnation| incarnation.checkpoint = checkpoint);
                 self.check_checkpoint(lease.0)
             }
             Note::Role { role: Role::Leader, term, leader } if *term > self.leader.0 => {
@@ -396,8 +401,8 @@ impl Leases {
             return;
         }
         self.clock_began = Some(at);
-        for (id, life) in &mut self.lives {
-            life.remaining_s = view.lease_time(LeaseId(*id)).map_or(0, |time| time.remaining_s);
+        for (id, incarnation) in &mut self.incarnations {
+            incarnation.remaining_s = view.lease_time(LeaseId(*id)).map_or(0, |time| time.remaining_s);
         }
     }
 
@@ -406,9 +411,13 @@ impl Leases {
         self.ended.push_back((lease.0, index));
         if self.ended.len() > ENDED_MAX
             && let Some((old, index)) = self.ended.pop_front()
-            && self.lives.get(&old).and_then(|life| life.gone).is_some_and(|gone| gone.index == index)
+            && self
+                .incarnations
+                .get(&old)
+                .and_then(|incarnation| incarnation.gone)
+                .is_some_and(|gone| gone.index == index)
         {
-            self.lives.remove(&old);
+            self.incarnations.remove(&old);
             self.reuse.forget(old);
         }
         if let Some((granted_at, ttl_s)) = self.reuse.ended(lease.0).filter(|_| self.reuse.is_reused(lease.0)) {
@@ -421,9 +430,10 @@ impl Leases {
             }
         }
         let gone = Gone { at, index };
-        let life = self.lives.entry(lease.0).or_default();
-        life.gone = Some(gone);
-        let (is_revoked, may_be_revoked, earliest, ttl_s) = (life.revoked, life.excused(), life.earliest, life.ttl_s);
+        let incarnation = self.incarnations.entry(lease.0).or_default();
+        incarnation.gone = Some(gone);
+        let (is_revoked, may_be_revoked, earliest, ttl_s) =
+            (incarnation.revoked, incarnation.excused(), incarnation.earliest, incarnation.ttl_s);
         let nominal_end = earliest.saturating_add(scale(ttl_s, 1, 1) - self.shortest(ttl_s));
         self.excuses.count_if(!is_revoked && may_be_revoked && at < earliest, Excuse::RevocationUnknown);
         self.excuses.count_if(!may_be_revoked && at < nominal_end, Excuse::LeaseClockError);
@@ -432,13 +442,13 @@ impl Leases {
 
     /// Judges the end of a life by what is known now; called again when more becomes known.
     fn check_gone(&self, lease: i64, gone: Gone) -> Result<(), String> {
-        let Some(life) = self.lives.get(&lease) else { return Ok(()) };
-        if life.excused() {
+        let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
+        if incarnation.excused() {
             return Ok(());
         }
         // A grant of unknown outcome has not happened before it was asked for; its TTL may only have been raised.
-        let asked = life.asked.map_or(0, |(at, ttl_s)| at.saturating_add(self.shortest(ttl_s)));
-        let earliest = life.earliest.max(asked);
+        let asked = incarnation.asked.map_or(0, |(at, ttl_s)| at.saturating_add(self.shortest(ttl_s)));
+        let earliest = incarnation.earliest.max(asked);
         if gone.at >= earliest {
             return Ok(());
         }
@@ -507,22 +517,22 @@ impl Leases {
     /// A lease that had to be gone by `now` and is not.
     fn overdue(&self, now: Nanos) -> Option<String> {
         let (healed, clock_began) = (self.healed?, self.clock_began?);
-        self.lives.iter().find_map(|(lease, life)| {
-            let renewed = life.renewed?;
+        self.incarnations.iter().find_map(|(lease, incarnation)| {
+            let renewed = incarnation.renewed?;
             let renewals_open = self.open.values().any(|open| match &open.request {
                 Request::LeaseKeepAlive(keep) => keep.id == *lease,
                 Request::LeaseGrant(grant) => grant.id == *lease,
                 _ => false,
             });
-            if life.gone.is_some() || self.reuse.has_ended(*lease) || renewals_open || life.excused() {
+            if incarnation.gone.is_some() || self.reuse.has_ended(*lease) || renewals_open || incarnation.excused() {
                 return None;
             }
-            let after_change_s = if life.remaining_s > 0 { life.remaining_s } else { life.ttl_s };
-            let renewed = renewed.max(life.touched).max(healed).saturating_add(self.longest(life.ttl_s));
+            let after_change_s = if incarnation.remaining_s > 0 { incarnation.remaining_s } else { incarnation.ttl_s };
+            let renewed = renewed.max(incarnation.touched).max(healed).saturating_add(self.longest(incarnation.ttl_s));
             let taken_over = clock_began.saturating_add(self.longest(after_change_s));
             let slack = self.message_life.saturating_add(RETRY).saturating_add(self.settle);
             let due = renewed.max(taken_over).saturating_add(slack);
-            (now > due).then(|| format!("lease {lease:x} of {} s should have ended by now", life.ttl_s))
+            (now > due).then(|| format!("lease {lease:x} of {} s should have ended by now", incarnation.ttl_s))
         })
     }
 }
@@ -590,8 +600,8 @@ mod tests {
     }
 
     fn granted(op: u64) -> HistoryEvent {
-        let told = pb::LeaseGrantResponse { header: header(1, 1), id: L, ttl: 10, error: String::new() };
-        answered(op, Response::LeaseGrant(told))
+        let response = pb::LeaseGrantResponse { header: header(1, 1), id: L, ttl: 10, error: String::new() };
+        answered(op, Response::LeaseGrant(response))
     }
 
     fn keep(op: u64) -> HistoryEvent {
@@ -617,17 +627,17 @@ mod tests {
 
     #[test]
     fn an_end_before_the_ttl_is_a_violation() {
-        let told = |ms: u64, skew_ppm: u64| {
+        let checked = |ms: u64, skew_ppm: u64| {
             let mut run = script(skew_ppm);
             alive(&mut run);
             run.at_ms(ms).notes(M2, &[gone(5)]);
             run.verdict()
         };
-        assert!(told(9_999, 0).expect_err("early").detail.contains("too early"));
-        assert_eq!(told(10_000, 0), Ok(()));
+        assert!(checked(9_999, 0).expect_err("early").detail.contains("too early"));
+        assert_eq!(checked(10_000, 0), Ok(()));
         // A clock that is a tenth too fast measures 10 s in 9.09.
-        assert!(told(9_090, 100_000).is_err());
-        assert_eq!(told(9_091, 100_000), Ok(()));
+        assert!(checked(9_090, 100_000).is_err());
+        assert_eq!(checked(9_091, 100_000), Ok(()));
     }
 
     #[test]
@@ -643,20 +653,20 @@ mod tests {
 
     #[test]
     fn clocks_that_jump_ahead_end_a_lease_as_much_earlier_and_no_more() {
-        let told = |ms: u64| {
+        let checked = |ms: u64| {
             let config = CheckConfig { clock_steps: 3_000_000_000, ..CheckConfig::new(3) };
             let mut run = Script::new(Box::new(Leases::new(&config)));
             alive(&mut run);
             run.at_ms(ms).notes(M2, &[gone(5)]);
             run.verdict()
         };
-        assert!(told(6_999).expect_err("early").detail.contains("too early"));
-        assert_eq!(told(7_000), Ok(()));
+        assert!(checked(6_999).expect_err("early").detail.contains("too early"));
+        assert_eq!(checked(7_000), Ok(()));
     }
 
     #[test]
     fn an_acknowledged_keepalive_counts_from_its_invocation_and_an_unknown_one_does_not_count() {
-        let told = |acknowledged: bool, ms: u64| {
+        let checked = |acknowledged: bool, ms: u64| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(8_000).history(&keep(2)).at_ms(9_000);
@@ -664,27 +674,27 @@ mod tests {
             run.at_ms(ms).notes(M2, &[gone(5)]);
             run.verdict()
         };
-        assert!(told(true, 17_999).is_err());
-        assert_eq!(told(true, 18_000), Ok(()));
-        assert_eq!(told(false, 10_000), Ok(()));
+        assert!(checked(true, 17_999).is_err());
+        assert_eq!(checked(true, 18_000), Ok(()));
+        assert_eq!(checked(false, 10_000), Ok(()));
     }
 
     #[test]
     fn an_end_while_a_keepalive_is_on_its_way_is_judged_when_it_is_answered() {
-        let told = |ttl: i64| {
+        let checked = |ttl: i64| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(9_000).history(&keep(2));
             run.at_ms(10_500).notes(M1, &[gone(5)]).at_ms(11_000).history(&kept(2, ttl));
             run.verdict()
         };
-        assert!(told(10).is_err());
-        assert_eq!(told(0), Ok(()));
+        assert!(checked(10).is_err());
+        assert_eq!(checked(0), Ok(()));
     }
 
     #[test]
     fn a_revocation_excuses_unless_it_failed() {
-        let told = |outcome: Option<HistoryEvent>| {
+        let checked = |outcome: Option<HistoryEvent>| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(2_000).history(&revoke(2)).at_ms(3_000).notes(M2, &[gone(5)]);
@@ -694,27 +704,27 @@ mod tests {
             }
             run.finish()
         };
-        assert_eq!(told(None), Ok(()));
-        assert_eq!(told(Some(unknown(2))), Ok(()));
-        assert!(told(Some(failed(2, Status::NoLeader))).is_err());
+        assert_eq!(checked(None), Ok(()));
+        assert_eq!(checked(Some(unknown(2))), Ok(()));
+        assert!(checked(Some(failed(2, Status::NoLeader))).is_err());
     }
 
     #[test]
     fn an_answer_that_takes_the_lease_for_gone_too_early_is_a_violation() {
-        let told = |ms: u64, outcome: fn(u64) -> HistoryEvent| {
+        let checked = |ms: u64, outcome: fn(u64) -> HistoryEvent| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(ms).history(&keep(2)).history(&outcome(2));
             run.verdict()
         };
-        assert!(told(5_000, |op| kept(op, 0)).expect_err("early").detail.contains("TTL 0"));
-        assert_eq!(told(10_000, |op| kept(op, 0)), Ok(()));
-        assert_eq!(told(5_000, unknown), Ok(()));
+        assert!(checked(5_000, |op| kept(op, 0)).expect_err("early").detail.contains("TTL 0"));
+        assert_eq!(checked(10_000, |op| kept(op, 0)), Ok(()));
+        assert_eq!(checked(5_000, unknown), Ok(()));
     }
 
     #[test]
     fn renewing_a_lease_that_is_gone_is_a_violation() {
-        let told = |invoked_ms: u64| {
+        let checked = |invoked_ms: u64| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(2_000).history(&revoke(2));
@@ -724,14 +734,14 @@ mod tests {
             run.at_ms(4_000).history(&kept(if invoked_ms < 3_000 { 3 } else { 4 }, 10));
             run.verdict()
         };
-        assert!(told(3_100).expect_err("dead").detail.contains("kept lease"));
-        assert_eq!(told(2_900), Ok(()));
+        assert!(checked(3_100).expect_err("dead").detail.contains("kept lease"));
+        assert_eq!(checked(2_900), Ok(()));
     }
 
     #[test]
     fn a_checkpoint_from_before_an_acknowledged_keepalive_must_be_cleared() {
         let checkpoint = |remaining_s, index| Note::LeaseCheckpointed { lease: LeaseId(L), remaining_s, index };
-        let told = |is_cleared: bool| {
+        let checked = |is_cleared: bool| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(4_000).history(&keep(2)).notes(M1, &[checkpoint(7, LogIndex(5))]);
@@ -741,8 +751,8 @@ mod tests {
             run.at_ms(4_100).history(&kept(2, 10));
             run.verdict()
         };
-        assert!(told(false).expect_err("it ends after 11 s").detail.contains("3000 ms before the end"));
-        assert_eq!(told(true), Ok(()));
+        assert!(checked(false).expect_err("it ends after 11 s").detail.contains("3000 ms before the end"));
+        assert_eq!(checked(true), Ok(()));
     }
 
     #[test]
@@ -755,7 +765,7 @@ mod tests {
                 events: [Event { r#type: kind.into(), kv: Some(kv), prev_kv: None }].into(),
             }
         };
-        let told = |deleted: bool| {
+        let checked = |deleted: bool| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(500).history(&event(EventType::Put)).at_ms(11_000).notes(M2, &[gone(5)]);
@@ -765,13 +775,13 @@ mod tests {
             run.at_ms(11_001).notes(M2, &[]);
             run.verdict()
         };
-        assert!(told(false).expect_err("left").detail.contains("its key"));
-        assert_eq!(told(true), Ok(()));
+        assert!(checked(false).expect_err("left").detail.contains("its key"));
+        assert_eq!(checked(true), Ok(()));
     }
 
     #[test]
     fn a_lease_that_nobody_renews_and_that_does_not_end_is_a_liveness_violation() {
-        let told = |ms: u64, ended: bool| {
+        let checked = |ms: u64, ended: bool| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(50_000).tell(Observation::Healed);
@@ -780,14 +790,14 @@ mod tests {
             }
             run.at_ms(ms).finish()
         };
-        assert_eq!(told(66_001, false).expect_err("late").kind, crate::check::ViolationKind::Liveness);
-        assert_eq!(told(66_000, false), Ok(()));
-        assert_eq!(told(66_001, true), Ok(()));
+        assert_eq!(checked(66_001, false).expect_err("late").kind, crate::check::ViolationKind::Liveness);
+        assert_eq!(checked(66_000, false), Ok(()));
+        assert_eq!(checked(66_001, true), Ok(()));
     }
 
     #[test]
     fn a_change_of_leader_gives_a_lease_with_a_checkpoint_what_remained_and_no_more() {
-        let told = |remaining_s: i64, ms: u64| {
+        let checked = |remaining_s: i64, ms: u64| {
             let mut run = script(0);
             alive(&mut run);
             run.at_ms(1_000).tell(Observation::Healed);
@@ -798,10 +808,10 @@ mod tests {
             run.view(M2, checkpointed(remaining_s)).at_ms(50_000).notes(M2, &[applied]);
             run.at_ms(ms).finish()
         };
-        assert_eq!(told(0, 66_000), Ok(()));
-        assert!(told(0, 66_001).is_err());
-        assert_eq!(told(4, 60_000), Ok(()));
-        assert_eq!(told(4, 60_001).expect_err("late").kind, crate::check::ViolationKind::Liveness);
+        assert_eq!(checked(0, 66_000), Ok(()));
+        assert!(checked(0, 66_001).is_err());
+        assert_eq!(checked(4, 60_000), Ok(()));
+        assert_eq!(checked(4, 60_001).expect_err("late").kind, crate::check::ViolationKind::Liveness);
     }
 
     /// A store whose lease has so many seconds left.
@@ -828,7 +838,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_may_be_granted_anew_after_its_end_while_the_grant_was_open() {
+    fn an_id_may_be_granted_again_if_its_lease_ended_while_the_grant_was_open() {
         let mut run = script(0);
         alive(&mut run);
         run.at_ms(9_000).history(&grant(2)).at_ms(10_000).notes(M1, &[gone(5)]).at_ms(11_000).history(&granted(2));

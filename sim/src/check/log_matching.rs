@@ -336,31 +336,31 @@ mod tests {
 
     #[test]
     fn another_entry_under_the_same_index_and_term_is_a_violation() {
-        let told = |term: u64, entry: u128| {
+        let checked = |term: u64, entry: u128| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11)]).notes(M2, &[appended(1, term, entry)]);
             })
         };
-        assert!(told(1, 12).is_err());
-        assert_eq!(told(1, 11), Ok(()));
-        assert_eq!(told(2, 12), Ok(()));
+        assert!(checked(1, 12).is_err());
+        assert_eq!(checked(1, 11), Ok(()));
+        assert_eq!(checked(2, 12), Ok(()));
     }
 
     #[test]
     fn another_predecessor_under_the_same_index_and_term_is_a_violation() {
-        let told = |before: u64| {
+        let checked = |before: u64| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 3, 23)]);
                 run.notes(M2, &[appended(1, before, 10 + u128::from(before)), appended(2, 3, 23)]);
             })
         };
-        assert!(told(2).expect_err("differs").detail.contains("follows term 2"));
-        assert_eq!(told(1), Ok(()));
+        assert!(checked(2).expect_err("differs").detail.contains("follows term 2"));
+        assert_eq!(checked(1), Ok(()));
     }
 
     #[test]
     fn a_leader_that_overwrites_its_log_is_a_violation_and_a_follower_is_not() {
-        let told = |leader: bool| {
+        let checked = |leader: bool| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12)]);
                 if leader {
@@ -369,23 +369,23 @@ mod tests {
                 run.notes(M1, &[appended(2, 2, 22)]);
             })
         };
-        assert!(told(true).expect_err("overwrote").detail.contains("its own log"));
-        assert_eq!(told(false), Ok(()));
+        assert!(checked(true).expect_err("overwrote").detail.contains("its own log"));
+        assert_eq!(checked(false), Ok(()));
     }
 
     #[test]
     fn a_leader_that_is_deposed_in_the_step_in_which_it_takes_other_entries_is_legal() {
-        let told = judge(|run| {
+        let checked = judge(|run| {
             run.notes(M1, &[appended(1, 1, 11)]).notes(M1, &[leads(M1, 2)]).notes(M1, &[appended(2, 2, 22)]);
             let follows = Note::Role { role: Role::Follower, term: Term(3), leader: NodeId(2) };
             run.notes(M1, &[appended(2, 3, 23), follows]);
         });
-        assert_eq!(told, Ok(()));
+        assert_eq!(checked, Ok(()));
     }
 
     #[test]
     fn a_later_leader_without_an_applied_entry_is_a_violation() {
-        let told = |log: &[Note], term: u64| {
+        let checked = |log: &[Note], term: u64| {
             judge(|run| {
                 run.notes(M1, &[leads(M1, 2), appended(1, 2, 12), appended(2, 2, 22), applied(1, 2), applied(2, 2)]);
                 run.notes(M2, log).notes(M2, &[leads(M2, term)]);
@@ -394,23 +394,23 @@ mod tests {
         let short = [appended(1, 2, 12)];
         let other = [appended(1, 1, 11), appended(2, 1, 21)];
         let whole = [appended(1, 2, 12), appended(2, 2, 22)];
-        assert!(told(&short, 3).expect_err("too short").detail.contains("without index 2"));
-        assert!(told(&other, 3).expect_err("other entry").detail.contains("with term 1"));
-        assert_eq!(told(&whole, 3), Ok(()));
+        assert!(checked(&short, 3).expect_err("too short").detail.contains("without index 2"));
+        assert!(checked(&other, 3).expect_err("other entry").detail.contains("with term 1"));
+        assert_eq!(checked(&whole, 3), Ok(()));
         // Its votes were on their way while term 2 had begun elsewhere.
-        assert_eq!(told(&short, 1), Ok(()));
+        assert_eq!(checked(&short, 1), Ok(()));
     }
 
     #[test]
     fn an_applied_entry_that_does_not_stand_in_the_log_is_a_violation() {
-        let told = |term: u64| judge(|run| _ = run.notes(M1, &[appended(1, 2, 12), applied(1, term)]));
-        assert!(told(1).is_err());
-        assert_eq!(told(2), Ok(()));
+        let checked = |term: u64| judge(|run| _ = run.notes(M1, &[appended(1, 2, 12), applied(1, term)]));
+        assert!(checked(1).is_err());
+        assert_eq!(checked(2), Ok(()));
     }
 
     #[test]
     fn a_crash_may_take_what_was_not_durable_and_nothing_else() {
-        let told = |last: u64| {
+        let checked = |last: u64| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), durable(2), appended(3, 1, 13)]);
                 run.crash(M1).open(M1);
@@ -418,14 +418,14 @@ mod tests {
                 run.notes(M1, &[]);
             })
         };
-        assert!(told(1).expect_err("lost").detail.contains("was durable"));
-        assert_eq!(told(2), Ok(()));
-        assert_eq!(told(3), Ok(()));
+        assert!(checked(1).expect_err("lost").detail.contains("was durable"));
+        assert_eq!(checked(2), Ok(()));
+        assert_eq!(checked(3), Ok(()));
     }
 
     #[test]
     fn a_crash_leaves_the_log_or_the_snapshot_that_was_taking_its_place() {
-        let told = |last: u64| {
+        let checked = |last: u64| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), appended(3, 1, 13), appended(4, 1, 14)]);
                 run.notes(M1, &[durable(4), Note::Installing { index: LogIndex(3), term: Term(2) }]);
@@ -434,14 +434,14 @@ mod tests {
                 run.notes(M1, &[]).notes(M1, &[applied(last, if last == 3 { 2 } else { 1 })]);
             })
         };
-        assert_eq!(told(3), Ok(()));
-        assert_eq!(told(4), Ok(()));
-        assert!(told(2).expect_err("neither").detail.contains("was durable"));
+        assert_eq!(checked(3), Ok(()));
+        assert_eq!(checked(4), Ok(()));
+        assert!(checked(2).expect_err("neither").detail.contains("was durable"));
     }
 
     #[test]
     fn a_damaged_disk_may_have_lost_more_if_the_member_is_in_repair() {
-        let told_of = |damaged: bool, is_emptied: bool, phase: Phase| {
+        let checked_with = |damaged: bool, is_emptied: bool, phase: Phase| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), durable(2)]).crash(M1);
                 if damaged {
@@ -452,24 +452,24 @@ mod tests {
                 run.notes(M1, &[]);
             })
         };
-        let told = |damaged, phase| told_of(damaged, false, phase);
-        assert_eq!(told_of(true, true, Phase::Serving), Ok(()), "it cannot know");
-        assert!(told(true, Phase::Serving).expect_err("it does not know").detail.contains("was durable"));
-        assert!(told(false, Phase::Repairing).is_err());
-        assert_eq!(told(true, Phase::Repairing), Ok(()));
+        let checked = |damaged, phase| checked_with(damaged, false, phase);
+        assert_eq!(checked_with(true, true, Phase::Serving), Ok(()), "it cannot know");
+        assert!(checked(true, Phase::Serving).expect_err("it does not know").detail.contains("was durable"));
+        assert!(checked(false, Phase::Repairing).is_err());
+        assert_eq!(checked(true, Phase::Repairing), Ok(()));
     }
 
     #[test]
     fn alone_a_member_may_lead_a_term_again_if_nothing_of_it_was_durable() {
-        let told = |durable_index: u64| {
+        let checked = |durable_index: u64| {
             let mut run = Script::new(Box::new(LogMatching::new(&CheckConfig::new(1))));
             run.notes(M1, &[leads(M1, 2), appended(1, 2, 12), durable(durable_index)]);
             run.crash(M1).open(M1);
             run.status(M1).last = LogIndex(durable_index);
             run.notes(M1, &[leads(M1, 2), appended(durable_index + 1, 2, 99)]).verdict()
         };
-        assert_eq!(told(0), Ok(()));
-        assert_eq!(told(1), Ok(()));
+        assert_eq!(checked(0), Ok(()));
+        assert_eq!(checked(1), Ok(()));
         let several = judge(|run| {
             run.notes(M1, &[leads(M1, 2), appended(1, 2, 12), durable(0)]);
             run.crash(M1).open(M1);
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn what_was_overwritten_but_not_durably_may_be_there_or_not_after_a_crash() {
-        let told = judge(|run| {
+        let checked = judge(|run| {
             run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), appended(3, 1, 13), durable(3)]);
             run.notes(M1, &[appended(2, 2, 22)]);
             run.crash(M1).open(M1);
@@ -489,12 +489,12 @@ mod tests {
             // The disk kept the old tail: the leader of term 2 sends its entry again.
             run.notes(M1, &[]).notes(M1, &[appended(2, 2, 22)]);
         });
-        assert_eq!(told, Ok(()));
+        assert_eq!(checked, Ok(()));
     }
 
     #[test]
     fn an_old_write_that_is_done_late_makes_nothing_durable_of_what_was_overwritten() {
-        let told = |durable_index: u64, last: u64| {
+        let checked = |durable_index: u64, last: u64| {
             judge(|run| {
                 run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), appended(3, 1, 13)]);
                 run.notes(M1, &[appended(2, 2, 22)]).notes(M1, &[durable(durable_index)]);
@@ -503,15 +503,15 @@ mod tests {
                 run.notes(M1, &[]);
             })
         };
-        assert!(told(3, 3).expect_err("3 is in its log no longer").detail.contains("says that it is durable"));
-        assert_eq!(told(1, 3), Ok(()));
-        assert_eq!(told(1, 2), Ok(()), "the crash kept what overwrote the rest, though it was not durable");
-        assert!(told(1, 0).expect_err("lost").detail.contains("was durable"));
+        assert!(checked(3, 3).expect_err("3 is in its log no longer").detail.contains("says that it is durable"));
+        assert_eq!(checked(1, 3), Ok(()));
+        assert_eq!(checked(1, 2), Ok(()), "the crash kept what overwrote the rest, though it was not durable");
+        assert!(checked(1, 0).expect_err("lost").detail.contains("was durable"));
     }
 
     #[test]
     fn a_member_that_is_alone_may_lead_a_term_again_that_was_not_durable() {
-        let told = |durably: bool| {
+        let checked = |durably: bool| {
             let mut run = Script::new(Box::new(LogMatching::new(&CheckConfig::new(1))));
             run.notes(M1, &[leads(M1, 1), appended(1, 1, 11)]);
             if durably {
@@ -522,18 +522,18 @@ mod tests {
             run.notes(M1, &[]).notes(M1, &[leads(M1, 1), appended(1, 1, 12)]);
             run.verdict()
         };
-        assert!(told(true).is_err());
-        assert_eq!(told(false), Ok(()));
+        assert!(checked(true).is_err());
+        assert_eq!(checked(false), Ok(()));
     }
 
     #[test]
     fn a_snapshot_takes_the_place_of_the_log() {
-        let told = judge(|run| {
+        let checked = judge(|run| {
             run.notes(M1, &[leads(M1, 1), appended(1, 1, 11), appended(2, 1, 12), applied(1, 1), applied(2, 1)]);
             run.notes(M2, &[appended(1, 1, 11)]);
             run.notes(M2, &[Note::Installed { index: LogIndex(2), term: Term(1), state: Digest(0) }]);
             run.notes(M2, &[appended(3, 2, 23)]).notes(M2, &[leads(M2, 3)]);
         });
-        assert_eq!(told, Ok(()));
+        assert_eq!(checked, Ok(()));
     }
 }

@@ -212,17 +212,17 @@ impl Replica {
 
     /// Returns the events that the reference watcher would report for the revisions from `first` on.
     pub(crate) fn witness(&self, first: Revision) -> Vec<HistoryEvent> {
-        let mut told: Vec<HistoryEvent> = Vec::new();
+        let mut history: Vec<HistoryEvent> = Vec::new();
         for event in self.view().events_since(first) {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            match told.last_mut() {
+            match history.last_mut() {
                 Some(HistoryEvent::Revision { revision: last, events }) if *last == revision => {
                     *events = events.iter().cloned().chain([event]).collect();
                 }
-                _ => told.push(HistoryEvent::Revision { revision, events: [event].into() }),
+                _ => history.push(HistoryEvent::Revision { revision, events: [event].into() }),
             }
         }
-        told
+        history
     }
 }
 

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_too_old_finds_no_room_and_a_new_one_pushes_out_the_oldest() {
+    fn a_key_that_is_too_old_is_not_inserted_and_a_new_one_evicts_the_oldest() {
         let mut recent = Recent::new(2);
         assert_eq!(recent.get_or_insert(5, 'a'), Some(&mut 'a'));
         assert_eq!(recent.get_or_insert(7, 'b'), Some(&mut 'b'));

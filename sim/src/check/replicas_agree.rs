@@ -180,61 +180,61 @@ mod tests {
 
     #[test]
     fn another_digest_at_the_same_index_is_a_violation() {
-        let told = |state: u128| {
+        let checked = |state: u128| {
             judge(|run| {
                 run.notes(M1, &[applied(1, 10), applied(2, 20)]).notes(M2, &[applied(1, 10), applied(2, state)]);
             })
         };
-        assert!(told(21).expect_err("they differ").detail.contains("at index 2"));
-        assert_eq!(told(20), Ok(()));
+        assert!(checked(21).expect_err("they differ").detail.contains("at index 2"));
+        assert_eq!(checked(20), Ok(()));
     }
 
     #[test]
     fn another_term_at_the_same_index_is_a_violation() {
-        let told = judge(|run| {
+        let checked = judge(|run| {
             run.notes(M1, &[applied(1, 10)]);
             run.notes(M2, &[Note::Applied { index: LogIndex(1), term: Term(2), state: Digest(10) }]);
         });
-        assert!(told.expect_err("they differ").detail.contains("of term 2"));
+        assert!(checked.expect_err("they differ").detail.contains("of term 2"));
     }
 
     #[test]
     fn an_entry_left_out_or_applied_twice_is_a_violation() {
-        let told = |index: u64| judge(|run| _ = run.notes(M1, &[applied(1, 10), applied(index, 20)]));
-        assert!(told(3).is_err());
-        assert!(told(1).is_err());
-        assert_eq!(told(2), Ok(()));
+        let checked = |index: u64| judge(|run| _ = run.notes(M1, &[applied(1, 10), applied(index, 20)]));
+        assert!(checked(3).is_err());
+        assert!(checked(1).is_err());
+        assert_eq!(checked(2), Ok(()));
     }
 
     #[test]
     fn applying_again_after_a_restart_has_to_agree_with_the_first_time() {
-        let told = |state: u128| {
+        let checked = |state: u128| {
             judge(|run| {
                 run.notes(M1, &[applied(1, 10), applied(2, 20), applied(3, 30)]);
                 run.crash(M1).open(M1);
                 run.notes(M1, &[applied(2, state)]);
             })
         };
-        assert!(told(30).is_err());
-        assert_eq!(told(20), Ok(()));
+        assert!(checked(30).is_err());
+        assert_eq!(checked(20), Ok(()));
     }
 
     #[test]
     fn a_snapshot_has_to_agree_and_must_not_lead_back() {
-        let told = |index: u64, state: u128| {
+        let checked = |index: u64, state: u128| {
             judge(|run| {
                 run.notes(M1, &[applied(1, 10), applied(2, 20), applied(3, 30)]);
                 run.notes(M2, &[applied(1, 10), applied(2, 20), installed(index, state)]);
             })
         };
-        assert!(told(3, 31).is_err());
-        assert!(told(1, 10).is_err());
-        assert_eq!(told(3, 30), Ok(()));
+        assert!(checked(3, 31).is_err());
+        assert!(checked(1, 10).is_err());
+        assert_eq!(checked(3, 30), Ok(()));
     }
 
     #[test]
     fn a_loaded_checkpoint_that_differs_is_a_violation() {
-        let told = |state: u128| {
+        let checked = |state: u128| {
             judge(|run| {
                 run.notes(M1, &[applied(1, 10), applied(2, 20)]);
                 run.crash(M2).open(M2);
@@ -242,7 +242,7 @@ mod tests {
                 run.notes(M2, &[]);
             })
         };
-        assert!(told(99).is_err());
-        assert_eq!(told(20), Ok(()));
+        assert!(checked(99).is_err());
+        assert_eq!(checked(20), Ok(()));
     }
 }

@@ -160,14 +160,14 @@ impl Revisions {
         let records = view.records_between(first, last);
         let mut records = &records[..];
         for revision in first..=last {
-            let Some(told) = self.contents.get_mut(number(revision)) else {
+            let Some(reported) = self.contents.get_mut(number(revision)) else {
                 let events: Arc<[Event]> = view.events_between(revision, revision).collect();
                 records = &records[events.len().min(records.len())..];
                 self.contents.get_or_insert(number(revision), ReportedRevision::new(events));
                 continue;
             };
-            if !told.take_copy(&mut records)
-                && let Err(wrong) = told.take(&mut records)
+            if !reported.take_copy(&mut records)
+                && let Err(wrong) = reported.take(&mut records)
             {
                 // An event too many shows only where the next one should be.
                 let wrong = wrong.map_or(revision, |record| record.at().revision.min(revision));
@@ -177,7 +177,7 @@ impl Revisions {
         records.first().map_or(Ok(()), |record| Err(differs_on(machine, record.at().revision, view)))
     }
 
-    fn told(&mut self, event: &HistoryEvent) -> Result<(), String> {
+    fn check_history(&mut self, event: &HistoryEvent) -> Result<(), String> {
         self.seq += 1;
         match event {
             HistoryEvent::Invoke { op, client, .. } => {
@@ -195,7 +195,7 @@ impl Revisions {
             }
             HistoryEvent::Revision { revision, events } => {
                 let first = self.contents.get_or_insert(number(*revision), ReportedRevision::new(events.clone()));
-                let first = first.map(|told| &told.events);
+                let first = first.map(|reported| &reported.events);
                 match first.is_none_or(|first| Arc::ptr_eq(first, events) || shown(first).eq(shown(events))) {
                     true => Ok(()),
                     false => Err(format!("{}, as the witness tells", differs(*revision, events))),
@@ -289,7 +289,7 @@ impl Checker for Revisions {
                 self.crashed[machine] = self.seq;
                 Ok(())
             }
-            Observation::History(event) => self.told(event),
+            Observation::History(event) => self.check_history(event),
             _ => Ok(()),
         };
         judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
@@ -311,15 +311,15 @@ mod tests {
 
     #[test]
     fn a_header_that_goes_back_on_one_member_is_a_violation_and_on_another_is_not() {
-        let told = |member: u64, revision: Revision| {
+        let checked = |member: u64, revision: Revision| {
             let mut run = script();
             run.history(&invoke_get(1, 1, "k")).history(&range_answered(1, 1, 9));
             run.history(&invoke_get(2, 1, "k")).history(&range_answered(2, member, revision));
             run.verdict()
         };
-        assert!(told(1, 8).expect_err("went back").detail.contains("after 9"));
-        assert_eq!(told(1, 9), Ok(()));
-        assert_eq!(told(2, 8), Ok(()));
+        assert!(checked(1, 8).expect_err("went back").detail.contains("after 9"));
+        assert_eq!(checked(1, 9), Ok(()));
+        assert_eq!(checked(2, 8), Ok(()));
     }
 
     #[test]
@@ -337,8 +337,8 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_goes_back_in_one_life_is_a_violation() {
-        let told = |crash: bool| {
+    fn a_store_that_goes_back_within_an_incarnation_is_a_violation() {
+        let checked = |crash: bool| {
             let (mut run, mut replica) = (script(), Replica::new());
             let empty = replica.view();
             replica.put("k", "v");
@@ -349,13 +349,13 @@ mod tests {
             run.view(M1, empty).notes(M1, &[]);
             run.verdict()
         };
-        assert!(told(false).expect_err("went back").detail.contains("went back from 2 to 1"));
-        assert_eq!(told(true), Ok(()));
+        assert!(checked(false).expect_err("went back").detail.contains("went back from 2 to 1"));
+        assert_eq!(checked(true), Ok(()));
     }
 
     #[test]
     fn a_revision_used_again_with_other_events_is_a_violation() {
-        let told = |value: &str, crash: bool| {
+        let checked = |value: &str, crash: bool| {
             let (mut run, mut first, mut second) = (script(), Replica::new(), Replica::new());
             first.put("k", "v");
             second.put("k", value);
@@ -371,8 +371,8 @@ mod tests {
             run.verdict()
         };
         for crash in [false, true] {
-            assert!(told("w", crash).expect_err("other").detail.contains("revision 2 has other events"));
-            assert_eq!(told("v", crash), Ok(()));
+            assert!(checked("w", crash).expect_err("other").detail.contains("revision 2 has other events"));
+            assert_eq!(checked("v", crash), Ok(()));
         }
     }
 
@@ -389,7 +389,7 @@ mod tests {
             }
             replica
         };
-        let told = |first: &[&[&str]], second: &[&[&str]]| {
+        let checked = |first: &[&[&str]], second: &[&[&str]]| {
             let mut run = script();
             for event in replica(first).witness(2) {
                 run.history(&event);
@@ -399,9 +399,9 @@ mod tests {
         };
         let (one, two): (&[&[&str]], &[&[&str]]) = (&[&["k"], &["l"]], &[&["k", "l"], &["l"]]);
         for (first, second) in [(one, two), (two, one), (&one[..1], &two[..1]), (&two[..1], &one[..1])] {
-            let why = told(first, second).expect_err("another number of events").detail;
+            let why = checked(first, second).expect_err("another number of events").detail;
             assert!(why.contains("revision 2 has other events") && why.contains("on m2"), "{why}");
         }
-        assert_eq!(told(two, two), Ok(()));
+        assert_eq!(checked(two, two), Ok(()));
     }
 }

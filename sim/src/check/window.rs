@@ -33,7 +33,7 @@ impl<T> Window<T> {
     /// window.
     pub(super) fn get_or_insert(&mut self, number: u64, now: T) -> Option<&T> {
         if !(self.first..self.end()).contains(&number) {
-            self.make_room(number);
+            self.extend_to(number);
         }
         let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.known.get_mut(place).map(|known| &*known.get_or_insert(now))
@@ -45,7 +45,7 @@ impl<T> Window<T> {
     }
 
     /// Makes a place for `number`, which has none, unless it lies before the window.
-    fn make_room(&mut self, number: u64) {
+    fn extend_to(&mut self, number: u64) {
         if self.known.is_empty() {
             self.first = number;
         }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_takes_no_older_number_and_one_with_room_does() {
+    fn only_a_window_that_is_not_full_takes_an_older_number() {
         let mut window = Window::new(2);
         window.get_or_insert(9, 'a');
         assert_eq!(window.get_or_insert(8, 'b'), Some(&'b'));

@@ -235,17 +235,17 @@ mod tests {
 
     #[test]
     fn a_lease_that_another_leaders_clock_ended_counts_once() {
-        let told = [(granted(5), 1), (granted(5), 1), (expired(2), 0), (gone(9), 2), (gone(9), 2)];
-        assert_eq!(ends(&mut LeaseEnds::default(), &told), 1);
+        let steps = [(granted(5), 1), (granted(5), 1), (expired(2), 0), (gone(9), 2), (gone(9), 2)];
+        assert_eq!(ends(&mut LeaseEnds::default(), &steps), 1);
     }
 
     #[test]
     fn a_lease_that_ended_under_the_same_leader_or_by_a_client_does_not_count() {
-        let told = |notes: &[(Note, u64)]| ends(&mut LeaseEnds::default(), notes);
-        assert_eq!(told(&[(granted(5), 1), (expired(1), 0), (gone(9), 1)]), 0, "the same leader");
-        assert_eq!(told(&[(granted(5), 1), (expired(3), 0), (gone(9), 3)]), 0, "the same leader in a later term");
-        assert_eq!(told(&[(granted(5), 1), (gone(9), 2)]), 0, "no clock said so");
-        assert_eq!(told(&[(granted(5), 1), (expired(2), 0), (gone(9), 3)]), 0, "another proposal than that clock's");
+        let steps = |notes: &[(Note, u64)]| ends(&mut LeaseEnds::default(), notes);
+        assert_eq!(steps(&[(granted(5), 1), (expired(1), 0), (gone(9), 1)]), 0, "the same leader");
+        assert_eq!(steps(&[(granted(5), 1), (expired(3), 0), (gone(9), 3)]), 0, "the same leader in a later term");
+        assert_eq!(steps(&[(granted(5), 1), (gone(9), 2)]), 0, "no clock said so");
+        assert_eq!(steps(&[(granted(5), 1), (expired(2), 0), (gone(9), 3)]), 0, "another proposal than that clock's");
         let mut revoked = LeaseEnds::default();
         revoked.asked.insert(L);
         assert_eq!(ends(&mut revoked, &[(granted(5), 1), (expired(2), 0), (gone(9), 2)]), 0, "a client asked for it");

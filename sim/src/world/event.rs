@@ -157,7 +157,7 @@ pub(super) enum Event {
     Watch { session: usize, generation: u64, timer: WatchTimer },
     Lock { worker: u32, session: u64, timer: LockTimer },
     Conversation { machine: MachineId, number: u64, word: ConversationEvent },
-    LockServiceReply { worker: u32, number: u64, from: Departure, told: LockServiceReply },
+    LockServiceReply { worker: u32, number: u64, from: Departure, reply: LockServiceReply },
     FaultStart { index: usize },
     FaultEnd { index: usize },
     Round { index: usize },

@@ -190,7 +190,7 @@ impl<'a> World<'a> {
 
     /// Executes one event.
     fn happen(&mut self, event: Event) {
-        if let Some(waiting) = self.cluster.waiting_room(&event) {
+        if let Some(waiting) = self.cluster.deferral_queue(&event) {
             return waiting.push_back(event);
         }
         match event {
@@ -223,8 +223,8 @@ impl<'a> World<'a> {
             Event::Watch { session, generation, timer } => self.client_side().watch_timer(session, generation, timer),
             Event::Lock { worker, session, timer } => self.client_side().lock_timer(worker, session, timer),
             Event::Conversation { machine, number, word } => self.conversation(machine, number, word),
-            Event::LockServiceReply { worker, number, from, told } => {
-                self.client_side().lock_service_replies(worker, number, from, told)
+            Event::LockServiceReply { worker, number, from, reply } => {
+                self.client_side().lock_service_replies(worker, number, from, reply)
             }
             Event::FaultStart { index } => self.fault_starts(index),
             Event::FaultEnd { index } => self.fault_ends(index),

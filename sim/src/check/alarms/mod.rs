@@ -243,8 +243,8 @@ impl Alarms {
     }
 
     fn listed(&mut self, now: Nanos, invoked: Nanos, kind: i32, list: &[pb::AlarmMember]) -> Result<(), String> {
-        let told: Vec<Alarm> = list.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
-        let lacks = |of: &i32| (kind == 0 || kind == *of) && told.iter().all(|alarm| alarm.0 != *of);
+        let returned: Vec<Alarm> = list.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
+        let lacks = |of: &i32| (kind == 0 || kind == *of) && returned.iter().all(|alarm| alarm.0 != *of);
         let mut refused = self.refused_since.iter().filter(|(_, since)| **since <= invoked);
         if let Some((of, _)) = refused.find(|(of, _)| lacks(of)) {
             return Err(format!(
@@ -252,7 +252,7 @@ impl Alarms {
                 kind_name(*of)
             ));
         }
-        for alarm in &told {
+        for alarm in &returned {
             if kind != 0 && alarm.0 != kind {
                 return Err(format!("an alarm list of another kind has {}", show(*alarm, &self.members)));
             }
@@ -265,7 +265,7 @@ impl Alarms {
             }
             known.was_on(invoked, now);
         }
-        let missing = |alarm: &Alarm| (kind == 0 || alarm.0 == kind) && !told.contains(alarm);
+        let missing = |alarm: &Alarm| (kind == 0 || alarm.0 == kind) && !returned.contains(alarm);
         for (alarm, known) in self.alarms.iter_mut().filter(|(alarm, _)| missing(alarm)) {
             if known.on_since.is_some_and(|since| since <= invoked) {
                 return Err(format!(

@@ -173,28 +173,28 @@ fn a_revision_is_as_old_as_the_member_has_known_it() {
 
 #[test]
 fn the_period_counts_from_the_last_start() {
-    let told = |second: u64| {
+    let checked = |second: u64| {
         let mut run = Run::twenty(&[periodic(5); 3], M1);
         run.script.crash(M1).at_ms(30_000).open(M1);
         // It loads what it had.
         run.reaches(M1, 1).reaches(M1, 20);
         run.second(second).says(M1, &[role(Role::Leader, 2), proposed(9, 10)])
     };
-    assert!(told(34).expect_err("young").contains("which it reached 4000 ms before"));
-    assert_eq!(told(35), Ok(()));
+    assert!(checked(34).expect_err("young").contains("which it reached 4000 ms before"));
+    assert_eq!(checked(35), Ok(()));
 }
 
 /// A clock that counts five seconds while four pass.
 #[test]
 fn a_period_is_as_short_as_the_fastest_clock_makes_it_and_no_shorter() {
-    let told = |revision: Revision, skew_ppm: u64| {
+    let checked = |revision: Revision, skew_ppm: u64| {
         let mut run = Run::with(Some([periodic(5), OFF, OFF].into_iter().collect()), skew_ppm);
         run.begin(M1);
         run.says(M1, &[proposed(9, revision)])
     };
-    assert_eq!(told(16, 250_000), Ok(()));
-    told(17, 250_000).expect_err("it is three seconds old");
-    told(16, 0).expect_err("it is four seconds old");
+    assert_eq!(checked(16, 250_000), Ok(()));
+    checked(17, 250_000).expect_err("it is three seconds old");
+    checked(16, 0).expect_err("it is four seconds old");
 }
 
 #[test]
@@ -229,26 +229,26 @@ fn a_proposal_stands_for_its_own_request_and_revision() {
 
 #[test]
 fn proposals_are_a_look_apart() {
-    let told = |mode: AutoCompaction, ms: u64| {
+    let checked = |mode: AutoCompaction, ms: u64| {
         let mut run = Run::twenty(&[mode; 3], M1);
         run.says(M1, &[proposed(9, 2)]).expect("the first");
         run.script.at_ms(20_000 + ms);
         run.says(M1, &[proposed(10, 2)])
     };
-    assert_eq!(told(revisions(7), 1_000), Ok(()));
-    assert!(told(revisions(7), 999).expect_err("often").contains("999 ms after it did so before"));
-    assert_eq!(told(periodic(10), 1_000), Ok(()));
-    assert!(told(periodic(10), 999).expect_err("often").contains("999 ms after it did so before"));
+    assert_eq!(checked(revisions(7), 1_000), Ok(()));
+    assert!(checked(revisions(7), 999).expect_err("often").contains("999 ms after it did so before"));
+    assert_eq!(checked(periodic(10), 1_000), Ok(()));
+    assert!(checked(periodic(10), 999).expect_err("often").contains("999 ms after it did so before"));
 }
 
 #[test]
 fn only_the_future_is_wrong_if_nobody_knows_the_members() {
     let mut run = Run::with(None, 0);
     run.begin(M1);
-    let told = |run: &mut Run, revision| {
+    let checked = |run: &mut Run, revision| {
         run.script.history(&HistoryEvent::Compaction { revision });
         run.script.verdict()
     };
-    assert_eq!(told(&mut run, 20), Ok(()));
-    assert!(told(&mut run, 21).expect_err("it does not exist").detail.contains("the newest is 20"));
+    assert_eq!(checked(&mut run, 20), Ok(()));
+    assert!(checked(&mut run, 21).expect_err("it does not exist").detail.contains("the newest is 20"));
 }

@@ -44,7 +44,7 @@ pub(super) struct Leading {
     /// The responses to observers that have skipped a state, since the checker last took this count.
     pub misses: u64,
     /// When who looks on asked, and the create and the mod revision of what it was told last.
-    lookers: BTreeMap<ClientId, (Nanos, Option<(Revision, Revision)>)>,
+    callers: BTreeMap<ClientId, (Nanos, Option<(Revision, Revision)>)>,
 }
 
 impl Leading {
@@ -67,7 +67,7 @@ impl Leading {
 
     /// Records that a client invoked `Leader` or `Observe`.
     pub fn asks(&mut self, at: Nanos, who: ClientId) {
-        self.lookers.insert(who, (at, None));
+        self.callers.insert(who, (at, None));
     }
 
     /// Checks the response to a `Leader` call. `leader` is `None` if it reported no leader.
@@ -75,7 +75,7 @@ impl Leading {
     /// # Errors
     /// Describes the violation.
     pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), String> {
-        let asked = self.lookers.remove(&who).map_or(at, |(asked, _)| asked);
+        let asked = self.callers.remove(&who).map_or(at, |(asked, _)| asked);
         match leader {
             Some(response) => self.check_answer(asked, response),
             None => self.check_vacancy(asked),
@@ -96,7 +96,7 @@ impl Leading {
             None if !self.is_cut => return Err(format!("it is told of {}, who never led", describe(kv))),
             Some(_) | None => {}
         }
-        let Some((asked, last)) = self.lookers.get_mut(&who) else { return Ok(()) };
+        let Some((asked, last)) = self.callers.get_mut(&who) else { return Ok(()) };
         match (last.replace((kv.create_revision, kv.mod_revision)), *asked) {
             (Some(before), _) => self.check_missed(before, kv, compacted),
             (None, asked) => self.check_age(state, asked, kv),
@@ -170,8 +170,8 @@ impl Leading {
     /// Describes what the observer has missed.
     pub fn knows(&self, at: Nanos, who: ClientId, settle: Nanos) -> Result<(), String> {
         let Some(State { leader: Some(kv), at: since, .. }) = self.states.back() else { return Ok(()) };
-        let told = self.lookers.get(&who).and_then(|(_, told)| *told);
-        if told == Some((kv.create_revision, kv.mod_revision)) || at < since + settle {
+        let received = self.callers.get(&who).and_then(|(_, received)| *received);
+        if received == Some((kv.create_revision, kv.mod_revision)) || at < since + settle {
             return Ok(());
         }
         Err(format!("it has not been told of {}, who has led since {} ms", describe(kv), since / 1_000_000))
@@ -223,10 +223,10 @@ mod tests {
     }
 
     /// What an observer is told, each at the revision of the header; `compacted` is compacted then.
-    fn observed(compacted: Revision, told: &[(Revision, KeyValue)]) -> Result<(), String> {
+    fn observed(compacted: Revision, responses: &[(Revision, KeyValue)]) -> Result<(), String> {
         let mut leading = two_lead();
         leading.asks(0, WHO);
-        told.iter().try_for_each(|(revision, kv)| {
+        responses.iter().try_for_each(|(revision, kv)| {
             let response = response(*revision, kv.clone());
             leading.observed(WHO, &response, compacted)
         })
@@ -234,56 +234,56 @@ mod tests {
 
     #[test]
     fn an_answer_is_the_leader_of_its_revision() {
-        let told = |revision, kv| {
+        let checked = |revision, kv| {
             let response = response(revision, kv);
             let mut leading = two_lead();
             leading.asks(at(2), WHO);
             leading.answered(at(9), WHO, Some(&response))
         };
-        assert_eq!(told(2, kv("a", 2, 2)), Ok(()));
-        assert_eq!(told(3, kv("a", 2, 2)), Ok(()), "who enters later does not lead");
-        assert_eq!(told(5, kv("a", 2, 5)), Ok(()));
-        assert_eq!(told(6, kv("b", 3, 3)), Ok(()));
+        assert_eq!(checked(2, kv("a", 2, 2)), Ok(()));
+        assert_eq!(checked(3, kv("a", 2, 2)), Ok(()), "who enters later does not lead");
+        assert_eq!(checked(5, kv("a", 2, 5)), Ok(()));
+        assert_eq!(checked(6, kv("b", 3, 3)), Ok(()));
         for (revision, wrong) in [(5, kv("a", 2, 4)), (6, kv("a", 2, 5)), (3, kv("b", 3, 3)), (7, kv("b", 3, 3))] {
-            assert!(told(revision, wrong).expect_err("wrong").contains("it is told that"), "at {revision}");
+            assert!(checked(revision, wrong).expect_err("wrong").contains("it is told that"), "at {revision}");
         }
     }
 
     #[test]
-    fn what_was_over_before_the_question_is_no_answer_and_no_first_word() {
-        let told = |asked| {
+    fn a_leadership_that_ended_before_the_call_is_not_reported() {
+        let checked = |asked| {
             let mut leading = two_lead();
             leading.asks(asked, WHO);
             let response = response(5, kv("a", 2, 5));
             (leading.observed(WHO, &response, 0), leading.answered(at(9), WHO, Some(&response)))
         };
-        assert_eq!(told(at(6)), (Ok(()), Ok(())), "it may have been so");
-        let (observed, answered) = told(at(6) + 2 * MS);
+        assert_eq!(checked(at(6)), (Ok(()), Ok(())), "it may have been so");
+        let (observed, answered) = checked(at(6) + 2 * MS);
         for error in [observed.expect_err("b leads"), answered.expect_err("b leads")] {
             assert!(error.contains("written in 5), which was over 2 ms before it asked"), "{error}");
         }
     }
 
     #[test]
-    fn that_nobody_leads_was_so_between_question_and_answer() {
-        let told = |asked| {
+    fn no_leader_is_reported_only_if_there_was_none_during_the_call() {
+        let checked = |asked| {
             let mut leading = two_lead();
             leading.asks(asked, WHO);
             leading.answered(at(9), WHO, None)
         };
-        assert_eq!((told(at(8)), told(at(3))), (Ok(()), Ok(())), "nobody leads from 7 on");
+        assert_eq!((checked(at(8)), checked(at(3))), (Ok(()), Ok(())), "nobody leads from 7 on");
         let mut leading = two_lead();
         leading.changes(at(8), 8, EventType::Put, &kv("c", 8, 8));
-        let mut told = |asked| {
+        let mut checked = |asked| {
             leading.asks(asked, WHO);
             leading.answered(at(9), WHO, None)
         };
-        assert_eq!((told(at(7) + 1), told(0)), (Ok(()), Ok(())), "and did not until 8, nor before 2");
-        assert!(told(at(8) + 1).expect_err("c leads").contains("nobody leads, and somebody always did"));
+        assert_eq!((checked(at(7) + 1), checked(0)), (Ok(()), Ok(())), "and did not until 8, nor before 2");
+        assert!(checked(at(8) + 1).expect_err("c leads").contains("nobody leads, and somebody always did"));
     }
 
     #[test]
-    fn an_observer_is_told_of_all_that_a_leader_proclaims_and_of_later_leaders() {
+    fn an_observer_receives_all_that_a_leader_proclaims_and_later_leaders() {
         let all = [(2, kv("a", 2, 2)), (4, kv("a", 2, 4)), (9, kv("a", 2, 5)), (6, kv("b", 3, 3))];
         assert_eq!(observed(0, &all), Ok(()));
         assert_eq!(observed(0, &all[1..]), Ok(()), "it may come late");
@@ -296,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_is_told_of_nobody_too_early_twice_or_in_another_order() {
-        let error = |told: &[(Revision, KeyValue)]| observed(0, told).expect_err("wrong");
+    fn an_observer_receives_no_leader_too_early_twice_or_out_of_order() {
+        let error = |responses: &[(Revision, KeyValue)]| observed(0, responses).expect_err("wrong");
         assert!(error(&[(5, kv("b", 3, 3))]).contains("leads from 6 on"));
         assert!(error(&[(9, kv("b", 3, 4))]).contains("never led"));
         assert!(error(&[(4, kv("a", 2, 4)), (4, kv("a", 2, 4))]).contains("after 2 4"));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn who_observes_while_everything_is_quiet_knows_the_leader() {
+    fn an_observer_of_a_converged_cluster_knows_the_leader() {
         let mut leading = two_lead();
         leading.asks(0, WHO);
         assert_eq!(leading.knows(at(9), WHO, SETTLE), Ok(()), "nobody leads");

@@ -187,12 +187,12 @@ impl Locks {
             }
             Observation::Lock(LockEvent::ToldLeader { mutex, worker, how, leader }) => {
                 let leading = &mut self.locks.entry(mutex.prefix.clone()).or_default().leading;
-                let told = match (how, leader) {
+                let checked = match (how, leader) {
                     (LooksOn::Observes, Some(leader)) => leading.observed(*worker, leader, self.compacted),
                     (LooksOn::Asks, _) | (_, None) => leading.answered(seen.at, *worker, *leader),
                 };
                 self.excuses.add(Excuse::ObserverMisses, std::mem::take(&mut leading.misses));
-                told.map_err(|why| format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix)))
+                checked.map_err(|why| format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix)))
             }
             _ => Ok(()),
         }
@@ -335,18 +335,18 @@ impl Locks {
         let asked = self.asked.get(&worker).copied().unwrap_or(at);
         let lease = self.leases.get(&mutex.lease).copied().unwrap_or_default();
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
-        let told = format!("client {} was told that it owns {}", worker.0, show(&mutex.prefix));
+        let claim = format!("client {} was told that it owns {}", worker.0, show(&mutex.prefix));
         if let Some(gone) = lease.gone.filter(|gone| *gone < asked) {
             let ms = (asked - gone) / NANOS_PER_MS;
             return Err(format!(
-                "{told} by a request that it made {ms} ms after its lease {:x} had ended",
+                "{claim} by a request that it made {ms} ms after its lease {:x} had ended",
                 mutex.lease
             ));
         }
-        lock.check_key(&owner, asked).map_err(|why| format!("{told}, {why}"))?;
+        lock.check_key(&owner, asked).map_err(|why| format!("{claim}, {why}"))?;
         if let Some((first, key)) = lock.keys.range(..created).next() {
             let key = show(key);
-            return Err(format!("{told} by revision {created}, while {key} has been there since revision {first}"));
+            return Err(format!("{claim} by revision {created}, while {key} has been there since revision {first}"));
         }
         // Who may have lost its lease takes nothing from those after it, and those who may have take nothing from it.
         let leases = &self.leases;
@@ -362,7 +362,7 @@ impl Locks {
             let ms = (leases[&other.lease].earliest - at) / NANOS_PER_MS;
             let (client, other) = (other.worker.0, other.created);
             let since = format!("client {client} has owned it by revision {other}");
-            return Err(format!("{told} by revision {created}, while {since}, and can for {ms} ms more"));
+            return Err(format!("{claim} by revision {created}, while {since}, and can for {ms} ms more"));
         }
         lock.owners.retain(|other| other.key != owner.key);
         lock.owners.push(owner);

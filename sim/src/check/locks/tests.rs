@@ -51,17 +51,17 @@ impl Script {
     fn session(&mut self, lease: i64) -> &mut Script {
         let op = u64::from(client(lease)) * 100;
         let grant = pb::LeaseGrantRequest { id: lease, ttl: 10 };
-        let told = pb::LeaseGrantResponse { header: header(1, 1), id: lease, ttl: 10, error: String::new() };
+        let response = pb::LeaseGrantResponse { header: header(1, 1), id: lease, ttl: 10, error: String::new() };
         self.history(&invoke(op, client(lease), Request::LeaseGrant(grant)));
-        self.history(&answered(op, Response::LeaseGrant(told)));
+        self.history(&answered(op, Response::LeaseGrant(response)));
         let worker = ClientId(client(lease));
         self.tell(Observation::Lock(LockEvent::Wants { mutex: &mutex(lease), worker }))
     }
 
     fn kept_alive(&mut self, lease: i64, op: u64) -> &mut Script {
-        let told = pb::LeaseKeepAliveResponse { header: header(1, 1), id: lease, ttl: 10 };
+        let response = pb::LeaseKeepAliveResponse { header: header(1, 1), id: lease, ttl: 10 };
         self.history(&invoke(op, 99, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: lease })));
-        self.history(&answered(op, Response::LeaseKeepAlive(told)))
+        self.history(&answered(op, Response::LeaseKeepAlive(response)))
     }
 
     /// Its key is created.
@@ -130,19 +130,19 @@ fn to_overtake_who_queued_before_is_a_violation() {
 
 #[test]
 fn two_keys_of_one_revision_are_both_first_and_a_violation() {
-    let told = |second: Revision| {
+    let checked = |second: Revision| {
         let mut run = script();
         run.session(A).session(B);
         let events = [put_event(&mutex(A).key, "", 2, 2), put_event(&mutex(B).key, "", second, 2)];
         run.history(&did(2, events)).verdict()
     };
-    assert!(told(2).expect_err("both").detail.contains("neither is first"));
-    assert_eq!(told(1), Ok(()), "the second one was there before");
+    assert!(checked(2).expect_err("both").detail.contains("neither is first"));
+    assert_eq!(checked(1), Ok(()), "the second one was there before");
 }
 
 #[test]
 fn a_lock_is_not_got_by_a_request_that_was_made_after_the_lease_had_ended() {
-    let told = |asked_ms: u64| {
+    let checked = |asked_ms: u64| {
         let mut run = script();
         run.at_ms(0).session(A).queues(A, 2);
         run.at_ms(asked_ms).asks(A, 1).at_ms(11_000).lease_goes(A, 7);
@@ -151,13 +151,13 @@ fn a_lock_is_not_got_by_a_request_that_was_made_after_the_lease_had_ended() {
         }
         run.at_ms(12_000).owns(A, 2).verdict()
     };
-    assert!(told(11_500).expect_err("dead").detail.contains("500 ms after its lease a had ended"));
-    assert_eq!(told(10_900), Ok(()), "nobody can know what happens while the answer is on its way");
+    assert!(checked(11_500).expect_err("dead").detail.contains("500 ms after its lease a had ended"));
+    assert_eq!(checked(10_900), Ok(()), "nobody can know what happens while the answer is on its way");
 }
 
 #[test]
 fn a_lock_is_not_got_with_a_key_that_was_gone_before_or_never_there() {
-    let told = |gone_ms: u64, created: Revision| {
+    let checked = |gone_ms: u64, created: Revision| {
         let mut run = script();
         run.at_ms(0).session(A).queues(A, 2).at_ms(gone_ms.min(500)).asks(A, 1);
         run.at_ms(gone_ms).key_goes(A, 3);
@@ -166,9 +166,9 @@ fn a_lock_is_not_got_with_a_key_that_was_gone_before_or_never_there() {
         }
         run.at_ms(600).owns(A, created).verdict()
     };
-    assert!(told(400, 2).expect_err("gone").detail.contains("had been gone for 100 ms"));
-    assert_eq!(told(550, 2), Ok(()), "it went while the answer was on its way");
-    assert!(told(550, 4).expect_err("never").detail.contains("never created at revision 4"));
+    assert!(checked(400, 2).expect_err("gone").detail.contains("had been gone for 100 ms"));
+    assert_eq!(checked(550, 2), Ok(()), "it went while the answer was on its way");
+    assert!(checked(550, 4).expect_err("never").detail.contains("never created at revision 4"));
 }
 
 /// The second one is told that it owns the lock at a time when the first one's key is gone; what happens first is up to
@@ -194,14 +194,14 @@ fn a_second_owner_before_the_first_ones_lease_may_have_ended_is_a_violation() {
 
 #[test]
 fn the_lease_is_measured_by_the_fastest_legal_clock() {
-    let told = |ms: u64| {
+    let checked = |ms: u64| {
         let config = CheckConfig { clock_skew_ppm_max: 250_000, clock_steps: 1_000_000_000, ..CheckConfig::new(3) };
         let mut run = Script::new(Box::new(Locks::new(&config)));
         run.at_ms(0).session(A).session(B).queues(A, 2).queues(B, 3).asks(A, 1).owns(A, 2).key_goes(A, 4);
         run.at_ms(ms).asks(B, 2).owns(B, 3).verdict()
     };
-    assert!(told(6_999).is_err());
-    assert_eq!(told(7_000), Ok(()));
+    assert!(checked(6_999).is_err());
+    assert_eq!(checked(7_000), Ok(()));
 }
 
 #[test]
@@ -224,15 +224,15 @@ fn a_lock_that_is_given_back_is_owned_no_longer_and_anybody_can_do_that_for_its_
 }
 
 #[test]
-fn who_is_told_late_takes_nothing_from_the_one_after_it_unless_its_own_lease_still_holds() {
-    let told = |ms: u64| {
+fn a_late_acquisition_conflicts_with_its_successor_only_while_its_lease_must_be_alive() {
+    let checked = |ms: u64| {
         let mut run = two_queue();
         // The first one's answer is on its way when its key goes and the second one gets the lock.
         run.at_ms(8_000).asks(A, 1).key_goes(A, 4).kept_alive(B, 2).asks(B, 3).owns(B, 3);
         run.at_ms(ms).owns(A, 2).verdict()
     };
-    assert!(told(9_999).expect_err("two owners").detail.contains("client 11 has owned it by revision 3"));
-    assert_eq!(told(10_000), Ok(()));
+    assert!(checked(9_999).expect_err("two owners").detail.contains("client 11 has owned it by revision 3"));
+    assert_eq!(checked(10_000), Ok(()));
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn other_locks_have_other_owners() {
 
 #[test]
 fn a_write_of_a_former_owner_is_a_violation_however_late_it_comes() {
-    let told = |gone: bool, outcome: Option<HistoryEvent>| {
+    let checked = |gone: bool, outcome: Option<HistoryEvent>| {
         let mut run = two_queue();
         run.at_ms(10).asks(A, 1).owns(A, 2).writes(A, 2, 2, "late");
         if gone {
@@ -261,13 +261,13 @@ fn a_write_of_a_former_owner_is_a_violation_however_late_it_comes() {
         }
         run.written("late", 5).verdict()
     };
-    let late = told(true, None).expect_err("fenced off");
+    let late = checked(true, None).expect_err("fenced off");
     assert!(late.detail.contains("by revision 2, and \"held/01/b\" of revision 3 owns it"), "{late}");
-    assert!(told(true, Some(unknown(2))).is_err(), "what became of it is not known, and it may not happen any more");
-    assert_eq!(told(false, None), Ok(()));
-    assert_eq!(told(false, Some(unknown(2))), Ok(()));
+    assert!(checked(true, Some(unknown(2))).is_err(), "what became of it is not known, and it may not happen any more");
+    assert_eq!(checked(false, None), Ok(()));
+    assert_eq!(checked(false, Some(unknown(2))), Ok(()));
     // What was refused cannot happen: that it did is for another checker.
-    assert_eq!(told(true, Some(failed(2, Status::NoSpace))), Ok(()));
+    assert_eq!(checked(true, Some(failed(2, Status::NoSpace))), Ok(()));
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn a_write_while_nobody_owns_the_lock_is_a_violation_too_and_writes_of_others_ar
 }
 
 #[test]
-fn a_lease_id_that_is_granted_anew_has_a_new_life() {
+fn a_lease_id_that_is_granted_again_is_a_new_lease() {
     let mut run = script();
     run.at_ms(0).session(A).queues(A, 2).at_ms(11_000).lease_goes(A, 5).key_goes(A, 3);
     run.at_ms(12_000).session(A).queues(A, 4).at_ms(12_100).asks(A, 1).owns(A, 4);
@@ -329,8 +329,8 @@ fn what_is_proclaimed_by_a_later_key_or_not_at_all_is_a_violation() {
         run.tell(Observation::Lock(LockEvent::Proclaimed { mutex: &mutex, value: &value })).verdict()
     };
     assert_eq!(proclaimed(Some((2, 4))), Ok(()));
-    for another_life in [(4, 5), (4, 4)] {
-        let why = proclaimed(Some(another_life)).expect_err("not its key").detail;
+    for recreated in [(4, 5), (4, 4)] {
+        let why = proclaimed(Some(recreated)).expect_err("not its key").detail;
         assert!(why.contains("by revision 2 proclaimed something by \"held/01/a\" of revision 4"), "{why}");
     }
     assert!(proclaimed(None).expect_err("nothing").detail.contains("has proclaimed \"me\", which nobody wrote"));
@@ -341,11 +341,11 @@ fn what_is_proclaimed_by_a_later_key_or_not_at_all_is_a_violation() {
 fn who_looks_on_is_judged_by_the_revisions_of_the_lock() {
     let worker = ClientId(9);
     let kv = KeyValue { key: mutex(B).key, create_revision: 3, mod_revision: 3, ..Default::default() };
-    let told = LeaderResponse { header: header(1, 3), kv: Some(kv) };
+    let response = LeaderResponse { header: header(1, 3), kv: Some(kv) };
     for (how, why) in
         [(LooksOn::Asks, "where \"held/01/a\" (created in revision 2"), (LooksOn::Observes, "who never led")]
     {
-        let led = LockEvent::ToldLeader { mutex: &mutex(A), worker, how, leader: Some(&told) };
+        let led = LockEvent::ToldLeader { mutex: &mutex(A), worker, how, leader: Some(&response) };
         let mut run = two_queue();
         assert!(run.tell(Observation::Lock(led)).says().contains(why), "{}", run.says());
     }

@@ -48,13 +48,13 @@ pub(crate) fn execute(
     let is_txn = matches!(request, Request::Txn(_));
     let mut run = Run { store, base, compacted, is_txn, overlay: BTreeMap::new(), done: Done::default() };
     match (request, response) {
-        (Request::Range(range), Some(Response::Range(told))) => run.plain_range(range, Some(told))?,
+        (Request::Range(range), Some(Response::Range(actual))) => run.plain_range(range, Some(actual))?,
         (Request::Range(range), None) => run.plain_range(range, None)?,
-        (Request::Put(put), Some(Response::Put(told))) => run.plain_put(put, Some(told))?,
+        (Request::Put(put), Some(Response::Put(actual))) => run.plain_put(put, Some(actual))?,
         (Request::Put(put), None) => run.plain_put(put, None)?,
-        (Request::DeleteRange(delete), Some(Response::DeleteRange(told))) => run.delete(delete, Some(told))?,
+        (Request::DeleteRange(delete), Some(Response::DeleteRange(actual))) => run.delete(delete, Some(actual))?,
         (Request::DeleteRange(delete), None) => run.delete(delete, None)?,
-        (Request::Txn(txn), Some(Response::Txn(told))) => run.whole_txn(txn, Some(told))?,
+        (Request::Txn(txn), Some(Response::Txn(actual))) => run.whole_txn(txn, Some(actual))?,
         (Request::Txn(txn), None) => run.whole_txn(txn, None)?,
         _ => return Err(Refused::Otherwise("the response is of another kind than the request".into())),
     }
@@ -122,11 +122,11 @@ impl Run<'_> {
         found
     }
 
-    fn plain_range(&mut self, range: &pb::RangeRequest, told: Option<&pb::RangeResponse>) -> Result<(), Refused> {
+    fn plain_range(&mut self, range: &pb::RangeRequest, actual: Option<&pb::RangeResponse>) -> Result<(), Refused> {
         if range.revision > 0 {
             self.check_read_revision(range.revision)?;
         }
-        self.range(range, told)
+        self.range(range, actual)
     }
 
     fn check_read_revision(&self, revision: Revision) -> Result<(), Refused> {
@@ -139,9 +139,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn range(&mut self, range: &pb::RangeRequest, told: Option<&pb::RangeResponse>) -> Result<(), Refused> {
-        let Some(told) = told else { return Ok(()) };
-        told_revision("the range", told.header.as_ref(), self.revision())?;
+    fn range(&mut self, range: &pb::RangeRequest, actual: Option<&pb::RangeResponse>) -> Result<(), Refused> {
+        let Some(actual) = actual else { return Ok(()) };
+        check_revision("the range", actual.header.as_ref(), self.revision())?;
         let wanted = KeyRange::new(&range.key, &range.range_end);
         let all: Vec<KeyValue> = if range.revision > 0 {
             if range.revision < self.store.floor() {
@@ -151,12 +151,12 @@ impl Run<'_> {
         } else {
             self.list(&wanted)
         };
-        compare_range(range, all, told).map_err(Refused::Otherwise)
+        compare_range(range, all, actual).map_err(Refused::Otherwise)
     }
 
-    fn plain_put(&mut self, put: &pb::PutRequest, told: Option<&pb::PutResponse>) -> Result<(), Refused> {
+    fn plain_put(&mut self, put: &pb::PutRequest, actual: Option<&pb::PutResponse>) -> Result<(), Refused> {
         self.check_put(put)?;
-        self.put(put, told)
+        self.put(put, actual)
     }
 
     fn check_put(&mut self, put: &pb::PutRequest) -> Result<(), Refused> {
@@ -171,12 +171,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn put(&mut self, put: &pb::PutRequest, told: Option<&pb::PutResponse>) -> Result<(), Refused> {
+    fn put(&mut self, put: &pb::PutRequest, actual: Option<&pb::PutResponse>) -> Result<(), Refused> {
         let before = self.get(&put.key);
-        if let Some(told) = told {
+        if let Some(actual) = actual {
             let expected = before.filter(|_| put.prev_kv);
-            compare_kv("prev_kv of the put", told.prev_kv.as_ref(), expected)?;
-            told_revision("the put", told.header.as_ref(), self.base + 1)?;
+            compare_kv("prev_kv of the put", actual.prev_kv.as_ref(), expected)?;
+            check_revision("the put", actual.header.as_ref(), self.base + 1)?;
         }
         let kv = KeyValue {
             key: put.key.clone(),
@@ -199,24 +199,24 @@ impl Run<'_> {
     fn delete(
         &mut self,
         delete: &pb::DeleteRangeRequest,
-        told: Option<&pb::DeleteRangeResponse>,
+        actual: Option<&pb::DeleteRangeResponse>,
     ) -> Result<(), Refused> {
         let gone = self.list(&KeyRange::new(&delete.key, &delete.range_end));
         for kv in &gone {
             self.write(EventType::Delete, tombstone(&kv.key, self.base + 1));
         }
-        let Some(told) = told else { return Ok(()) };
-        told_revision("the deletion", told.header.as_ref(), self.revision())?;
-        if usize::try_from(told.deleted) != Ok(gone.len()) {
-            return Err(Refused::Otherwise(format!("it deleted {} keys instead of {}", told.deleted, gone.len())));
+        let Some(actual) = actual else { return Ok(()) };
+        check_revision("the deletion", actual.header.as_ref(), self.revision())?;
+        if usize::try_from(actual.deleted) != Ok(gone.len()) {
+            return Err(Refused::Otherwise(format!("it deleted {} keys instead of {}", actual.deleted, gone.len())));
         }
         let expected: &[KeyValue] = if delete.prev_kv { &gone } else { &[] };
-        if told.prev_kvs.len() != expected.len() {
-            let count = told.prev_kvs.len();
+        if actual.prev_kvs.len() != expected.len() {
+            let count = actual.prev_kvs.len();
             return Err(Refused::Otherwise(format!("the deletion has {count} prev_kvs instead of {}", expected.len())));
         }
-        for (told, expected) in told.prev_kvs.iter().zip(expected) {
-            compare_kv("prev_kv of the deletion", Some(told), Some(expected))?;
+        for (actual, expected) in actual.prev_kvs.iter().zip(expected) {
+            compare_kv("prev_kv of the deletion", Some(actual), Some(expected))?;
         }
         Ok(())
     }
@@ -232,11 +232,11 @@ impl Run<'_> {
         self.done.events.push(Event { r#type: kind.into(), kv: Some(shown), prev_kv: None });
     }
 
-    fn whole_txn(&mut self, txn: &pb::TxnRequest, told: Option<&pb::TxnResponse>) -> Result<(), Refused> {
+    fn whole_txn(&mut self, txn: &pb::TxnRequest, actual: Option<&pb::TxnResponse>) -> Result<(), Refused> {
         self.check_txn(txn)?;
-        self.txn(txn, told)?;
-        match told {
-            Some(told) => told_revision("the transaction", told.header.as_ref(), self.revision()),
+        self.txn(txn, actual)?;
+        match actual {
+            Some(actual) => check_revision("the transaction", actual.header.as_ref(), self.revision()),
             None => Ok(()),
         }
     }
@@ -281,33 +281,33 @@ impl Run<'_> {
         format!("it took the success branch, but {} is false for {key}", crate::describe::compare(compare))
     }
 
-    fn txn(&mut self, txn: &pb::TxnRequest, told: Option<&pb::TxnResponse>) -> Result<(), Refused> {
+    fn txn(&mut self, txn: &pb::TxnRequest, actual: Option<&pb::TxnResponse>) -> Result<(), Refused> {
         let (held, ops) = self.branch(txn);
-        if let Some(told) = told {
-            if told.succeeded != held {
+        if let Some(actual) = actual {
+            if actual.succeeded != held {
                 return Err(Refused::Otherwise(self.wrong_branch(txn)));
             }
-            if told.responses.len() != ops.len() {
-                let count = told.responses.len();
+            if actual.responses.len() != ops.len() {
+                let count = actual.responses.len();
                 return Err(Refused::Otherwise(format!("it has {count} responses instead of {}", ops.len())));
             }
         }
         for (place, op) in ops.iter().enumerate() {
-            let answer = told.map(|told| told.responses[place].response.as_ref());
+            let answer = actual.map(|actual| actual.responses[place].response.as_ref());
             match (&op.request, answer) {
                 (Some(Op::RequestRange(range)), None) => self.range(range, None)?,
-                (Some(Op::RequestRange(range)), Some(Some(Answer::ResponseRange(told)))) => {
-                    self.range(range, Some(told))?;
+                (Some(Op::RequestRange(range)), Some(Some(Answer::ResponseRange(actual)))) => {
+                    self.range(range, Some(actual))?;
                 }
                 (Some(Op::RequestPut(put)), None) => self.put(put, None)?,
-                (Some(Op::RequestPut(put)), Some(Some(Answer::ResponsePut(told)))) => self.put(put, Some(told))?,
+                (Some(Op::RequestPut(put)), Some(Some(Answer::ResponsePut(actual)))) => self.put(put, Some(actual))?,
                 (Some(Op::RequestDeleteRange(delete)), None) => self.delete(delete, None)?,
-                (Some(Op::RequestDeleteRange(delete)), Some(Some(Answer::ResponseDeleteRange(told)))) => {
-                    self.delete(delete, Some(told))?;
+                (Some(Op::RequestDeleteRange(delete)), Some(Some(Answer::ResponseDeleteRange(actual)))) => {
+                    self.delete(delete, Some(actual))?;
                 }
                 (Some(Op::RequestTxn(nested)), None) => self.txn(nested, None)?,
-                (Some(Op::RequestTxn(nested)), Some(Some(Answer::ResponseTxn(told)))) => {
-                    self.txn(nested, Some(told))?;
+                (Some(Op::RequestTxn(nested)), Some(Some(Answer::ResponseTxn(actual)))) => {
+                    self.txn(nested, Some(actual))?;
                 }
                 _ => return Err(Refused::Otherwise(format!("its response {place} does not fit its operation"))),
             }
@@ -338,52 +338,52 @@ fn compare_one(compare: &pb::Compare, kv: &KeyValue) -> bool {
     }
 }
 
-fn told_revision(what: &str, header: Option<&pb::ResponseHeader>, expected: Revision) -> Result<(), Refused> {
-    let told = header.map_or(0, |header| header.revision);
-    if told == expected {
+fn check_revision(what: &str, header: Option<&pb::ResponseHeader>, expected: Revision) -> Result<(), Refused> {
+    let actual = header.map_or(0, |header| header.revision);
+    if actual == expected {
         return Ok(());
     }
-    Err(Refused::Otherwise(format!("{what} has header revision {told} instead of {expected}")))
+    Err(Refused::Otherwise(format!("{what} has header revision {actual} instead of {expected}")))
 }
 
-fn compare_kv(what: &str, told: Option<&KeyValue>, expected: Option<&KeyValue>) -> Result<(), Refused> {
-    if told == expected {
+fn compare_kv(what: &str, actual: Option<&KeyValue>, expected: Option<&KeyValue>) -> Result<(), Refused> {
+    if actual == expected {
         return Ok(());
     }
     let shown = |kv: Option<&KeyValue>| kv.map_or("absent".to_string(), show_kv);
-    Err(Refused::Otherwise(format!("{what} is {} instead of {}", shown(told), shown(expected))))
+    Err(Refused::Otherwise(format!("{what} is {} instead of {}", shown(actual), shown(expected))))
 }
 
 /// Compares a range response with `all`, the keys of the range in byte order (contract, section 1.1: count, limit,
 /// filters, sort, keys_only).
-fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, told: &pb::RangeResponse) -> Result<(), String> {
-    if usize::try_from(told.count) != Ok(all.len()) {
-        return Err(format!("it counts {} keys instead of {}", told.count, all.len()));
+fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::RangeResponse) -> Result<(), String> {
+    if usize::try_from(actual.count) != Ok(all.len()) {
+        return Err(format!("it counts {} keys instead of {}", actual.count, all.len()));
     }
     let (wanted, more) = if range.count_only { (Vec::new(), false) } else { cut(range, all) };
-    if told.more != more {
-        return Err(format!("it says more={} instead of {more}", told.more));
+    if actual.more != more {
+        return Err(format!("it says more={} instead of {more}", actual.more));
     }
     let candidates = wanted;
     let shown = match usize::try_from(range.limit) {
         Ok(limit @ 1..) => candidates.len().min(limit),
         _ => candidates.len(),
     };
-    if told.kvs.len() != shown {
-        return Err(format!("it has {} keys instead of {shown}", told.kvs.len()));
+    if actual.kvs.len() != shown {
+        return Err(format!("it has {} keys instead of {shown}", actual.kvs.len()));
     }
     let mut unused: BTreeMap<&Bytes, &KeyValue> = candidates.iter().map(|kv| (&kv.key, kv)).collect();
-    for (place, told) in told.kvs.iter().enumerate() {
+    for (place, actual) in actual.kvs.iter().enumerate() {
         // Equal sort keys may come in any order (contract: "sort is unstable on ties").
-        let Some(kv) = unused.remove(&told.key) else {
-            return Err(format!("it has key {}, which does not belong there", show(&told.key)));
+        let Some(kv) = unused.remove(&actual.key) else {
+            return Err(format!("it has key {}, which does not belong there", show(&actual.key)));
         };
         let expected = as_shown(range, kv);
-        if *told != expected {
-            return Err(format!("it has {} instead of {}", show_kv(told), show_kv(&expected)));
+        if *actual != expected {
+            return Err(format!("it has {} instead of {}", show_kv(actual), show_kv(&expected)));
         }
         if !same_rank(range.sort_target(), kv, &candidates[place]) {
-            return Err(format!("it has key {} at place {place}, which is out of order", show(&told.key)));
+            return Err(format!("it has key {} at place {place}, which is out of order", show(&actual.key)));
         }
     }
     Ok(())

@@ -82,7 +82,7 @@ pub struct Permissions {
     config: CheckConfig,
     epochs: Vec<Epoch>,
     /// The last entry, and the last revision, that were told.
-    told: (LogIndex, Revision),
+    newest: (LogIndex, Revision),
     /// For each lease, which key hung on it at which revisions; and where each key stands there that does now.
     attached: BTreeMap<i64, Vec<(Bytes, Range<Revision>)>>,
     hanging: BTreeMap<Bytes, (i64, usize)>,
@@ -98,7 +98,7 @@ impl Permissions {
         config.token_ttl.map(|_| Permissions {
             config: config.clone(),
             epochs: vec![Epoch { index: LogIndex(0), revision: 1, model: Model::default() }],
-            told: (LogIndex(0), 1),
+            newest: (LogIndex(0), 1),
             attached: BTreeMap::new(),
             hanging: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -146,9 +146,9 @@ impl Permissions {
     fn stepped(&mut self, at: Nanos, notes: &[Note], view: &StoreView) -> Result<(), String> {
         for note in notes {
             if let Note::Judged { index, revision, entry, refusal } = note
-                && *index > self.told.0
+                && *index > self.newest.0
             {
-                self.told.0 = *index;
+                self.newest.0 = *index;
                 let entry = InternalRaftRequest::decode(entry.clone()).map_err(|error| error.to_string())?;
                 self.applied(at, *index, *revision, &entry, *refusal)?;
             }
@@ -183,14 +183,14 @@ impl Permissions {
         let verdict = model.verdict(&caller, &needed, &|lease| self.keys_of(lease, &(revision..=revision), true));
         let edit = |change| model.after(change, &header.username, index, at);
         let next = verdict.and_then(|()| entry.auth.as_ref().map(edit).transpose());
-        let (told, wanted) =
+        let (actual, wanted) =
             (refusal.filter(|why| entry.auth.is_some() || why.refuses_caller()), next.as_ref().err().copied());
-        if told != wanted {
+        if actual != wanted {
             let what = entry.auth.as_ref().map_or("a revocation".to_string(), crate::terse::terse);
             return Err(format!(
                 "entry {index} ({what}) of {} was {}, and had to be {}",
                 who(&caller),
-                fate(told),
+                fate(actual),
                 fate(wanted)
             ));
         }
@@ -228,7 +228,7 @@ impl Permissions {
     /// Checks the outcome of an operation. Returns the excuse that applied to it, if any.
     fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<Option<Excuse>, String> {
         let Open { request, begun, arrived: Some((caller, oldest)) } = open else { return Ok(None) };
-        let (told, response) = match outcome {
+        let (actual, response) = match outcome {
             Outcome::Ok(response) => (None, Some(response)),
             Outcome::Failed(status) if status.refuses_caller() => (Some(*status), None),
             Outcome::Failed(
@@ -244,25 +244,25 @@ impl Permissions {
             Outcome::Unknown => return Ok(None),
         };
         let (first, from) = if is_answered_alone(request) { (*oldest, self.epochs[*oldest].revision) } else { *begun };
-        let revisions = response.and_then(place_of).unwrap_or(from..=self.told.1);
+        let revisions = response.and_then(place_of).unwrap_or(from..=self.newest.1);
         let callers = if is_judged_elsewhere(request) { self.found_as(caller, *oldest) } else { vec![caller.clone()] };
         let needed = needs(request);
         let verdict = |epoch: usize, caller: &Caller| {
             self.epochs[epoch]
                 .model
-                .verdict(caller, &needed, &|lease| self.keys_of(lease, &revisions, told.is_none()))
+                .verdict(caller, &needed, &|lease| self.keys_of(lease, &revisions, actual.is_none()))
                 .err()
         };
         let shows = |epoch: usize| response.is_none_or(|response| self.epochs[epoch].model.shows(request, response));
         let epochs = self.epochs_with(first, &revisions);
         // "user name not found" tells of the store, or is the refusal of a caller who is no user.
         let fits =
-            |wanted: Option<Status>| wanted == told || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
+            |wanted: Option<Status>| wanted == actual || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
         if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| fits(verdict(epoch, caller)))) {
             return Ok((epochs.len() > 1).then_some(Excuse::AuthorizedByAnyState));
         }
         let why = match epochs.last().map(|epoch| (self.epochs[epoch].index, verdict(epoch, caller))) {
-            Some((index, wanted)) if wanted != told => format!("after entry {index} it had to be {}", fate(wanted)),
+            Some((index, wanted)) if wanted != actual => format!("after entry {index} it had to be {}", fate(wanted)),
             _ => "its answer fits no users and roles that there were meanwhile".to_string(),
         };
         Err(format!(
@@ -270,7 +270,7 @@ impl Permissions {
             op.0,
             summary(request, &self.config.members),
             who(caller),
-            fate(told)
+            fate(actual)
         ))
     }
 
@@ -303,16 +303,16 @@ impl Permissions {
         if !response.created {
             return Ok(());
         }
-        let (told, revision) = (refusal_in(response), response.header.unwrap_or_default().revision);
+        let (actual, revision) = (refusal_in(response), response.header.unwrap_or_default().revision);
         let epochs = self.epochs_with(0, &(revision..=revision));
-        let found = epochs.clone().rfind(|epoch| verdict(*epoch, need.clone()) == told);
-        if found.is_none() && (told.is_some() || !response.canceled) {
+        let found = epochs.clone().rfind(|epoch| verdict(*epoch, need.clone()) == actual);
+        if found.is_none() && (actual.is_some() || !response.canceled) {
             let wanted = fate(epochs.last().and_then(|epoch| verdict(epoch, need.clone())));
             return Err(format!(
                 "watcher {} of {} was {} at revision {revision}, and had to be {wanted}",
                 id.0,
                 who(caller),
-                fate(told)
+                fate(actual)
             ));
         }
         self.watchers.entry(id).and_modify(|watcher| watcher.allowed_in = found);
@@ -322,7 +322,7 @@ impl Permissions {
     fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
-                let begun = (self.epochs.len() - 1, self.told.1);
+                let begun = (self.epochs.len() - 1, self.newest.1);
                 self.open.insert(*op, Open { request: request.clone(), begun, arrived: None });
             }
             HistoryEvent::Return { op, outcome } => {
@@ -342,7 +342,7 @@ impl Permissions {
             HistoryEvent::WatchReceive { watcher, response } => return self.received(*watcher, response),
             HistoryEvent::WatchEnd { watcher } => drop(self.watchers.remove(watcher)),
             HistoryEvent::Revision { revision, events } => {
-                self.told.1 = *revision;
+                self.newest.1 = *revision;
                 events.iter().flat_map(|event| &event.kv).for_each(|kv| self.written(kv));
             }
             HistoryEvent::Compaction { .. } => {}

@@ -158,15 +158,17 @@ impl Model {
     /// Returns whether a response about users, roles or the auth status matches this state. Any other response does.
     pub fn shows(&self, request: &Request, response: &Response) -> bool {
         match (request, response) {
-            (_, Response::AuthStatus(told)) => (told.enabled, told.auth_revision) == (self.is_enabled, self.revision()),
-            (_, Response::UserList(told)) => self.users.keys().eq(&told.users),
-            (_, Response::RoleList(told)) => self.roles.keys().eq(&told.roles),
-            (Request::UserGet(asked), Response::UserGet(told)) => {
-                self.users.get(&asked.name).is_some_and(|user| user.roles.iter().eq(&told.roles))
+            (_, Response::AuthStatus(actual)) => {
+                (actual.enabled, actual.auth_revision) == (self.is_enabled, self.revision())
             }
-            (Request::RoleGet(asked), Response::RoleGet(told)) => {
-                let told = told.perm.iter().map(|one| ((one.key.clone(), one.range_end.clone()), one.perm_type));
-                self.roles.get(&asked.role).is_some_and(|role| asked.role == ROOT || *role == told.collect())
+            (_, Response::UserList(actual)) => self.users.keys().eq(&actual.users),
+            (_, Response::RoleList(actual)) => self.roles.keys().eq(&actual.roles),
+            (Request::UserGet(asked), Response::UserGet(actual)) => {
+                self.users.get(&asked.name).is_some_and(|user| user.roles.iter().eq(&actual.roles))
+            }
+            (Request::RoleGet(asked), Response::RoleGet(actual)) => {
+                let actual = actual.perm.iter().map(|one| ((one.key.clone(), one.range_end.clone()), one.perm_type));
+                self.roles.get(&asked.role).is_some_and(|role| asked.role == ROOT || *role == actual.collect())
             }
             _ => true,
         }

@@ -15,10 +15,10 @@ const SECOND: Nanos = 1_000_000_000;
 impl Permissions {
     fn edit(&mut self, at: Nanos, user: &str, change: AuthChange) -> Result<(), String> {
         let header = Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: u64::MAX });
-        self.told.0 = self.told.0.next();
+        self.newest.0 = self.newest.0.next();
         self.applied(
             at,
-            self.told.0,
+            self.newest.0,
             1,
             &InternalRaftRequest { header, auth: Some(change), ..Default::default() },
             None,
@@ -77,7 +77,7 @@ fn only_who_may_ask_hears_that_a_key_a_user_or_a_role_is_not_there() {
     let role = || Request::RoleGet(pb::AuthRoleGetRequest { role: "other".into() });
     let user = || Request::UserGet(pb::AuthUserGetRequest { name: "other".into() });
     let put = || Request::Put(pb::PutRequest { key: "a".into(), ignore_value: true, ..Default::default() });
-    for (name, request, told, is_right) in [
+    for (name, request, actual, is_right) in [
         ("root", role(), Status::RoleNotFound, true),
         ("app", role(), Status::RoleNotFound, false),
         ("stranger", role(), Status::RoleNotFound, false),
@@ -90,7 +90,7 @@ fn only_who_may_ask_hears_that_a_key_a_user_or_a_role_is_not_there() {
         let mut checker = checker();
         checker.take(&invoke(1, 1, request)).expect("it may be asked");
         checker.asks(&Caller::certified(name), CallerRequest::Call { op: OpId(1), applied: LogIndex(8) });
-        assert_eq!(checker.take(&failed(1, told)).is_ok(), is_right, "{name}: {told}");
+        assert_eq!(checker.take(&failed(1, actual)).is_ok(), is_right, "{name}: {actual}");
     }
 }
 

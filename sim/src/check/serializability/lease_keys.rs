@@ -29,21 +29,21 @@ impl Serializability {
     pub(super) fn check_keys(
         &mut self,
         asked: bool,
-        told: &LeaseTimeToLiveResponse,
+        response: &LeaseTimeToLiveResponse,
         header: Revision,
     ) -> Result<(), String> {
         if header < self.store.floor() {
             self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
-        let is_unknown = told.ttl == -1 && told.granted_ttl == 0;
-        let keys = if asked && !is_unknown { self.keys_of(told.id, header) } else { BTreeSet::new() };
-        let got: BTreeSet<&Bytes> = told.keys.iter().collect();
-        if got == keys && got.len() == told.keys.len() {
+        let is_unknown = response.ttl == -1 && response.granted_ttl == 0;
+        let keys = if asked && !is_unknown { self.keys_of(response.id, header) } else { BTreeSet::new() };
+        let got: BTreeSet<&Bytes> = response.keys.iter().collect();
+        if got == keys && got.len() == response.keys.len() {
             return Ok(());
         }
         let list = |keys: &mut dyn Iterator<Item = &Bytes>| keys.map(|key| show(key)).collect::<Vec<_>>().join(" ");
-        let (got, wanted) = (list(&mut told.keys.iter()), list(&mut keys.into_iter()));
+        let (got, wanted) = (list(&mut response.keys.iter()), list(&mut keys.into_iter()));
         Err(format!("at revision {header} it has the keys [{got}] instead of [{wanted}]"))
     }
 

@@ -39,9 +39,9 @@ impl LeaseHistories {
             }
             Request::LeaseGrant(grant) => {
                 self.open.insert(op, seq);
-                let life = self.by_id.entry(grant.id).or_default();
-                life.loose_grants.insert(op);
-                life.granted_from.get_or_insert(seq);
+                let history = self.by_id.entry(grant.id).or_default();
+                history.loose_grants.insert(op);
+                history.granted_from.get_or_insert(seq);
             }
             Request::LeaseRevoke(_) => {
                 self.open.insert(op, seq);
@@ -54,8 +54,8 @@ impl LeaseHistories {
         self.open.remove(&op);
         if let Request::LeaseGrant(grant) = request {
             self.anonymous.remove(&op);
-            if let Some(life) = self.by_id.get_mut(&grant.id) {
-                life.loose_grants.remove(&op);
+            if let Some(history) = self.by_id.get_mut(&grant.id) {
+                history.loose_grants.remove(&op);
             }
         }
     }
@@ -68,15 +68,15 @@ impl LeaseHistories {
 
     pub(super) fn answered(&mut self, op: OpId, seq: u64, request: &Request, response: &Response) {
         match (request, response) {
-            (Request::LeaseGrant(grant), Response::LeaseGrant(told)) => {
+            (Request::LeaseGrant(grant), Response::LeaseGrant(granted)) => {
                 let invoked = self.open.remove(&op).unwrap_or(seq);
                 self.anonymous.remove(&op);
-                if let Some(life) = self.by_id.get_mut(&grant.id) {
-                    life.loose_grants.remove(&op);
+                if let Some(history) = self.by_id.get_mut(&grant.id) {
+                    history.loose_grants.remove(&op);
                 }
-                let life = self.by_id.entry(told.id).or_default();
-                life.granted_from.get_or_insert(invoked);
-                life.granted_until = life.granted_until.max(seq);
+                let history = self.by_id.entry(granted.id).or_default();
+                history.granted_from.get_or_insert(invoked);
+                history.granted_until = history.granted_until.max(seq);
             }
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(_)) => {
                 let invoked = self.open.remove(&op).unwrap_or(seq);
@@ -93,11 +93,13 @@ impl LeaseHistories {
 
     /// Checks that an operation invoked at `invoked` can have found the lease alive, by the grants with known IDs.
     pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
-        let Some(life) = self.by_id.get(&lease).filter(|life| life.granted_from.is_some()) else {
+        let Some(history) = self.by_id.get(&lease).filter(|history| history.granted_from.is_some()) else {
             return Err(format!("it used lease {lease:x}, which nobody asked for"));
         };
-        match life.revoked {
-            Some((from, until, by)) if until < invoked && life.granted_until < from && life.loose_grants.is_empty() => {
+        match history.revoked {
+            Some((from, until, by))
+                if until < invoked && history.granted_until < from && history.loose_grants.is_empty() =>
+            {
                 Err(format!("it used lease {lease:x}, which was revoked before it began{}", named(Some(by))))
             }
             _ => Ok(()),
@@ -106,7 +108,7 @@ impl LeaseHistories {
 
     /// Judges that somebody asked for the lease, whatever became of it.
     pub(super) fn check_existence(&self, lease: i64) -> Result<(), String> {
-        let is_asked_for = self.by_id.get(&lease).is_some_and(|life| life.granted_from.is_some());
+        let is_asked_for = self.by_id.get(&lease).is_some_and(|history| history.granted_from.is_some());
         if is_asked_for || !self.anonymous.is_empty() {
             return Ok(());
         }
@@ -115,10 +117,10 @@ impl LeaseHistories {
 
     /// Whether the lease may exist for a grant that is refused because it does.
     pub(super) fn may_exist(&self, lease: i64, op: OpId, invoked: u64) -> bool {
-        let Some(life) = self.by_id.get(&lease) else { return !self.anonymous.is_empty() };
-        let others = life.loose_grants.iter().any(|other| *other != op) || !self.anonymous.is_empty();
-        let granted = life.granted_until > 0;
-        let revoked = life.revoked.is_some_and(|(from, until, _)| until < invoked && life.granted_until < from);
+        let Some(history) = self.by_id.get(&lease) else { return !self.anonymous.is_empty() };
+        let others = history.loose_grants.iter().any(|other| *other != op) || !self.anonymous.is_empty();
+        let granted = history.granted_until > 0;
+        let revoked = history.revoked.is_some_and(|(from, until, _)| until < invoked && history.granted_until < from);
         others || (granted && !revoked)
     }
 }

@@ -109,7 +109,7 @@ pub struct Serializability {
     /// The newest compaction revision that was acknowledged, or that the reference watcher reported.
     compacted_certain: Known,
     /// The compaction revision that the reference watcher reported, whoever requested it.
-    compacted_told: Revision,
+    compacted_reported: Revision,
     /// Compactions that may have happened, newest revision last; the ones acknowledged and the ones unknown.
     compacted_possible: BTreeSet<(Revision, OpId)>,
     excuses: Excuses,
@@ -134,7 +134,7 @@ impl Serializability {
             deferred: BTreeMap::new(),
             suspects: Vec::new(),
             compacted_certain: Known { revision: NEVER_COMPACTED, by: None },
-            compacted_told: NEVER_COMPACTED,
+            compacted_reported: NEVER_COMPACTED,
             compacted_possible: BTreeSet::new(),
             excuses: Excuses::default(),
         }
@@ -162,7 +162,7 @@ impl Serializability {
             HistoryEvent::Return { op, outcome } => self.end(*op, outcome),
             HistoryEvent::Revision { revision, events } => self.revision(*revision, events),
             HistoryEvent::Compaction { revision } => {
-                self.compacted_told = self.compacted_told.max(*revision);
+                self.compacted_reported = self.compacted_reported.max(*revision);
                 self.compacted_certain.raise(*revision, None);
                 Ok(())
             }
@@ -199,14 +199,14 @@ impl Serializability {
     }
 
     fn invoke(&mut self, op: OpId, request: &Request) -> Result<(), String> {
-        let told = match self.witness {
+        let applied = match self.witness {
             RevisionSource::Live => self.store.head(),
             RevisionSource::Recorded => 1,
         };
         let operation = Operation {
             request: request.clone(),
             invoked: self.seq,
-            floor: told.max(self.returned_max.revision),
+            floor: applied.max(self.returned_max.revision),
             returned: self.returned_max,
             compacted: self.compacted_certain,
         };
@@ -339,12 +339,12 @@ impl Serializability {
                 self.check_lease_use(revoke.id, operation.invoked)?;
                 self.check_revocation(revoke.id, header)
             }
-            (Request::LeaseTimeToLive(asked), Response::LeaseTimeToLive(told)) => {
-                self.check_keys(asked.keys, told, header)
+            (Request::LeaseTimeToLive(asked), Response::LeaseTimeToLive(actual)) => {
+                self.check_keys(asked.keys, actual, header)
             }
-            (Request::LeaseLeases(_), Response::LeaseLeases(told)) => {
+            (Request::LeaseLeases(_), Response::LeaseLeases(actual)) => {
                 // A member that lags lists leases that are long gone, but none that nobody asked for.
-                told.leases.iter().try_for_each(|lease| self.leases.check_existence(lease.id))
+                actual.leases.iter().try_for_each(|lease| self.leases.check_existence(lease.id))
             }
             (Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_), _) => {
                 self.check_kv(op, operation, response, header)
@@ -445,7 +445,7 @@ impl Serializability {
             compacted_possible: self
                 .compacted_possible
                 .last()
-                .map_or(self.compacted_told, |(revision, _)| self.compacted_told.max(*revision)),
+                .map_or(self.compacted_reported, |(revision, _)| self.compacted_reported.max(*revision)),
             now: self.seq,
             steps: &mut self.steps,
             excuses: &mut self.excuses,
@@ -482,10 +482,11 @@ impl Serializability {
     }
 }
 
-fn differs(header: Revision, done: &[Event], told: &[Event]) -> String {
-    let same = done.iter().zip(told).take_while(|(one, other)| one == other).count();
-    let [done, told] = [done, told].map(|all| all.get(same..=same).map_or("nothing".into(), crate::describe::events));
-    format!("it claims revision {header}, which did something else: {told} instead of {done}")
+fn differs(header: Revision, done: &[Event], actual: &[Event]) -> String {
+    let same = done.iter().zip(actual).take_while(|(one, other)| one == other).count();
+    let [done, actual] =
+        [done, actual].map(|all| all.get(same..=same).map_or("nothing".into(), crate::describe::events));
+    format!("it claims revision {header}, which did something else: {actual} instead of {done}")
 }
 
 impl Checker for Serializability {

@@ -30,19 +30,19 @@ fn shape(seed: u64) -> Shape {
 
 /// The history with the witness's lines moved behind the returns that they made possible, as a recorded watch does.
 fn recorded(history: &[HistoryEvent]) -> Vec<HistoryEvent> {
-    let mut told: Vec<HistoryEvent> = Vec::new();
+    let mut reordered: Vec<HistoryEvent> = Vec::new();
     let mut late: Vec<HistoryEvent> = Vec::new();
     for (place, event) in history.iter().enumerate() {
         match event {
             HistoryEvent::Revision { .. } => late.push(event.clone()),
-            _ => told.push(event.clone()),
+            _ => reordered.push(event.clone()),
         }
         if place % 7 == 6 {
-            told.append(&mut late);
+            reordered.append(&mut late);
         }
     }
-    told.append(&mut late);
-    told
+    reordered.append(&mut late);
+    reordered
 }
 
 #[test]
@@ -159,8 +159,8 @@ fn a_linearizable_read_made_stale_is_refused() {
         // It takes the header of the revision before the last one that existed when it began.
         let known = history[..invoked].iter().filter_map(acknowledged_write).map(|(_, revision)| revision).max()?;
         let mut wrong = history.to_vec();
-        if let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(told)), .. } = &mut wrong[place] {
-            told.header.as_mut()?.revision = known - 1;
+        if let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(range)), .. } = &mut wrong[place] {
+            range.header.as_mut()?.revision = known - 1;
         }
         Some(wrong)
     });
@@ -170,10 +170,10 @@ fn a_linearizable_read_made_stale_is_refused() {
 fn a_value_that_was_never_there_is_refused() {
     all_are_refused("a wrong value", |history, place| {
         let mut wrong = history.to_vec();
-        let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(told)), .. } = &mut wrong[place] else {
+        let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(range)), .. } = &mut wrong[place] else {
             return None;
         };
-        told.kvs.first_mut()?.version += 1;
+        range.kvs.first_mut()?.version += 1;
         Some(wrong)
     });
 }

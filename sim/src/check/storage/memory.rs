@@ -19,7 +19,7 @@ use crate::observe::StepEnd;
 const SENDING_FACTOR: u64 = 8;
 
 /// A leader waits this many election timeouts for the recipient of a snapshot.
-const PATIENCE_ELECTION_TIMEOUTS: u32 = 3;
+const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A follower that is receiving a snapshot, or is catching up after it.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl Memory {
     }
 
     fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
-        let until = step.now + config.election_timeout * PATIENCE_ELECTION_TIMEOUTS;
+        let until = step.now + config.election_timeout * TRANSFER_ELECTION_TIMEOUTS;
         let is_change = |note: &Note| matches!(note, Note::Role { .. } | Note::Configured { .. });
         let is_steady = step.status.role == Role::Leader && !step.notes.iter().any(is_change);
         for event in step.events {

@@ -60,7 +60,7 @@ struct ReferenceLog {
     /// The revisions after the store's head: nobody watches, and so nothing has to be looked up in them yet.
     unread: VecDeque<Arc<[Event]>>,
     /// When each revision after the store's floor was told.
-    told_at: VecDeque<Nanos>,
+    reported_at: VecDeque<Nanos>,
     witness: RevisionSource,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
@@ -76,7 +76,7 @@ impl ReferenceLog {
             has_users: false,
             store: Store::new(),
             unread: VecDeque::new(),
-            told_at: VecDeque::new(),
+            reported_at: VecDeque::new(),
             witness,
             compactions: BTreeSet::new(),
             applied_compaction: None,
@@ -101,7 +101,7 @@ impl ReferenceLog {
             return Err(format!("revision {revision} came after revision {head}"));
         }
         self.unread.push_back(events.clone());
-        self.told_at.push_back(at);
+        self.reported_at.push_back(at);
         Ok(())
     }
 
@@ -114,9 +114,9 @@ impl ReferenceLog {
     }
 
     /// When a revision was told, if that is still known.
-    fn told_at(&self, revision: Revision) -> Option<Nanos> {
+    fn reported_at(&self, revision: Revision) -> Option<Nanos> {
         let place = usize::try_from(revision - self.store.floor() - 1).ok()?;
-        self.told_at.get(place).copied()
+        self.reported_at.get(place).copied()
     }
 
     /// Gives up every state older than that of `revision`.
@@ -126,7 +126,7 @@ impl ReferenceLog {
             let floor = self.store.floor();
             self.store.forget_below(revision);
             let forgotten = usize::try_from(self.store.floor() - floor).expect("a floor only rises");
-            self.told_at.drain(..forgotten.min(self.told_at.len()));
+            self.reported_at.drain(..forgotten.min(self.reported_at.len()));
         }
         Ok(())
     }
@@ -327,8 +327,8 @@ impl Watches {
             let (since, what) = match watcher.first_expected() {
                 _ if !watcher.is_created() => (since, "its created response".to_string()),
                 Some(revision) => {
-                    let told_at = self.reference.told_at(revision).unwrap_or(0);
-                    (since.max(told_at), format!("revision {revision}"))
+                    let reported_at = self.reference.reported_at(revision).unwrap_or(0);
+                    (since.max(reported_at), format!("revision {revision}"))
                 }
                 None => return None,
             };

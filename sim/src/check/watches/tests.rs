@@ -32,8 +32,9 @@ fn replica() -> Replica {
 }
 
 fn witness(upto: Revision) -> Vec<HistoryEvent> {
-    let told = |event: &HistoryEvent| matches!(event, HistoryEvent::Revision { revision, .. } if *revision <= upto);
-    replica().witness(2).into_iter().filter(told).collect()
+    let is_included =
+        |event: &HistoryEvent| matches!(event, HistoryEvent::Revision { revision, .. } if *revision <= upto);
+    replica().witness(2).into_iter().filter(is_included).collect()
 }
 
 /// The events of a revision, as a watcher without previous values gets them.
@@ -177,23 +178,23 @@ fn a_bookmark_must_not_overtake_events_nor_go_back() {
 
 #[test]
 fn the_header_of_the_created_response_is_where_a_watcher_without_start_begins_and_no_bookmark() {
-    let told = |at: Revision, rest: &[HistoryEvent]| {
+    let checked = |at: Revision, rest: &[HistoryEvent]| {
         check_as(RevisionSource::Live, &[&witness(6), &[open(all(0)), created(at)], rest])
     };
     // A member that lags behind.
-    assert_eq!(told(4, &[got(6, events(5)), got(6, events(6))]), Ok(()));
-    assert!(told(4, &[got(6, events(6))]).is_err());
-    assert!(told(4, &[got(6, events(4))]).is_err());
+    assert_eq!(checked(4, &[got(6, events(5)), got(6, events(6))]), Ok(()));
+    assert!(checked(4, &[got(6, events(6))]).is_err());
+    assert!(checked(4, &[got(6, events(4))]).is_err());
     assert_eq!(judge(all(2), &[got(6, events(2))]), Ok(()));
 }
 
 #[test]
 fn nothing_comes_before_the_created_response_or_after_the_end() {
-    let told = |rest: &[HistoryEvent]| check_as(RevisionSource::Live, &[&witness(6), rest]);
-    assert!(told(&[open(all(2)), got(6, events(2))]).expect_err("early").contains("before its created"));
-    assert!(told(&[open(all(2)), created(6), created(6)]).expect_err("twice").contains("created twice"));
+    let checked = |rest: &[HistoryEvent]| check_as(RevisionSource::Live, &[&witness(6), rest]);
+    assert!(checked(&[open(all(2)), got(6, events(2))]).expect_err("early").contains("before its created"));
+    assert!(checked(&[open(all(2)), created(6), created(6)]).expect_err("twice").contains("created twice"));
     let end = HistoryEvent::WatchEnd { watcher: WatcherId(1) };
-    assert!(told(&[open(all(2)), created(6), end, got(6, events(2))]).expect_err("late").contains("after its end"));
+    assert!(checked(&[open(all(2)), created(6), end, got(6, events(2))]).expect_err("late").contains("after its end"));
 }
 
 fn compact(revision: Revision) -> HistoryEvent {
@@ -206,18 +207,18 @@ fn canceled(compact_revision: Revision) -> HistoryEvent {
 
 #[test]
 fn a_watcher_is_canceled_only_for_a_compaction_that_took_what_it_needs() {
-    let told = |compacted: Revision, start: Revision, rest: &[HistoryEvent]| {
+    let checked = |compacted: Revision, start: Revision, rest: &[HistoryEvent]| {
         let start = [compact(compacted), open(all(start)), created(6)];
         check_as(RevisionSource::Live, &[&witness(6), &start, rest])
     };
-    assert_eq!(told(5, 2, &[canceled(5)]), Ok(()));
-    assert_eq!(told(5, 2, &[got(6, events(2)), canceled(5)]), Ok(()));
-    assert!(told(5, 5, &[canceled(5)]).expect_err("it has it").contains("everything before 5"));
-    assert!(told(5, 2, &[canceled(4)]).expect_err("another").contains("nobody asked for"));
-    assert!(told(5, 2, &[canceled(0)]).expect_err("no reason").contains("for no reason"));
-    assert!(told(5, 2, &[canceled(5), got(6, events(2))]).expect_err("more").contains("after it was canceled"));
+    assert_eq!(checked(5, 2, &[canceled(5)]), Ok(()));
+    assert_eq!(checked(5, 2, &[got(6, events(2)), canceled(5)]), Ok(()));
+    assert!(checked(5, 5, &[canceled(5)]).expect_err("it has it").contains("everything before 5"));
+    assert!(checked(5, 2, &[canceled(4)]).expect_err("another").contains("nobody asked for"));
+    assert!(checked(5, 2, &[canceled(0)]).expect_err("no reason").contains("for no reason"));
+    assert!(checked(5, 2, &[canceled(5), got(6, events(2))]).expect_err("more").contains("after it was canceled"));
     // Being moved on in silence is a gap.
-    assert!(told(5, 2, &[got(6, events(5))]).is_err());
+    assert!(checked(5, 2, &[got(6, events(5))]).is_err());
 }
 
 #[test]
@@ -283,7 +284,7 @@ fn a_recorded_witness_may_tell_late() {
 
 #[test]
 fn a_watcher_that_is_still_open_at_the_end_has_got_everything() {
-    let told = |rest: &[HistoryEvent], now_s: u64| {
+    let checked = |rest: &[HistoryEvent], now_s: u64| {
         let mut checker = Watches::new(&CheckConfig::new(1));
         let start = [witness(6), vec![open(all(2)), created(6)], rest.to_vec()].concat();
         start.iter().try_for_each(|event| checker.take(0, event)).expect("legal");
@@ -291,19 +292,19 @@ fn a_watcher_that_is_still_open_at_the_end_has_got_everything() {
         checker.finish(now_s * 1_000_000_000)
     };
     let everything: Vec<HistoryEvent> = (2..=6).map(|revision| got(6, events(revision))).collect();
-    assert_eq!(told(&everything, 100), Ok(()));
-    let late = told(&everything[..4], 36).expect_err("revision 6 is missing");
+    assert_eq!(checked(&everything, 100), Ok(()));
+    let late = checked(&everything[..4], 36).expect_err("revision 6 is missing");
     assert_eq!((late.kind, late.detail.as_str()), (ViolationKind::Liveness, "watcher 1 did not get revision 6"));
-    assert_eq!(told(&everything[..4], 35), Ok(()));
+    assert_eq!(checked(&everything[..4], 35), Ok(()));
     let ended = [&everything[..4], &[HistoryEvent::WatchEnd { watcher: WatcherId(1) }]].concat();
-    assert_eq!(told(&ended, 100), Ok(()));
+    assert_eq!(checked(&ended, 100), Ok(()));
 }
 
 #[test]
 fn revisions_are_taken_in_order_though_nobody_watches() {
-    let told = witness(6);
-    assert_eq!(check_as(RevisionSource::Live, &[&told]), Ok(()));
-    let why = check_as(RevisionSource::Live, &[&told[..2], &told[3..]]).expect_err("revision 4 is left out");
+    let reported = witness(6);
+    assert_eq!(check_as(RevisionSource::Live, &[&reported]), Ok(()));
+    let why = check_as(RevisionSource::Live, &[&reported[..2], &reported[3..]]).expect_err("revision 4 is left out");
     assert_eq!(why, "revision 5 came after revision 3");
 }
 
@@ -316,9 +317,9 @@ fn what_nobody_watches_has_to_be_possible_too() {
         let put = pb::PutRequest { key: bytes("k"), ..Default::default() };
         let run = [invoke(1, 1, Request::Put(put)), HistoryEvent::Revision { revision: 2, events }];
         let mut checkers = crate::check::all(&CheckConfig::new(1));
-        let told = run.iter().map(|event| Observed { at: 0, what: Observation::History(event) });
+        let reported = run.iter().map(|event| Observed { at: 0, what: Observation::History(event) });
         let wrong =
-            told.flat_map(|seen| checkers.iter_mut().filter_map(|it| it.observe(&seen).err()).collect::<Vec<_>>());
+            reported.flat_map(|seen| checkers.iter_mut().filter_map(|it| it.observe(&seen).err()).collect::<Vec<_>>());
         wrong.map(|violation| violation.checker).collect::<Vec<_>>()
     };
     assert_eq!(judged(1), [""; 0]);
@@ -338,11 +339,13 @@ fn what_is_compacted_is_forgotten_though_nobody_watches() {
             checker.take(0, &HistoryEvent::Compaction { revision }).expect("it exists");
         }
     }
-    let told = &checker.reference;
-    assert_eq!((told.store.floor(), told.head()), (last - WINDOW_REVISIONS, last));
-    assert_eq!(told.told_at(told.store.floor()), None);
-    assert!((told.store.floor() + 1..=last).all(|revision| told.told_at(revision) == Some(revision as Nanos)));
-    assert_eq!(told.told_at.len() as Revision, WINDOW_REVISIONS);
+    let reference = &checker.reference;
+    assert_eq!((reference.store.floor(), reference.head()), (last - WINDOW_REVISIONS, last));
+    assert_eq!(reference.reported_at(reference.store.floor()), None);
+    assert!(
+        (reference.store.floor() + 1..=last).all(|revision| reference.reported_at(revision) == Some(revision as Nanos))
+    );
+    assert_eq!(reference.reported_at.len() as Revision, WINDOW_REVISIONS);
 }
 
 #[test]

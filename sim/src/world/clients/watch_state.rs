@@ -154,8 +154,8 @@ impl Session {
 
     /// Whether it can open no further stream.
     pub fn is_used_up(&self, now: u64) -> bool {
-        let room = WATCHERS_MAX.saturating_sub(self.watchers);
-        self.is_over || room <= self.watches.len() as u64 || now >= self.until
+        let watchers_left = WATCHERS_MAX.saturating_sub(self.watchers);
+        self.is_over || watchers_left <= self.watches.len() as u64 || now >= self.until
     }
 
     /// Whether something that it wants to watch has no watcher, or one that no member has confirmed.

@@ -123,12 +123,12 @@ impl World<'_> {
             return;
         }
         let own = self.cluster.members.on(machine);
-        let told = self.cluster.machines().find_map(|other| {
+        let fetched = self.cluster.machines().find_map(|other| {
             let view = self.cluster[other].process.node.as_ref()?.view();
             let members: Vec<Member> = view.members().map(Member::from).collect();
             members.iter().any(|member| member.id == own).then_some(members)
         });
-        let Some(mut members) = told else {
+        let Some(mut members) = fetched else {
             self.run.after(STARTED_WITHIN_MS / 4 * MS, Event::Join { machine });
             return;
         };

@@ -41,7 +41,7 @@ impl Cluster {
     pub fn set_clock_rate(&mut self, run: &mut Run<'_>, machine: MachineId, rate_ppm: u64) {
         let host = &mut self[machine];
         host.clock.set_rate(run.now(), rate_ppm);
-        host.wakeups.plan_anew();
+        host.wakeups.reschedule();
         self.plan_wakeup(run, machine);
     }
 
@@ -49,7 +49,7 @@ impl Cluster {
     pub fn step_clock(&mut self, run: &mut Run<'_>, machine: MachineId, ahead_ns: u64) {
         let host = &mut self[machine];
         host.clock.step(run.now(), ahead_ns);
-        host.wakeups.plan_anew();
+        host.wakeups.reschedule();
         self.plan_wakeup(run, machine);
     }
 
@@ -75,7 +75,7 @@ impl Cluster {
     }
 
     /// Where an event waits that would happen to a member which stands still; `None` if it may happen.
-    pub fn waiting_room(&mut self, event: &Event) -> Option<&mut VecDeque<Event>> {
+    pub fn deferral_queue(&mut self, event: &Event) -> Option<&mut VecDeque<Event>> {
         let machine = match event {
             Event::Wake { machine, .. }
             | Event::ReadDue { machine, .. }

@@ -36,12 +36,12 @@ impl ClientSide<'_, '_> {
     pub(in crate::world) fn receive_as_observer(
         &mut self,
         worker: u32,
-        told: LockServiceReply,
+        reply: LockServiceReply,
     ) -> Option<LockServiceReply> {
         let stage = self.lock_session(worker).stage.clone();
-        let (Stage::QueryingLeader(turn, how @ LooksOn::Observes), LockServiceReply::Led(leader)) = (stage, &told)
+        let (Stage::QueryingLeader(turn, how @ LooksOn::Observes), LockServiceReply::Led(leader)) = (stage, &reply)
         else {
-            return Some(told);
+            return Some(reply);
         };
         self.run.mark(Mark::ObserverTold);
         self.report_leader(&turn, how, Some(leader));
@@ -54,9 +54,9 @@ impl ClientSide<'_, '_> {
         worker: u32,
         turn: &LockAttempt,
         how: LooksOn,
-        told: LockServiceReply,
+        reply: LockServiceReply,
     ) {
-        let leader = match &told {
+        let leader = match &reply {
             LockServiceReply::Led(leader) => Some(Some(&**leader)),
             LockServiceReply::Failed(Status::NobodyElected) => Some(None),
             _ => None,

@@ -125,8 +125,8 @@ impl World<'_> {
     fn send_to_observer(&mut self, machine: MachineId, number: u64) {
         let Some(talk) = self.talk(machine, number) else { return };
         let (worker, tells) = (talk.worker, talk.tells());
-        for told in tells {
-            self.reply_to_lock_worker(machine, number, worker, told);
+        for reply in tells {
+            self.reply_to_lock_worker(machine, number, worker, reply);
         }
     }
 
@@ -282,8 +282,8 @@ impl World<'_> {
         }
         let Some(talk) = self.take_talk(machine, number) else { return };
         let worker = talk.worker;
-        if let Some(told) = talk.told() {
-            self.reply_to_lock_worker(machine, number, worker, told);
+        if let Some(reply) = talk.reply() {
+            self.reply_to_lock_worker(machine, number, worker, reply);
         }
     }
 
@@ -326,7 +326,7 @@ impl World<'_> {
         machine: MachineId,
         number: u64,
         worker: u32,
-        told: LockServiceReply,
+        reply: LockServiceReply,
     ) {
         let (client, _) = self.client_side().clients_of(worker);
         let delay_ns = self.run.watch_delay_ns(client, machine, 7);
@@ -336,7 +336,7 @@ impl World<'_> {
             at = at.max(asked.replied_at + 1);
             asked.replied_at = at;
         }
-        self.run.at(at, Event::LockServiceReply { worker, number, from, told });
+        self.run.at(at, Event::LockServiceReply { worker, number, from, reply });
     }
 
     /// A member's process ends, and all its conversations with it.

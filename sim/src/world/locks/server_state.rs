@@ -161,7 +161,7 @@ impl ConversationState {
     }
 
     /// What its client is told, now that it is over.
-    pub fn told(self) -> Option<LockServiceReply> {
+    pub fn reply(self) -> Option<LockServiceReply> {
         self.answer.map(|answer| match answer {
             Ok(Answer::Key(key)) => {
                 LockServiceReply::Locked { key, created: self.created, waited: self.has_watched, elected: None }
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_is_told_its_key_and_when_that_was_created() {
+    fn an_owner_receives_its_key_and_its_create_revision() {
         let mut talk = lock();
         let State::Held(held) = &mut talk.state else { panic!("it is held") };
         let Ask::Call(Request::Txn(enter)) = held.begin() else { panic!("it enters") };
@@ -308,9 +308,9 @@ mod tests {
         let State::Held(held) = &mut talk.state else { panic!("it is held") };
         let Ask::Done(answer) = held.answered(result) else { panic!("it owns the lock") };
         talk.answer = Some(answer);
-        let told = talk.told();
-        let Some(LockServiceReply::Locked { key, created: 9, waited: false, elected: None }) = told else {
-            panic!("{told:?}")
+        let reply = talk.reply();
+        let Some(LockServiceReply::Locked { key, created: 9, waited: false, elected: None }) = reply else {
+            panic!("{reply:?}")
         };
         assert_eq!(key, Mutex::new(1, 7).key);
     }
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_a_lock_back_is_told_so_or_why_not() {
+    fn an_unlock_is_answered_with_success_or_its_error() {
         let end = |result: Result<Response, Status>| {
             let mut talk =
                 ConversationState::new(3, LockServiceRequest::Unlock(UnlockRequest { key: "held/01/7".into() }));
@@ -339,7 +339,7 @@ mod tests {
             assert!(matches!(held.begin(), Ask::Call(Request::DeleteRange(_))));
             let Ask::Done(answer) = held.answered(result) else { panic!("it is over") };
             talk.answer = Some(answer);
-            talk.told()
+            talk.reply()
         };
         assert!(matches!(
             end(Ok(Response::DeleteRange(pb::DeleteRangeResponse::default()))),

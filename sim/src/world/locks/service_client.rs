@@ -65,7 +65,7 @@ impl ClientSide<'_, '_> {
         }
         // If it starts at once, it arrives first and creates the key, which the worker's own call then finds.
         let mut at = now + if permille(nth(draw, 4), 600) { 0 } else { below(nth(draw, 1), 100 * MS) };
-        for (n, patience_ns) in [(2, 200 * MS), (3, 4_000 * MS)] {
+        for (n, timeout_ns) in [(2, 200 * MS), (3, 4_000 * MS)] {
             let session = self.lock_session(worker);
             let Some(OpId(number)) = session.next_op().filter(|_| at < until) else { return };
             session.has_repeated = true;
@@ -73,7 +73,7 @@ impl ClientSide<'_, '_> {
             self.record_lock_request(worker, number, machine, asked);
             let word = ConversationEvent::Begins { worker, asked: Box::new(asked.clone()) };
             self.run.at(at, Event::Conversation { machine, number, word });
-            at = (at + 1 + below(nth(draw, n), patience_ns)).min(until);
+            at = (at + 1 + below(nth(draw, n), timeout_ns)).min(until);
             self.run.at(at, Event::Conversation { machine, number, word: ConversationEvent::Hangup });
             at += 1;
         }
@@ -181,11 +181,11 @@ impl ClientSide<'_, '_> {
         worker: u32,
         number: u64,
         from: Departure,
-        told: LockServiceReply,
+        reply: LockServiceReply,
     ) {
         let host = &self.cluster[from.machine];
         let has_left =
-            matches!(told, LockServiceReply::Refused | LockServiceReply::Reset) || host.process.let_go(&from);
+            matches!(reply, LockServiceReply::Refused | LockServiceReply::Reset) || host.process.let_go(&from);
         let is_heard = has_left && host.service.is_reachable();
         let Some(asked) = self.clients.workers[worker as usize].asked(number) else { return };
         asked.is_broken |= !is_heard;
@@ -194,24 +194,24 @@ impl ClientSide<'_, '_> {
         }
         let at = self.lock_session(worker).paused_until;
         if at > self.run.now() {
-            self.run.at(at, Event::LockServiceReply { worker, number, from, told });
+            self.run.at(at, Event::LockServiceReply { worker, number, from, reply });
             return;
         }
         self.run.begin(tag::LOCK_RESPONSE, None);
         self.run.record.number(number);
-        self.run.record.say(|| format!("conversation {number} tells: {}", terse(&told)));
+        self.run.record.say(|| format!("conversation {number} tells: {}", terse(&reply)));
         self.run.record.fact(|facts| facts.conversation = Some(number));
-        if let Some(told) = self.receive_as_observer(worker, told) {
-            self.lock_service_ended(worker, told);
+        if let Some(reply) = self.receive_as_observer(worker, reply) {
+            self.lock_service_ended(worker, reply);
         }
     }
 
     /// The worker has its answer.
-    fn lock_service_ended(&mut self, worker: u32, told: LockServiceReply) {
+    fn lock_service_ended(&mut self, worker: u32, reply: LockServiceReply) {
         let session = self.lock_session(worker);
         (session.asked, session.ticket) = (None, session.ticket + 1);
         let stage = std::mem::replace(&mut session.stage, Stage::Idle);
-        match (stage, told) {
+        match (stage, reply) {
             (Stage::Asking(turn), LockServiceReply::Locked { key, created, waited, elected }) => {
                 self.mark_ownership(&turn, waited);
                 let has_none = turn.mutex.lease == 0;
@@ -240,7 +240,7 @@ impl ClientSide<'_, '_> {
                 self.run.mark(Mark::FormerLeaderFencedOff);
                 self.end_lock_session(worker);
             }
-            (Stage::QueryingLeader(turn, how), told) => self.looked_on(worker, &turn, how, told),
+            (Stage::QueryingLeader(turn, how), reply) => self.looked_on(worker, &turn, how, reply),
             (Stage::Returning, LockServiceReply::Done) => {
                 self.lock_session(worker).lock_lease = None;
                 self.lock_waits(worker, 10 * MS);

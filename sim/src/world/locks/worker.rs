@@ -154,7 +154,7 @@ impl ClientSide<'_, '_> {
             return self.begin_lock_session(worker);
         };
         let again_ns = match outcome {
-            Outcome::Ok(Response::LeaseKeepAlive(told)) if told.ttl > 0 => {
+            Outcome::Ok(Response::LeaseKeepAlive(renewed)) if renewed.ttl > 0 => {
                 let kept_at = session.kept_at;
                 session.is_alive_from(kept_at);
                 session.ttl_ns / 3

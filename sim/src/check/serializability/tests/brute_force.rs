@@ -35,7 +35,9 @@ impl Op {
 
     fn fits(&self, answer: &Answer) -> bool {
         match (&self.outcome, answer) {
-            (Outcome::Ok(told), Ok(response)) => without_members(told.clone()) == without_members(response.clone()),
+            (Outcome::Ok(reported), Ok(response)) => {
+                without_members(reported.clone()) == without_members(response.clone())
+            }
             (Outcome::Failed(status), Err(refusals)) => refusals.contains(status),
             (Outcome::Unknown, Ok(_)) => true,
             _ => false,
@@ -125,13 +127,13 @@ impl Search {
         self.from(&Naive::default(), &mut vec![false; self.ops.len()])
     }
 
-    fn told(&self, store: &Naive) -> Option<&(usize, Vec<Event>)> {
+    fn reported(&self, store: &Naive) -> Option<&(usize, Vec<Event>)> {
         self.witness.get(usize::try_from(store.revision() - 1).expect("small"))
     }
 
     fn from(&self, store: &Naive, done: &mut Vec<bool>) -> bool {
         let open = |place: &usize| self.ops[*place].must_happen() && !done[*place];
-        if self.told(store).is_none() && !(0..self.ops.len()).any(|place| open(&place)) {
+        if self.reported(store).is_none() && !(0..self.ops.len()).any(|place| open(&place)) {
             return true;
         }
         // Whoever happens now must have begun before everybody who has not happened yet returned.
@@ -145,7 +147,8 @@ impl Search {
     fn happens(&self, place: usize, first_return: usize, store: &Naive, done: &mut Vec<bool>) -> bool {
         let op = &self.ops[place];
         // The next revision was made before the witness told of it.
-        let next_told = self.told(store).filter(|_| self.timed).map_or(usize::MAX, |(told, _)| *told);
+        let next_reported_at =
+            self.reported(store).filter(|_| self.timed).map_or(usize::MAX, |(reported, _)| *reported);
         if !(op.must_happen() || op.outcome == Outcome::Unknown) || op.invoked > first_return {
             return false;
         }
@@ -155,12 +158,13 @@ impl Search {
             (1..=newest).any(|revision| op.fits(&store.behind(revision).execute(&op.request).0))
         } else {
             let (answer, events) = after.execute(&op.request);
-            let as_told = events.is_empty() || self.told(store).is_some_and(|(_, told)| *told == events);
-            op.invoked <= next_told && as_told && op.fits(&answer)
+            let is_as_reported =
+                events.is_empty() || self.reported(store).is_some_and(|(_, reported)| *reported == events);
+            op.invoked <= next_reported_at && is_as_reported && op.fits(&answer)
         };
         // An operation of unknown outcome that changes nothing need not have happened.
         let idle = op.outcome == Outcome::Unknown && after.revision() == store.revision() && !self.leases_end;
-        if !fits || idle || op.returned < self.newest_told(&after) {
+        if !fits || idle || op.returned < self.newest_reported_at(&after) {
             return false;
         }
         done[place] = true;
@@ -170,18 +174,18 @@ impl Search {
     }
 
     /// Nobody is told of a revision before the witness is.
-    fn newest_told(&self, store: &Naive) -> usize {
+    fn newest_reported_at(&self, store: &Naive) -> usize {
         let revisions = usize::try_from(store.revision() - 1).expect("small");
         revisions.checked_sub(1).filter(|_| self.timed).map_or(0, |last| self.witness[last].0)
     }
 
     /// Lets something happen that no operation asked for.
     fn by_itself(&self, store: &Naive, done: &mut Vec<bool>) -> bool {
-        if let Some((_, told)) = self.told(store)
+        if let Some((_, reported)) = self.reported(store)
             && self.anonymous.contains(&(store.revision() + 1))
         {
             let mut after = store.clone();
-            after.let_happen(told);
+            after.let_happen(reported);
             if self.from(&after, done) {
                 return true;
             }
@@ -190,8 +194,9 @@ impl Search {
         leases.into_iter().any(|lease| {
             let mut after = store.clone();
             let events = after.end_lease(lease);
-            let as_told = events.is_empty() || self.told(store).is_some_and(|(_, told)| *told == events);
-            as_told && self.from(&after, done)
+            let is_as_reported =
+                events.is_empty() || self.reported(store).is_some_and(|(_, reported)| *reported == events);
+            is_as_reported && self.from(&after, done)
         })
     }
 }
@@ -220,8 +225,8 @@ fn disturb(history: &mut Vec<HistoryEvent>, seed: u64) {
             }
         }
         4 => {
-            if let HistoryEvent::Return { outcome: Outcome::Ok(told), .. } = &mut history[place]
-                && let Some(header) = told.header_mut()
+            if let HistoryEvent::Return { outcome: Outcome::Ok(reported), .. } = &mut history[place]
+                && let Some(header) = reported.header_mut()
             {
                 header.revision += if draw(4, 4) == 0 { 1 } else { -1 };
             }

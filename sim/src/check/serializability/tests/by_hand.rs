@@ -68,7 +68,7 @@ fn a_read_that_misses_a_write_acknowledged_before_it_began_is_stale() {
 
 #[test]
 fn a_read_that_overlaps_a_write_may_see_it_or_not() {
-    let told = |revision_seen: i64, kv_seen: Option<KeyValue>| {
+    let actual = |revision_seen: i64, kv_seen: Option<KeyValue>| {
         judge(&[
             put(1, "k", "a"),
             get(2, false),
@@ -77,10 +77,10 @@ fn a_read_that_overlaps_a_write_may_see_it_or_not() {
             got(2, revision_seen, kv_seen),
         ])
     };
-    assert_eq!(told(1, None), Ok(()));
-    assert_eq!(told(2, Some(kv("a", 2, 2, 1))), Ok(()));
-    assert!(told(2, None).is_err());
-    assert!(told(1, Some(kv("a", 2, 2, 1))).is_err());
+    assert_eq!(actual(1, None), Ok(()));
+    assert_eq!(actual(2, Some(kv("a", 2, 2, 1))), Ok(()));
+    assert!(actual(2, None).is_err());
+    assert!(actual(1, Some(kv("a", 2, 2, 1))).is_err());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn an_operation_cannot_take_effect_before_it_began() {
 }
 
 #[test]
-fn owners_of_unknown_outcome_are_exchanged_when_that_makes_room() {
+fn indeterminate_owners_are_exchanged_if_that_gives_each_revision_one() {
     // The deletion of any key fits the first revision as well; only the other order fits both.
     let any = pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("\0"), prev_kv: false };
     let of = |key: &str, mod_revision, version| KeyValue {
@@ -142,20 +142,20 @@ fn owners_of_unknown_outcome_are_exchanged_when_that_makes_room() {
 
 #[test]
 fn an_exchange_that_leads_nowhere_does_not_rule_out_whom_it_met() {
-    let put_and_told = |op: u64, key: &str, at: i64| {
+    let reported_put = |op: u64, key: &str, at: i64| {
         let kv = KeyValue { key: bytes(key), create_revision: at, mod_revision: at, version: 1, ..Default::default() };
         [put(op, key, ""), revision(&[kv]), put_answered(op, at)]
     };
     // Operation 2 makes revision 5, which 4 could have made as well. When 4 makes revision 8, it is first asked whether
     // 3 did, and whether 4 made revision 3 then, before it began.
     let any = pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("\0"), prev_kv: false };
-    let mut history = put_and_told(1, "k", 2).to_vec();
+    let mut history = reported_put(1, "k", 2).to_vec();
     history.extend([invoke(2, 2, Request::DeleteRange(any)), unknown(2)]);
     history.extend([delete(3, "k"), unknown(3), revision(&[gone("k", 3)])]);
-    history.extend(put_and_told(5, "k", 4));
+    history.extend(reported_put(5, "k", 4));
     history.extend([delete(4, "k"), unknown(4), revision(&[gone("k", 5)])]);
-    history.extend(put_and_told(6, "k", 6));
-    history.extend(put_and_told(7, "l", 7));
+    history.extend(reported_put(6, "k", 6));
+    history.extend(reported_put(7, "l", 7));
     history.push(revision(&[gone("k", 8)]));
     assert_eq!(judge(&history), Ok(()));
 }
@@ -174,8 +174,11 @@ fn two_acknowledged_writes_cannot_share_a_revision() {
 }
 
 fn grant(op: u64, id: i64) -> [HistoryEvent; 2] {
-    let told = pb::LeaseGrantResponse { header: header(1, 1), id, ttl: 5, error: String::new() };
-    [invoke(op, 9, Request::LeaseGrant(pb::LeaseGrantRequest { ttl: 5, id })), answered(op, Response::LeaseGrant(told))]
+    let actual = pb::LeaseGrantResponse { header: header(1, 1), id, ttl: 5, error: String::new() };
+    [
+        invoke(op, 9, Request::LeaseGrant(pb::LeaseGrantRequest { ttl: 5, id })),
+        answered(op, Response::LeaseGrant(actual)),
+    ]
 }
 
 fn leased(key: &str, at: i64, lease: i64) -> KeyValue {
@@ -187,14 +190,14 @@ fn the_end_of_a_lease_owns_a_revision_that_deletes_all_its_keys_in_byte_order() 
     let mut history = grant(1, 7).to_vec();
     history.extend([put_with(2, "a", 7), revision(&[leased("a", 2, 7)]), put_answered(2, 2)]);
     history.extend([put_with(3, "b", 7), revision(&[leased("b", 3, 7)]), put_answered(3, 3)]);
-    let told = |end: &[KeyValue]| {
+    let actual = |end: &[KeyValue]| {
         let mut history = history.clone();
         history.push(revision(end));
         judge(&history)
     };
-    assert_eq!(told(&[gone("a", 4), gone("b", 4)]), Ok(()));
-    assert!(told(&[gone("b", 4), gone("a", 4)]).is_err());
-    assert!(told(&[gone("a", 4)]).is_err());
+    assert_eq!(actual(&[gone("a", 4), gone("b", 4)]), Ok(()));
+    assert!(actual(&[gone("b", 4), gone("a", 4)]).is_err());
+    assert!(actual(&[gone("a", 4)]).is_err());
 }
 
 fn keys_of(op: u64, lease: i64) -> HistoryEvent {
@@ -210,30 +213,30 @@ fn has_keys(op: u64, at: i64, ttl: i64, granted_ttl: i64, keys: &[&str]) -> Hist
 }
 
 #[test]
-fn what_is_told_of_a_lease_is_that_of_one_revision() {
+fn the_keys_of_a_lease_are_those_of_one_revision() {
     let mut begun = grant(1, 7).to_vec();
     begun.extend([put_with(2, "b", 7), revision(&[leased("b", 2, 7)]), put_answered(2, 2)]);
     begun.extend([put_with(3, "a", 7), revision(&[leased("a", 3, 7)]), put_answered(3, 3)]);
     begun.extend([put_with(4, "b", 0), revision(&[KeyValue { create_revision: 2, version: 2, ..leased("b", 4, 0) }])]);
-    let told = |answer| judge(&[&begun[..], &[keys_of(5, 7), answer]].concat());
+    let actual = |answer| judge(&[&begun[..], &[keys_of(5, 7), answer]].concat());
     for (at, keys) in [(1, &[][..]), (2, &["b"]), (3, &["a", "b"]), (4, &["a"])] {
-        assert_eq!(told(has_keys(5, at, 9, 10, keys)), Ok(()), "{at}");
+        assert_eq!(actual(has_keys(5, at, 9, 10, keys)), Ok(()), "{at}");
     }
-    let wrong = told(has_keys(5, 4, 9, 10, &["a", "b"])).expect_err("b has left it");
+    let wrong = actual(has_keys(5, 4, 9, 10, &["a", "b"])).expect_err("b has left it");
     assert!(wrong.ends_with("at revision 4 it has the keys [\"a\" \"b\"] instead of [\"a\"]"), "{wrong}");
-    assert_eq!(told(has_keys(5, 3, 9, 10, &["b", "a"])), Ok(()), "in any order");
-    assert!(told(has_keys(5, 3, 9, 10, &["a", "b", "a"])).is_err(), "one is there twice");
-    assert!(told(has_keys(5, 3, 9, 10, &["a"])).is_err(), "one is missing");
-    assert_eq!(told(has_keys(5, 4, -1, 0, &[])), Ok(()), "unknown: nothing is told");
-    assert!(told(has_keys(5, 4, -1, 10, &[])).is_err(), "its end is due, but it is there with its keys");
+    assert_eq!(actual(has_keys(5, 3, 9, 10, &["b", "a"])), Ok(()), "in any order");
+    assert!(actual(has_keys(5, 3, 9, 10, &["a", "b", "a"])).is_err(), "one is there twice");
+    assert!(actual(has_keys(5, 3, 9, 10, &["a"])).is_err(), "one is missing");
+    assert_eq!(actual(has_keys(5, 4, -1, 0, &[])), Ok(()), "unknown: nothing is told");
+    assert!(actual(has_keys(5, 4, -1, 10, &[])).is_err(), "its end is due, but it is there with its keys");
 }
 
 #[test]
 fn leases_that_nobody_asked_for_are_not_listed() {
     let list = |id| {
         let leases = vec![pb::LeaseStatus { id }];
-        let told = pb::LeaseLeasesResponse { header: header(1, 1), leases };
-        [invoke(2, 9, Request::LeaseLeases(pb::LeaseLeasesRequest {})), answered(2, Response::LeaseLeases(told))]
+        let actual = pb::LeaseLeasesResponse { header: header(1, 1), leases };
+        [invoke(2, 9, Request::LeaseLeases(pb::LeaseLeasesRequest {})), answered(2, Response::LeaseLeases(actual))]
     };
     let begun = grant(1, 7);
     assert_eq!(judge(&[&begun[..], &list(7)].concat()), Ok(()));
@@ -277,22 +280,22 @@ fn a_compacted_revision_cannot_be_read_and_the_compaction_s_own_can() {
         revision(&[kv("b", 2, 3, 2)]),
         put_answered(2, 3),
     ];
-    let told = |more: &[HistoryEvent]| judge(&[start.clone(), more.to_vec()].concat());
+    let actual = |more: &[HistoryEvent]| judge(&[start.clone(), more.to_vec()].concat());
     let (read_2, read_3) = (got(4, 3, Some(kv("a", 2, 2, 1))), got(4, 3, Some(kv("b", 2, 3, 2))));
-    assert_eq!(told(&[get_at(4, 2), read_2.clone()]), Ok(()));
-    assert_eq!(told(&[compact(3, 2), compacted(3, 3), get_at(4, 2), read_2.clone()]), Ok(()));
-    assert!(told(&[compact(3, 3), compacted(3, 3), get_at(4, 2), read_2.clone()]).is_err());
-    assert_eq!(told(&[compact(3, 3), compacted(3, 3), get_at(4, 3), read_3]), Ok(()));
+    assert_eq!(actual(&[get_at(4, 2), read_2.clone()]), Ok(()));
+    assert_eq!(actual(&[compact(3, 2), compacted(3, 3), get_at(4, 2), read_2.clone()]), Ok(()));
+    assert!(actual(&[compact(3, 3), compacted(3, 3), get_at(4, 2), read_2.clone()]).is_err());
+    assert_eq!(actual(&[compact(3, 3), compacted(3, 3), get_at(4, 3), read_3]), Ok(()));
     // One of unknown outcome may have happened, or not.
-    assert_eq!(told(&[compact(3, 3), unknown(3), get_at(4, 2), read_2]), Ok(()));
-    assert_eq!(told(&[compact(3, 3), unknown(3), get_at(4, 2), failed(4, Status::Compacted)]), Ok(()));
-    assert!(told(&[get_at(4, 2), failed(4, Status::Compacted)]).is_err());
-    assert!(told(&[compact(3, 3), compacted(3, 3), get_at(4, 3), failed(4, Status::Compacted)]).is_err());
+    assert_eq!(actual(&[compact(3, 3), unknown(3), get_at(4, 2), read_2]), Ok(()));
+    assert_eq!(actual(&[compact(3, 3), unknown(3), get_at(4, 2), failed(4, Status::Compacted)]), Ok(()));
+    assert!(actual(&[get_at(4, 2), failed(4, Status::Compacted)]).is_err());
+    assert!(actual(&[compact(3, 3), compacted(3, 3), get_at(4, 3), failed(4, Status::Compacted)]).is_err());
     // The same revision twice, or one that does not exist.
-    assert!(told(&[compact(3, 3), compacted(3, 3), compact(4, 3), compacted(4, 3)]).is_err());
-    assert_eq!(told(&[compact(3, 3), compacted(3, 3), compact(4, 3), failed(4, Status::Compacted)]), Ok(()));
-    assert!(told(&[compact(3, 4), compacted(3, 3)]).is_err());
-    assert_eq!(told(&[compact(3, 4), failed(3, Status::FutureRevision)]), Ok(()));
+    assert!(actual(&[compact(3, 3), compacted(3, 3), compact(4, 3), compacted(4, 3)]).is_err());
+    assert_eq!(actual(&[compact(3, 3), compacted(3, 3), compact(4, 3), failed(4, Status::Compacted)]), Ok(()));
+    assert!(actual(&[compact(3, 4), compacted(3, 3)]).is_err());
+    assert_eq!(actual(&[compact(3, 4), failed(3, Status::FutureRevision)]), Ok(()));
 }
 
 #[test]
@@ -321,8 +324,9 @@ fn a_refusal_needs_its_reason() {
 #[test]
 fn a_request_that_had_to_be_refused_must_not_succeed() {
     let twice = pb::TxnRequest { success: vec![put_op("k", "a"), put_op("k", "b")], ..Default::default() };
-    let told = pb::TxnResponse { header: header(1, 2), succeeded: true, responses: vec![put_done(2), put_done(2)] };
-    let history = [invoke(1, 1, Request::Txn(twice)), revision(&[kv("b", 2, 2, 1)]), answered(1, Response::Txn(told))];
+    let actual = pb::TxnResponse { header: header(1, 2), succeeded: true, responses: vec![put_done(2), put_done(2)] };
+    let history =
+        [invoke(1, 1, Request::Txn(twice)), revision(&[kv("b", 2, 2, 1)]), answered(1, Response::Txn(actual))];
     assert!(refusal(&history).contains("duplicate key"));
 }
 
@@ -339,10 +343,10 @@ fn put_done(revision: i64) -> pb::ResponseOp {
 #[test]
 fn half_a_transaction_is_refused() {
     let txn = pb::TxnRequest { success: vec![put_op("k", "a"), put_op("l", "b")], ..Default::default() };
-    let told = pb::TxnResponse { header: header(1, 2), succeeded: true, responses: vec![put_done(2), put_done(2)] };
+    let actual = pb::TxnResponse { header: header(1, 2), succeeded: true, responses: vec![put_done(2), put_done(2)] };
     let other = KeyValue { key: bytes("l"), ..kv("b", 2, 2, 1) };
     let history = |kvs: &[KeyValue]| {
-        judge(&[invoke(1, 1, Request::Txn(txn.clone())), revision(kvs), answered(1, Response::Txn(told.clone()))])
+        judge(&[invoke(1, 1, Request::Txn(txn.clone())), revision(kvs), answered(1, Response::Txn(actual.clone()))])
     };
     assert_eq!(history(&[kv("a", 2, 2, 1), other.clone()]), Ok(()));
     assert!(history(&[kv("a", 2, 2, 1)]).is_err());
@@ -362,9 +366,9 @@ fn a_compaction_at_a_revision_that_never_was_excuses_nothing_and_forbids_nothing
         invoke(2, 2, Request::Txn(pb::TxnRequest { success: vec![op], ..Default::default() }))
     };
     // Inside a transaction a negative revision is older than the sentinel of a store that was never compacted.
-    let told = |at| judge(&[compact(1, -4), unknown(1), read(at), failed(2, Status::Compacted)]);
-    assert_eq!(told(-3), Ok(()));
-    assert!(told(-1).is_err());
+    let actual = |at| judge(&[compact(1, -4), unknown(1), read(at), failed(2, Status::Compacted)]);
+    assert_eq!(actual(-3), Ok(()));
+    assert!(actual(-1).is_err());
 }
 
 #[test]

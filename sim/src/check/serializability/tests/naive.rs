@@ -129,8 +129,8 @@ impl Naive {
             Request::LeaseGrant(grant) => {
                 self.leases.insert(grant.id);
                 let header = header(self.revision());
-                let told = pb::LeaseGrantResponse { header, id: grant.id, ttl: grant.ttl, error: String::new() };
-                (Ok(Response::LeaseGrant(told)), Vec::new())
+                let granted = pb::LeaseGrantResponse { header, id: grant.id, ttl: grant.ttl, error: String::new() };
+                (Ok(Response::LeaseGrant(granted)), Vec::new())
             }
             Request::LeaseRevoke(revoke) if !self.leases.contains(&revoke.id) => refuse(Status::LeaseNotFound),
             Request::LeaseRevoke(revoke) => {

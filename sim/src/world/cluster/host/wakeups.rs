@@ -33,7 +33,7 @@ impl Wakeups {
     }
 
     /// The next one is planned as if there were none.
-    pub fn plan_anew(&mut self) {
+    pub fn reschedule(&mut self) {
         self.at = None;
     }
 
