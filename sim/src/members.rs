@@ -13,7 +13,7 @@ use crate::machine::{MachineId, PerMachine};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     ids: PerMachine<NodeId>,
-    /// Nobody knows the machines of a real cluster by our names.
+    /// Whether they are displayed by ID, because the machines of a real cluster have no names like `m1`.
     are_known_by_id: bool,
 }
 
@@ -88,7 +88,7 @@ mod tests {
     fn a_simulated_member_is_called_by_its_machine_and_a_real_one_by_its_id() {
         let simulated = Members::simulated(3);
         assert_eq!(simulated.name(NodeId(2)).to_string(), "m2");
-        assert_eq!(simulated.name(NodeId(4)).to_string(), "member 4", "nobody knows where it lives");
+        assert_eq!(simulated.name(NodeId(4)).to_string(), "member 4", "it has no machine");
         let real = Members::of_real_cluster([0x8e9e_05c5, 0x51]);
         assert_eq!(real.name(NodeId(0x8e9e_05c5)).to_string(), "member 8e9e05c5");
         assert_eq!(real.machine_of(NodeId(0x51)), Some(M2));

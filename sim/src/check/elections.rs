@@ -43,14 +43,14 @@ struct Member {
     vote_before: Option<(Term, NodeId)>,
     /// The newest vote in its fsynced WAL. A vote that only recovery has made durable is reported in no note.
     fsynced_vote: Option<(Term, NodeId)>,
-    /// The newest term seen in this life; nothing until it has loaded what it stored.
+    /// Its newest term in this incarnation, or `None` until it has recovered.
     term: Option<Term>,
-    /// Its disk came back empty.
+    /// Whether its disk was wiped.
     is_emptied: bool,
 }
 
 impl Member {
-    /// Whether its vote in `term` can be durable and for `candidate`.
+    /// Returns whether it can have a durable vote for `candidate` in `term`.
     fn may_have_voted(&self, term: Term, candidate: NodeId) -> bool {
         let votes = [self.vote, self.vote_before, self.fsynced_vote];
         let known = votes.into_iter().flatten().find(|(voted, _)| *voted == term);
@@ -213,7 +213,7 @@ impl Elections {
             self.note(machine, note, &conf.voters)?;
         }
         let status = &member.status;
-        // While it loads it does not know its term yet; halted, it does not count any more.
+        // A member that is recovering does not know its term yet, and one that has halted no longer takes part.
         if status.phase.takes_part() && !self.members[machine].is_emptied {
             self.term(machine, status.term)?;
             if status.role == Role::Leader {

@@ -14,7 +14,7 @@ use crate::observe::{Observation, Observed};
 /// The checker's name.
 pub const NAME: &str = "hashes";
 
-/// How many hashes are remembered: of the newest revisions, since members that lag are not far behind.
+/// How many hashes of the newest revisions are kept. A lagging member is not further behind.
 const KNOWN_MAX: usize = 10_000;
 
 /// Compares the hashes that members return to clients.

@@ -1,7 +1,7 @@
 //! The `leases` checker: a lease never expires early, takes its keys with it, and expires in time (LEASE).
 //!
 //! Rules and their sources:
-//! * Unless it is revoked, a lease lives for at least its TTL after the invocation of its grant or of its last
+//! * Unless it is revoked, a lease lasts for at least its TTL after the invocation of its grant or of its last
 //!   acknowledged renewal. Expiry goes through the log, so it is never early and may be late (contract, section 1.3).
 //!   The TTL is measured by the fastest legal clock. A keepalive is acknowledged like a linearizable read, by a leader
 //!   that has applied everything committed before. So a keepalive that returned a TTL found the lease alive, and any
@@ -68,23 +68,23 @@ struct Open {
     promised: Nanos,
 }
 
-/// One life of a lease id, from the first grant that may have succeeded until it is gone.
+/// One lease with a given ID, from the first grant that may have succeeded until it is gone.
 #[derive(Clone, Debug, Default)]
 struct LeaseIncarnation {
     /// When a grant of it was invoked, if the id was the client's choice, and the TTL asked for.
     asked: Option<(Nanos, i64)>,
-    /// It cannot end before this by any legal clock: known from acknowledgements.
+    /// It cannot end before this time by any legal clock, according to the acknowledged grant and renewals.
     earliest: Nanos,
-    /// When the last sign of life reached a client; `None` before a grant was acknowledged.
+    /// When a client last received the acknowledgement of a grant or a renewal.
     renewed: Option<Nanos>,
-    /// When a keepalive last ended without an answer: it may have renewed it until then.
+    /// When a keepalive last ended without a response. It may have renewed the lease until then.
     touched: Nanos,
     ttl_s: i64,
-    /// What a checkpoint left it when the last leadership began; 0 for its full time.
+    /// Its checkpointed TTL when the last leadership began, or 0 if it had no checkpoint.
     remaining_s: i64,
     /// When its current checkpoint was applied, and the remaining seconds in it.
     checkpoint: Option<(Nanos, i64)>,
-    /// A revocation of this life was acknowledged.
+    /// Whether a revocation of it was acknowledged.
     revoked: bool,
     /// Revocations that may still happen: open ones, and those of unknown outcome.
     revocations: BTreeSet<OpId>,
@@ -92,7 +92,7 @@ struct LeaseIncarnation {
 }
 
 impl LeaseIncarnation {
-    /// The id may be granted anew: what may still revoke this life may as well revoke the next.
+    /// Returns the next lease with the same ID. A revocation that may still take effect applies to that one, too.
     fn next(&self) -> LeaseIncarnation {
         LeaseIncarnation { revocations: self.revocations.clone(), ..LeaseIncarnation::default() }
     }
@@ -102,7 +102,7 @@ impl LeaseIncarnation {
     }
 }
 
-/// The end of a life.
+/// When, and by which entry, a lease ended.
 #[derive(Clone, Copy, Debug)]
 struct Gone {
     at: Nanos,
@@ -126,12 +126,12 @@ pub struct Leases {
     /// When each key was attached, and to which lease.
     attached: BTreeMap<Bytes, (i64, Nanos)>,
     keys: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// Leases that ended at the present moment and whose keys have to be gone when it is over.
+    /// The leases that have ended at the current time. Their keys must be gone before time advances.
     ending: Vec<(i64, Nanos)>,
     healed: Option<Nanos>,
     members: Members,
     leader: (Term, NodeId),
-    /// When its clock began; what it had of checkpoints then is known.
+    /// When the leader's lease clock started, if it has.
     clock_began: Option<Nanos>,
     /// The newest entry with a lease checkpoint.
     checkpoint_index: LogIndex,
@@ -197,7 +197,7 @@ impl Leases {
             Request::LeaseRevoke(revoke) => {
                 self.incarnations.entry(revoke.id).or_default().revocations.insert(op);
             }
-            // A put without a lease cannot be refused for want of one: that is for the serializability checker.
+            // `serializability` checks that a put without a lease does not fail with "lease not found".
             Request::Put(put) if put.lease == 0 => return,
             Request::LeaseGrant(_) | Request::LeaseKeepAlive(_) | Request::Put(_) | Request::Txn(_) => {}
             _ => return,
@@ -264,7 +264,7 @@ impl Leases {
             }
             (_, Some(gone)) if gone.at < from => *before = before.next(),
             (Some(_), None) => {
-                // Granted anew: the life before it has ended.
+                // The ID was granted again, so its former lease has ended.
                 let next = before.next();
                 self.check_reported_gone(op, lease, from, at, "granted it anew")?;
                 self.incarnations.insert(lease, next);
@@ -275,7 +275,7 @@ impl Leases {
         self.extend(lease, at, ttl_s, earliest)
     }
 
-    /// The lease was acknowledged at `at` to live until `earliest` at least.
+    /// Records an acknowledgement, received at `at`, that the lease lasts at least until `earliest`.
     fn extend(&mut self, lease: i64, at: Nanos, ttl_s: i64, earliest: Nanos) -> Result<(), String> {
         let incarnation = self.incarnations.entry(lease).or_default();
         incarnation.ttl_s = ttl_s;
@@ -342,7 +342,7 @@ impl Leases {
         self.extend(lease, at, ttl_s, earliest)
     }
 
-    /// An operation that began at `from` learnt that the lease is gone.
+    /// Checks a response that shows the lease as gone, to an operation that was invoked at `from`.
     fn check_reported_gone(&mut self, op: OpId, lease: i64, from: Nanos, at: Nanos, how: &str) -> Result<(), String> {
         let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
         // Before its grant was acknowledged it may not have existed; while it is revoked it may be gone.
@@ -392,8 +392,8 @@ impl Leases {
         }
     }
 
-    /// A member took a step. If it is the one in which a leader applied the first entry of its term, its clock begins
-    /// with the checkpoints that its store has.
+    /// Starts the leader's lease clock, with the checkpoints in its store, in the step in which it applies the first
+    /// entry of its term.
     fn stepped(&mut self, at: Nanos, machine: MachineId, notes: &[Note], view: &StoreView) {
         let (term, leader) = self.leader;
         let is_first = |note: &Note| matches!(note, Note::Applied { term: of, .. } if *of == term);
@@ -440,13 +440,13 @@ impl Leases {
         self.check_gone(lease.0, gone)
     }
 
-    /// Judges the end of a life by what is known now; called again when more becomes known.
+    /// Checks that a lease did not end early. It is called again whenever a response adds evidence.
     fn check_gone(&self, lease: i64, gone: Gone) -> Result<(), String> {
         let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
         if incarnation.excused() {
             return Ok(());
         }
-        // A grant of unknown outcome has not happened before it was asked for; its TTL may only have been raised.
+        // A grant with an unknown outcome cannot precede its invocation, and the server may only have raised its TTL.
         let asked = incarnation.asked.map_or(0, |(at, ttl_s)| at.saturating_add(self.shortest(ttl_s)));
         let earliest = incarnation.earliest.max(asked);
         if gone.at >= earliest {
@@ -471,7 +471,7 @@ impl Leases {
         }
     }
 
-    /// The moment of some ends is over: keys attached before it must be gone.
+    /// Checks that the keys of the leases that ended before `now`, or of `all` ended leases, are gone.
     fn moment_over(&mut self, now: Nanos, all: bool) -> Result<(), String> {
         while let Some((lease, at)) = self.ending.last().copied().filter(|(_, at)| all || *at < now) {
             self.ending.pop();
@@ -514,7 +514,7 @@ impl Leases {
         }
     }
 
-    /// A lease that had to be gone by `now` and is not.
+    /// Describes a lease that should have expired by `now`, if there is one.
     fn overdue(&self, now: Nanos) -> Option<String> {
         let (healed, clock_began) = (self.healed?, self.clock_began?);
         self.incarnations.iter().find_map(|(lease, incarnation)| {
@@ -543,7 +543,7 @@ pub fn shortest_life(ttl_s: i64, skew_ppm: u64, clock_steps: Nanos) -> Nanos {
     scale(ttl_s, PPM, PPM + skew_ppm).saturating_sub(clock_steps)
 }
 
-/// So many seconds, times a fraction.
+/// Returns `ttl_s` seconds, multiplied by a fraction.
 fn scale(ttl_s: i64, numerator: u64, denominator: u64) -> Nanos {
     let nanos = u128::from(u64::try_from(ttl_s).unwrap_or(0)) * u128::from(NANOS_PER_S);
     u64::try_from(nanos * u128::from(numerator) / u128::from(denominator)).unwrap_or(u64::MAX)

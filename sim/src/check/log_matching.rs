@@ -39,28 +39,28 @@ pub const NAME: &str = "log-matching";
 /// How many entries of each log, and of the entries known at all, are kept behind the newest one.
 const WINDOW_ENTRIES: u64 = 50_000;
 
-/// An entry as everybody has to know it.
+/// The contents of an entry, on which all members must agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Known {
     entry: Digest,
-    /// The term of the entry before it, where somebody knew that.
+    /// The term of its predecessor, if that was known on any member.
     previous: Option<Term>,
 }
 
 /// One member's log as far as it is known.
 #[derive(Debug, Default)]
 struct Shadow {
-    /// Unknown where a crash may have taken them.
+    /// The terms of its entries. Those that a crash may have lost are unknown.
     terms: LogTerms,
     /// The log is durable up to here at least.
     durable: u64,
-    /// The newest term that is.
+    /// Its newest durable term.
     durable_term: Term,
-    /// The member has to show after a crash that the durable part is still there.
+    /// Whether it has restarted, and has yet to show that the durable part survived.
     reopened: bool,
-    /// Its disk was damaged since then: it may have lost it, if it says so.
+    /// Whether its disk was corrupted since. It may then have lost durable entries if it enters repair.
     damaged: bool,
-    /// Its disk came back empty: it has lost everything, and does not know it.
+    /// Whether its disk was wiped. It has then lost everything, and cannot know that.
     emptied: bool,
     /// The end of a snapshot that is taking the log's place.
     installing: Option<LogIndex>,
@@ -76,7 +76,7 @@ impl Shadow {
         self.terms.get(index)
     }
 
-    /// The log ends with `index` from now on; entries that nobody spoke of are unknown.
+    /// Makes the log end at `index`. The terms of added entries are unknown.
     fn end_at(&mut self, index: u64) {
         self.terms.end_at(index, WINDOW_ENTRIES);
     }
@@ -92,7 +92,7 @@ pub struct LogMatching {
     applied: (LogIndex, Term),
     /// The newest leader's term so far.
     newest_leader: Term,
-    /// By the newest leader's term at the time: the newest entry applied by then.
+    /// For each term, the newest entry that was applied while no later term had a leader.
     committed: ByTerm<(LogIndex, Term)>,
     excuses: Excuses,
 }
@@ -167,7 +167,7 @@ impl LogMatching {
         // Most of the time there is one entry at each index.
         let newer = self.entries.newest().map_or(0, |((newest, _), _)| newest.0.saturating_sub(index.0));
         let now = Known { entry, previous };
-        // What is too old to be kept is behind everybody's window.
+        // An entry that is too old to be kept is also outside the window of every log.
         let Some(known) = self.entries.get_or_insert_near((index, term), newer, now) else { return Ok(()) };
         if known.entry != entry {
             return Err(format!("index {index} of term {term} is another entry on {machine} than elsewhere"));
@@ -228,9 +228,9 @@ impl LogMatching {
         notes.iter().try_for_each(|note| self.note(machine, note))
     }
 
-    /// The first look at a log after a crash: what was durable is there, and what was not may be.
+    /// Checks a log in the first step after a restart. It must have the durable entries, and may have the others.
     fn reopened(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
-        // What this very step appended comes on top.
+        // The entries that this step has appended were not recovered.
         let appended = notes.iter().find_map(|note| match note {
             Note::Appended { index, .. } | Note::Installed { index, .. } => Some(LogIndex(index.0 - 1)),
             _ => None,
@@ -244,7 +244,7 @@ impl LogMatching {
         }
         let last = appended.unwrap_or(status.last).0;
         if log.installing.take().is_some_and(|snapshot| snapshot.0 == last) {
-            // It may stand there, or the log from before.
+            // The disk may have the snapshot or the former log.
             self.excuses.count(Excuse::InstallInterrupted);
             log.durable = 0;
             log.end_at(0);

@@ -13,9 +13,9 @@ pub(super) struct LogTerms {
     /// The index before the first entry that is kept.
     base: u64,
     last: u64,
-    /// Where the log ends, and where most questions end too.
+    /// The last run, which most lookups hit.
     newest: TermRun,
-    /// Those before, in order. The first one may begin at or before `base`.
+    /// The earlier runs, in order. The first one may begin at or before `base`.
     older: VecDeque<TermRun>,
 }
 
@@ -70,7 +70,7 @@ impl LogTerms {
         }
     }
 
-    /// The entries after the last one, up to `last`, are of this term.
+    /// Extends the log up to `last` with entries of this term.
     fn append(&mut self, term: Option<Term>, last: u64) {
         if self.newest.1 != term {
             let before = std::mem::replace(&mut self.newest, (self.last + 1, term));

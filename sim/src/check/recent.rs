@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(super) struct Recent<K, V> {
     limit: usize,
-    /// By key, without doubles.
+    /// Sorted by key, without duplicates.
     known: VecDeque<(K, V)>,
 }
 
@@ -71,11 +71,11 @@ impl<K: Copy + Ord, V> Recent<K, V> {
         self.known.retain(|(key, _)| is_kept(*key));
     }
 
-    /// Where the first key stands that is not before `key`.
+    /// Returns the position of the first key that is not less than `key`.
     fn place(&self, key: K) -> usize {
         let mut end = self.known.len();
         let mut stride = 1;
-        // Everything from `end` on is not before the key.
+        // No key from `end` on is less than `key`.
         while let Some(probe) = end.checked_sub(stride) {
             if self.known[probe].0 < key {
                 break;

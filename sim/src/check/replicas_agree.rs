@@ -29,7 +29,7 @@ pub const NAME: &str = "replicas-agree";
 /// it reaches them.
 const WINDOW_INDICES: usize = 200_000;
 
-/// What stood at an index, and who said so first.
+/// The state at an index, and the member that reported it first.
 #[derive(Clone, Copy, Debug)]
 struct Point {
     term: Term,
@@ -50,7 +50,7 @@ impl Point {
 #[derive(Debug)]
 pub struct ReplicasAgree {
     points: Window<Point>,
-    /// Where each member stands in this life.
+    /// Each member's applied index in its current incarnation.
     applied: PerMachine<Option<LogIndex>>,
 }
 
@@ -114,7 +114,7 @@ impl ReplicasAgree {
         if !status.phase.takes_part() {
             return Ok(());
         }
-        // What it says about itself has to agree too; a checkpoint that it loaded shows only here.
+        // Its status must agree, too. The state of a loaded checkpoint shows only there.
         match self.points.get(status.applied.0) {
             Some(point) if point.state != status.state => Err(point.mismatch(machine, status.applied)),
             _ => Ok(()),

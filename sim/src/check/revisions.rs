@@ -47,7 +47,7 @@ struct ReplicaPosition {
     compacted: Revision,
 }
 
-/// The newest header that a member showed a client in its present life, and the position.
+/// The newest header revision that a client has received from a member, and its position in the history.
 #[derive(Clone, Copy, Debug)]
 struct Session {
     member: NodeId,
@@ -100,13 +100,13 @@ pub struct Revisions {
     members: Members,
     seq: u64,
     positions: PerMachine<Option<ReplicaPosition>>,
-    /// The position of each member's last end.
+    /// The position of each member's last crash.
     crashed: PerMachine<u64>,
-    /// The events of each revision as they were first told.
+    /// The events of each revision as they were first reported.
     contents: Window<ReportedRevision>,
     /// Whose each open operation is, and the position of its invocation.
     open: InOrder<(ClientId, u64), OpId>,
-    /// What each client was told last, by each member that it spoke to.
+    /// The last header that each client has received from each member.
     sessions: BTreeMap<ClientId, Vec<Session>>,
     excuses: Excuses,
 }
@@ -328,7 +328,7 @@ mod tests {
         run.history(&invoke_get(1, 1, "k")).history(&range_answered(1, 1, 9));
         run.history(&invoke_get(2, 1, "k"));
         run.crash(M1).open(M1);
-        // From the earlier life: it binds nothing.
+        // This response may be from the earlier incarnation, so it sets no bound.
         run.history(&range_answered(2, 1, 10));
         run.history(&invoke_get(3, 1, "k")).history(&range_answered(3, 1, 7));
         assert_eq!(run.verdict(), Ok(()));

@@ -44,7 +44,7 @@ impl<T> Window<T> {
         self.first + self.known.len() as u64
     }
 
-    /// Makes a place for `number`, which has none, unless it lies before the window.
+    /// Extends the window to include `number`, unless that is too old.
     fn extend_to(&mut self, number: u64) {
         if self.known.is_empty() {
             self.first = number;

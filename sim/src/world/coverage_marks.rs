@@ -19,7 +19,7 @@ use crate::mark::Mark;
 /// The hit counts of the coverage marks, and the state needed to detect the simulator's own marks.
 #[derive(Debug, Default)]
 pub(super) struct CoverageMarks {
-    /// How often each was reached.
+    /// How often each mark was hit.
     pub counts: BTreeMap<&'static str, u64>,
     leases: LeaseEnds,
     writes: UnknownWrites,
@@ -28,7 +28,7 @@ pub(super) struct CoverageMarks {
 }
 
 impl CoverageMarks {
-    /// One was reached.
+    /// Counts a hit of `mark`.
     pub fn mark(&mut self, mark: Mark) {
         self.count_mark(mark.text());
     }
@@ -37,7 +37,7 @@ impl CoverageMarks {
         *self.counts.entry(text).or_default() += 1;
     }
 
-    /// Learns from what happened now in a step of a member that notes something rare, and has these calls to answer.
+    /// Detects marks in the rare notes of a step. `calls` are the member's pending calls.
     pub fn learn_notes(&mut self, now: u64, notes: &[Note], calls: &InOrder<Caller, CallId>) {
         let mut entry_term = Term(0);
         for note in notes {
@@ -57,7 +57,7 @@ impl CoverageMarks {
         }
     }
 
-    /// A read was confirmed that its member took for one of an earlier term.
+    /// Detects a read that was confirmed in a later term than the one in which it arrived.
     fn read_confirmed(&mut self, calls: &InOrder<Caller, CallId>, call: CallId, term: Term) {
         let caller = calls.get(call);
         if caller.is_some_and(|caller| is_across_election(&self.elected, caller.arrived_at, term)) {
@@ -65,7 +65,7 @@ impl CoverageMarks {
         }
     }
 
-    /// Learns from what a client did or saw.
+    /// Detects marks in the client history.
     pub fn learn_history(&mut self, event: &HistoryEvent) {
         if let HistoryEvent::Invoke { request: Request::LeaseRevoke(revoke), .. } = event {
             self.leases.asked.insert(LeaseId(revoke.id));
@@ -76,29 +76,29 @@ impl CoverageMarks {
     }
 }
 
-/// Whether the leader of `term` was elected after something arrived, and another one before. A member that is behind
-/// its time takes an old election for a new one.
+/// Returns whether the leader of `term` was elected after a request arrived, and an earlier leader before. It uses the
+/// true times of the elections, because a lagging member learns of old ones late.
 fn is_across_election(elected: &BTreeMap<Term, (u64, NodeId)>, arrived_at: u64, term: Term) -> bool {
     let is_later = elected.get(&term).is_some_and(|(at, _)| arrived_at < *at);
     is_later && elected.range(..term).any(|(_, (at, _))| *at <= arrived_at)
 }
 
-/// Leases that the clock of one leader ended, and that were granted under another.
+/// Detects leases that expire under another leader than the one that granted them.
 #[derive(Debug, Default)]
 struct LeaseEnds {
-    /// The newest entry that granted or ended one: other members tell of the same again.
+    /// The index of the newest grant or end. Other members report the same entries again.
     newest: LogIndex,
-    /// In which term each living lease was granted.
+    /// The term in which each existing lease was granted.
     granted: BTreeMap<LeaseId, Term>,
-    /// In which term a leader's clock last said that it ended.
+    /// The term in which a leader last proposed the expiry of each lease.
     expired: BTreeMap<LeaseId, Term>,
-    /// Those that a client asked to revoke: what ended them cannot be told.
+    /// The leases that a client has asked to revoke. Their end may not be an expiry.
     asked: BTreeSet<LeaseId>,
 }
 
 impl LeaseEnds {
-    /// Whether a note of a member, in an entry of this term if it is about one, ends such a lease. `leads` knows who
-    /// leads a term.
+    /// Returns whether `note` reports the end of such a lease. `entry_term` is the term of the note's entry, if it has
+    /// one, and `leads` identifies the leader of a term.
     fn note(&mut self, note: &Note, entry_term: Term, leads: impl Fn(Term) -> Option<NodeId>) -> bool {
         match note {
             Note::LeaseGranted { lease, index } if *index > self.newest => {
@@ -121,20 +121,20 @@ impl LeaseEnds {
     }
 }
 
-/// What an operation writes, most of the time one value.
+/// The values that an operation writes. Most have one.
 type Values = SmallVec<[Bytes; 1]>;
 
-/// Writes whose clients do not know what became of them.
+/// Detects writes with an unknown outcome whose effect a client sees later.
 #[derive(Debug, Default)]
 struct UnknownWrites {
-    /// The values of operations under way; no two writes of a run have the same.
+    /// The values of the open operations. No two writes of a run have the same value.
     open: InOrder<Values, OpId>,
-    /// The values of those that ended without an answer, and whose they are.
+    /// The values of the operations that ended without a response.
     unknown: BTreeMap<Bytes, OpId>,
 }
 
 impl UnknownWrites {
-    /// How many of them a client saw the effect of by this event, for the first time.
+    /// Returns how many such writes `event` shows to a client for the first time.
     fn history(&mut self, event: &HistoryEvent) -> usize {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {

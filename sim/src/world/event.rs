@@ -35,11 +35,11 @@ pub(super) struct PendingRead {
 /// The result of one attempt of a client operation.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// The member's answer.
+    /// The member's response.
     Result(Box<Result<Response, Status>>),
-    /// Nobody listens there: nothing was done.
+    /// The connection was refused, so the request had no effect.
     Refused,
-    /// The connection broke: nobody knows.
+    /// The connection broke, so the outcome is unknown.
     Reset,
 }
 
@@ -55,26 +55,26 @@ pub(super) enum StreamIn {
 /// A timer of a watch client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchTimer {
-    /// To try again.
+    /// Opens a new stream.
     Reopen,
-    /// The creation was not confirmed for too long.
+    /// The creation of a watcher has timed out.
     Unanswered,
-    /// The stream broke some time ago; now the client notices.
+    /// The client notices that its stream broke some time ago.
     Broken,
-    /// To ask for another watcher on the same stream.
+    /// Requests another watcher on the same stream.
     Another,
-    /// To ask for the progress.
+    /// Sends a progress request.
     AskProgress,
-    /// The client has seen enough.
+    /// Ends the session.
     Enough,
 }
 
 /// A timer of a lock worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockTimer {
-    /// To do the next thing; the number tells whether it was planned anew since.
+    /// Runs the worker's next step, unless a later timer has replaced the one with this number.
     Act(u64),
-    /// To keep its session alive.
+    /// Sends a keepalive for the worker's lease.
     Keep,
 }
 
@@ -83,51 +83,51 @@ pub(super) enum LockTimer {
 pub(super) enum LockServiceRequest {
     Lock(LockRequest),
     Unlock(UnlockRequest),
-    /// To lead the election of the lock's name, which is the same as to own the lock.
+    /// Campaigns in the election with the lock's name. Its leader is the owner of the lock.
     Campaign(CampaignRequest),
     Resign(ResignRequest),
-    /// To say something else as the leader.
+    /// Changes the leader's value.
     Proclaim(ProclaimRequest),
     /// Queries the owner of the lock.
     Leader(LeaderRequest),
-    /// To be told who owns the lock, and what each owner says, until one waits no longer.
+    /// Streams each owner of the lock and its values, until the client cancels.
     Observe(LeaderRequest),
 }
 
 /// The reply to a Lock or Election request.
 #[derive(Debug)]
 pub(super) enum LockServiceReply {
-    /// It owns the lock by this key. Others were before it, or not. That it was created at this revision a lock service
-    /// does not say, and who needs that reads the key; an election service does, with the leader's other names.
+    /// The worker owns the lock with `key`, and `waited` if it had to queue. The real Lock service does not return
+    /// `created`, so a client would read the key for it. The Election service returns it in `elected`.
     Locked { key: Bytes, created: Revision, waited: bool, elected: Option<Box<LeaderKey>> },
-    /// What it asked for is done: it has given the lock back, or has proclaimed something.
+    /// An `Unlock`, `Resign` or `Proclaim` has succeeded.
     Done,
-    /// Somebody owns the lock. An observer is told so again and again.
+    /// The current owner of the lock. An `Observe` call receives many of these.
     Led(Box<LeaderResponse>),
     /// The service failed.
     Failed(Status),
-    /// Nobody listens there: nothing was done.
+    /// The connection was refused, so the request had no effect.
     Refused,
-    /// The connection broke: nobody knows.
+    /// The connection broke, so the outcome is unknown.
     Reset,
 }
 
 /// An event of a Lock or Election call that a member is serving.
 #[derive(Debug)]
 pub(super) enum ConversationEvent {
-    /// The client of this lock worker asks for it. Boxed, since every event has room for the largest.
+    /// The request of this lock worker arrives. It is boxed to keep [`Event`] small.
     Begins { worker: u32, asked: Box<LockServiceRequest> },
-    /// The member answers its call.
+    /// The node responds to the conversation's call.
     Answered { call: CallId, result: Box<Result<Response, Status>> },
-    /// Its watchers tell something.
+    /// The conversation's watchers receive responses.
     Watched { stream: StreamId, batch: Vec<WatchMessage> },
-    /// Its watchers tell nothing any more.
+    /// The node has closed the conversation's watch stream.
     Interrupted { stream: StreamId, why: Status },
-    /// Its answer leaves for the client.
+    /// The response is sent to the client.
     Leaves,
-    /// The client waits no longer.
+    /// The client has disconnected.
     Hangup,
-    /// To try again to take back what it did.
+    /// Retries the cleanup of an abandoned call.
     Undo,
 }
 

@@ -16,20 +16,20 @@ pub(super) struct Stats {
     pub ops_acknowledged: u64,
     pub messages: u64,
     pub message_bytes: u64,
-    /// How many faults of each kind struck.
+    /// How many faults of each kind had an effect.
     pub faults: BTreeMap<&'static str, u64>,
     pub coverage: CoverageMarks,
-    /// The fate of each message, if that is wanted.
+    /// The fate of each message, if the options ask for it.
     pub fates: Option<BTreeMap<MessageKey, MessageFate>>,
 }
 
 impl Stats {
-    /// Nothing is counted yet.
+    /// Creates counters that are all zero.
     pub fn new(records_fates: bool) -> Stats {
         Stats { fates: records_fates.then(BTreeMap::new), ..Stats::default() }
     }
 
-    /// A member stands so: it may be a new leader.
+    /// Counts a leader change if `status` is that of a new leader.
     pub fn note_leader(&mut self, status: &NodeStatus) {
         if status.role == Role::Leader && status.term > self.newest_term {
             self.leader_changes += u64::from(self.newest_term.0 > 0);

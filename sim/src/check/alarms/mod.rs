@@ -38,10 +38,11 @@ const NOSPACE: i32 = pb::AlarmType::Nospace as i32;
 const NOMEMORY: i32 = pb::AlarmType::Nomemory as i32;
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
-/// An alarm: its kind, and whose it is.
+/// The type of an alarm, and the ID of its member.
 type Alarm = (i32, u64);
 
-/// Operations of one direction on one alarm: those under way, or of unknown outcome, and when the last one ended.
+/// The activations, or the deactivations, of one alarm: how many are open or have an unknown outcome, and when the last
+/// one ended.
 #[derive(Clone, Copy, Debug, Default)]
 struct Changes {
     open: u64,
@@ -58,23 +59,23 @@ impl Changes {
 /// What is known of an alarm.
 #[derive(Clone, Copy, Debug, Default)]
 struct Known {
-    /// Certainly on, since at the latest then.
+    /// A time since which it has certainly been active.
     on_since: Option<Nanos>,
-    /// Certainly off, since at the latest then.
+    /// A time since which it has certainly been inactive.
     off_since: Option<Nanos>,
     activations: Changes,
     deactivations: Changes,
 }
 
 impl Known {
-    /// It was on at some time since `since`.
+    /// Records that it was active at some time between `since` and `now`.
     fn was_on(&mut self, since: Nanos, now: Nanos) {
         if self.deactivations.quiet_since(since) {
             self.on_since.get_or_insert(now);
         }
     }
 
-    /// It was off at some time since `since`.
+    /// Records that it was inactive at some time between `since` and `now`.
     fn was_off(&mut self, since: Nanos, now: Nanos) {
         if self.activations.quiet_since(since) {
             self.off_since.get_or_insert(now);
@@ -86,7 +87,7 @@ impl Known {
 #[derive(Debug)]
 struct Open {
     invoked: Nanos,
-    /// What it asks of alarms, if that is what it does.
+    /// Its request, if it is an alarm request.
     alarm: Option<Box<pb::AlarmRequest>>,
     /// It is a client's write.
     is_write: bool,
@@ -95,7 +96,7 @@ struct Open {
 }
 
 impl Open {
-    /// An operation that alarms concern.
+    /// Returns `None` for a request that no alarm affects.
     fn new(invoked: Nanos, request: &Request) -> Option<Open> {
         let is_write = is_write(request);
         let alarm = match request {
@@ -106,7 +107,7 @@ impl Open {
         Some(Open { invoked, alarm, is_write, is_costly: is_costly(request) })
     }
 
-    /// Which alarm it changes, and whether it puts it on.
+    /// Returns the alarm that it changes, and whether it activates it.
     fn change(&self) -> Option<(Alarm, bool)> {
         self.alarm.as_deref().and_then(change)
     }
@@ -115,7 +116,7 @@ impl Open {
 /// Checks alarms and the requests that they forbid.
 #[derive(Debug)]
 pub struct Alarms {
-    /// Members may put their alarm NOSPACE on by themselves.
+    /// Whether members may raise NOSPACE by themselves.
     has_quota: bool,
     /// `None` if members may raise it at any size: in a recorded history, or when they are low on memory.
     quota_use: Option<QuotaUse>,
@@ -125,9 +126,9 @@ pub struct Alarms {
     newest: (LogIndex, Option<Revision>),
     members: Members,
     open: InOrder<Open, OpId>,
-    /// All alarms that anybody spoke of; the others are off.
+    /// The alarms that any request or response has named. All others are inactive.
     alarms: BTreeMap<Alarm, Known>,
-    /// By kind: since at the latest then some alarm is on, whosever it is, as a write was refused for it.
+    /// For each type, a time since which some member's alarm has been active, because a write was rejected for it.
     refused_since: BTreeMap<i32, Nanos>,
     excuses: Excuses,
 }
@@ -280,7 +281,7 @@ impl Alarms {
 
     fn failed(&mut self, now: Nanos, open: &Open, status: Status) -> Result<(), String> {
         if let Some((alarm, activates)) = open.change() {
-            // Nothing was done, so that nothing is known; but it is over.
+            // The change had no effect, and is no longer open.
             let known = self.known(alarm);
             let changes = if activates { &mut known.activations } else { &mut known.deactivations };
             changes.open -= 1;
@@ -321,7 +322,8 @@ impl Alarms {
         Err(format!("\"{status}\", but no alarm forbade the operation"))
     }
 
-    /// An operation was refused that began at `since`: an alarm of that kind was on, and still is if none was put off.
+    /// Records the rejection of an operation that was invoked at `since`. An alarm of that type was active, and still
+    /// is unless one may have been deactivated.
     fn refused_for(&mut self, kind: i32, since: Nanos, now: Nanos) {
         let mut of_kind = self.alarms.iter().filter(|(alarm, _)| alarm.0 == kind);
         if of_kind.all(|(_, known)| known.deactivations.quiet_since(since)) {
@@ -330,12 +332,12 @@ impl Alarms {
     }
 }
 
-/// What an alarm of this kind is called.
+/// Returns the name of an alarm type.
 fn kind_name(kind: i32) -> &'static str {
     pb::AlarmType::try_from(kind).map_or("an unknown alarm", |kind| kind.as_str_name())
 }
 
-/// Which alarm a request changes, and whether it puts it on.
+/// Returns the alarm that a request changes, and whether it activates it.
 fn change(request: &pb::AlarmRequest) -> Option<(Alarm, bool)> {
     let alarm = (request.alarm, request.member_id);
     match request.action() {
@@ -345,7 +347,7 @@ fn change(request: &pb::AlarmRequest) -> Option<(Alarm, bool)> {
     }
 }
 
-/// Whether it is a client's write: what only reads is none, whatever it is called.
+/// Returns whether `request` is a client's write. A transaction with only ranges is not.
 fn is_write(request: &Request) -> bool {
     match request {
         Request::Put(_)

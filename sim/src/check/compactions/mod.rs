@@ -37,10 +37,10 @@ pub const NAME: &str = "compactions";
 /// Periodic compaction compacts at least this often.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
 
-/// And looks so often in that time.
+/// It checks this many times in each period.
 const LOOKS_PER_PERIOD: u32 = 10;
 
-/// Clocks count whole nanoseconds, anew from each change of their rate.
+/// Clocks round down to whole nanoseconds at each change of their rate.
 const ROUNDING: Nanos = 1_000;
 
 /// How far a member's time may be from the true time.
@@ -51,7 +51,7 @@ struct ClockError {
 }
 
 impl ClockError {
-    /// The least true time in which a clock counts so much.
+    /// Returns the shortest true time in which a clock can advance by `counted`.
     fn least(self, counted: Duration) -> Nanos {
         let (million, skew) = (1_000_000, u128::from(self.skew_ppm_max));
         let least = counted.as_nanos() * million / (million + skew);
@@ -59,14 +59,14 @@ impl ClockError {
     }
 }
 
-/// A member, and what it knows in its present life.
+/// A member in its current incarnation.
 #[derive(Debug)]
 struct Member {
     mode: AutoCompaction,
     leads: bool,
     /// The newest revision of its store, as its last step left it.
     newest: Revision,
-    /// When it reached the revisions that periodic compaction may not take yet, and the newest that it may.
+    /// When it reached each revision that is too young for periodic compaction, and the newest one that is not.
     reached: VecDeque<(Revision, Nanos)>,
     /// When it proposed last.
     proposed: Option<Nanos>,
@@ -77,7 +77,7 @@ impl Member {
         Member { mode, leads: false, newest: 0, reached: VecDeque::new(), proposed: None }
     }
 
-    /// Its store has this revision now.
+    /// Records the revision of its store.
     fn reaches(&mut self, at: Nanos, revision: Revision, clock: ClockError) {
         if revision == self.newest {
             return;
@@ -91,13 +91,13 @@ impl Member {
         }
     }
 
-    /// When it had reached a revision that it knows, or the oldest one that counts.
+    /// Returns when it reached `revision`, or the next retained revision. `None` if it has not reached it.
     fn reached_at(&self, revision: Revision) -> Option<Nanos> {
         let place = self.reached.partition_point(|(reached, _)| *reached < revision);
         self.reached.get(place).map(|(_, at)| *at)
     }
 
-    /// Judges a proposal that it makes by itself.
+    /// Checks an auto-compaction that it proposes.
     fn proposes(
         &mut self,
         at: Nanos,
@@ -141,13 +141,13 @@ impl Member {
 /// Checks the auto-compactions that members propose, and the compactions that they apply.
 #[derive(Debug)]
 pub struct Compactions {
-    /// The members by their places, `None` if nobody knows them.
+    /// `None` if the members' modes are unknown.
     members: Option<PerMachine<Member>>,
     cluster: Members,
     clock: ClockError,
-    /// What clients ask for, by their operations, unless it failed, or is compacted.
+    /// The revisions of the clients' requests that have not failed, and are not compacted yet.
     asked: BTreeMap<OpId, Revision>,
-    /// What members propose by themselves, by member and request, unless it is compacted.
+    /// The revisions of the auto-compactions that are not applied yet, by proposer and request ID.
     proposed: BTreeMap<(NodeId, u64), Revision>,
     head: Revision,
     compacted: Revision,
@@ -186,7 +186,7 @@ impl Compactions {
         Ok(())
     }
 
-    /// A member says what happened in a step, in order.
+    /// Checks the notes of a step.
     fn step(&mut self, at: Nanos, machine: MachineId, notes: &[Note]) -> Result<(), String> {
         let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) else { return Ok(()) };
         for note in notes {
@@ -213,7 +213,7 @@ impl Compactions {
         Ok(())
     }
 
-    /// A member has a new life, or none.
+    /// Resets a member that starts or crashes.
     fn forget(&mut self, machine: MachineId) {
         if let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) {
             *member = Member::new(member.mode);
@@ -226,7 +226,7 @@ impl Compactions {
             Observation::Opened { machine } | Observation::Crashed { machine } => self.forget(machine),
             Observation::Stepped { machine, notes, view, .. } => {
                 self.step(seen.at, machine, notes.with_rare())?;
-                // What was proposed, was so before anything was applied in this step.
+                // A step proposes before it applies entries, so the new revision is recorded afterwards.
                 if let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) {
                     member.reaches(seen.at, view.revision(), self.clock);
                 }
@@ -237,7 +237,8 @@ impl Compactions {
     }
 }
 
-/// Judges that `revision` is compacted, by a request by which its member proposed `own` by itself, if it did.
+/// Checks an applied compaction of `revision`. `own` is the revision of the auto-compaction with the same request ID,
+/// if there is one.
 fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), String> {
     match own {
         Some(own) if own == revision => Ok(()),

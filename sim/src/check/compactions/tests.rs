@@ -203,7 +203,7 @@ fn what_is_proposed_rightly_may_be_committed_at_any_time_in_any_order() {
     assert_eq!(run.says(M3, &[proposed(9, 13)]), Ok(()));
     run.second(22).witnessed(22).reaches(M3, 22);
     assert_eq!(run.says(M3, &[proposed(11, 15)]), Ok(()), "two are in flight");
-    // Its leadership ends, and its life; what it left behind is committed by the first, which may not propose any.
+    // It steps down and crashes. m1, which may not propose auto-compactions, commits its proposal.
     run.script.notes(M3, &[role(Role::Follower, 2)]).crash(M3).at_ms(60_000);
     run.witnessed(40).reaches(M1, 40);
     assert_eq!(run.says(M1, &[role(Role::Leader, 2), compacted(M3, 9, 13), compacted(M3, 11, 15)]), Ok(()));

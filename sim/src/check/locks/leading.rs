@@ -21,10 +21,10 @@ use detcd_core::types::Revision;
 use crate::check::model::show;
 use crate::history::{ClientId, Nanos};
 
-/// How many states of leaders are remembered: as many as may be news to somebody.
+/// How many states are kept. No response is older than that.
 const STATES_MAX: usize = 10_000;
 
-/// A leader's key, or that there is none, from a revision on.
+/// The leader's key, or `None` if there is no leader, from a revision on.
 #[derive(Debug)]
 struct State {
     from: Revision,
@@ -43,7 +43,7 @@ pub(super) struct Leading {
     is_cut: bool,
     /// The responses to observers that have skipped a state, since the checker last took this count.
     pub misses: u64,
-    /// When who looks on asked, and the create and the mod revision of what it was told last.
+    /// When each client invoked its call, and the create and mod revisions of the last leader that it received.
     callers: BTreeMap<ClientId, (Nanos, Option<(Revision, Revision)>)>,
 }
 
@@ -103,7 +103,7 @@ impl Leading {
         }
     }
 
-    /// Of what one leader proclaims after what is told, nothing is left out.
+    /// Checks that an observer has missed no value of the leader that it received `before`.
     fn check_missed(&mut self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
         let this = (kv.create_revision, kv.mod_revision);
         if before >= this {
@@ -122,8 +122,8 @@ impl Leading {
         }
     }
 
-    /// The state at this place did not end before somebody asked: everything that was told to anybody by then is known
-    /// to whoever answers.
+    /// Checks that the state at `place` was still current when the call was invoked, because the service reads
+    /// linearizably.
     fn check_age(&self, place: Option<usize>, asked: Nanos, kv: &KeyValue) -> Result<(), String> {
         match place.and_then(|place| self.states.get(place + 1)) {
             Some(next) if next.at < asked => {
@@ -222,7 +222,8 @@ mod tests {
         LeaderResponse { header, kv: Some(kv) }
     }
 
-    /// What an observer is told, each at the revision of the header; `compacted` is compacted then.
+    /// Checks these responses to an observer, each with its header revision, in a store that is compacted at
+    /// `compacted`.
     fn observed(compacted: Revision, responses: &[(Revision, KeyValue)]) -> Result<(), String> {
         let mut leading = two_lead();
         leading.asks(0, WHO);

@@ -52,10 +52,10 @@ use crate::workload::locks::{LooksOn, Mutex};
 pub const NAME: &str = "locks";
 
 const NANOS_PER_MS: u64 = 1_000_000;
-/// How many ends of leases, and of keys below a lock, are remembered: as many as may be news to somebody.
+/// How many ended leases, and deleted keys of a lock, are kept. No response is older than that.
 const ENDED_MAX: usize = 10_000;
 
-/// One lock: the keys below its prefix, and who was told to own it.
+/// One lock: the keys under its prefix, and the workers that have acquired it.
 #[derive(Debug, Default)]
 struct Lock {
     /// The keys by their create revisions.
@@ -63,17 +63,17 @@ struct Lock {
     created: BTreeMap<Bytes, Revision>,
     /// When keys ended, by their create revisions, newest last.
     ended: VecDeque<(Revision, Nanos)>,
-    /// Those that were told to own it and may still do.
+    /// The workers that have acquired it, and may still own it.
     owners: Vec<Owner>,
     /// The history of the lock's owners, and its observers.
     leading: Leading,
-    /// What owners proclaim that may not have happened yet, and at which revision their keys were created.
+    /// The values of the `Proclaim` calls that may still take effect, each with the create revision of its owner's key.
     proclaimed: BTreeMap<Bytes, Revision>,
-    /// What owners write that may not have happened yet, and at which revision their keys were created.
+    /// The values of the fenced writes that may still take effect, each with the create revision of its owner's key.
     writes: BTreeMap<Bytes, Revision>,
 }
 
-/// Somebody who was told that it owns a lock, and has not given it back.
+/// A worker that has acquired a lock, and has not released it.
 #[derive(Clone, Debug)]
 struct Owner {
     key: Bytes,
@@ -102,24 +102,24 @@ struct PendingRenewal {
 pub struct Locks {
     skew_ppm: u64,
     clock_steps: Nanos,
-    /// How long it takes at most that an observer is told while everything is quiet.
+    /// The longest time until an observer learns of a change in a converged cluster.
     settle: Nanos,
     locks: BTreeMap<Bytes, Lock>,
-    /// The locks by what they protect.
+    /// The prefix of the lock that protects each key.
     guarded: BTreeMap<Bytes, Bytes>,
     leases: BTreeMap<i64, Lease>,
     ended_leases: VecDeque<i64>,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
     renewals: BTreeMap<OpId, PendingRenewal>,
-    /// What the next request writes to what a lock protects: the lock, and the value.
+    /// The lock and the value of the fenced write that is invoked next.
     next_write: Option<(Bytes, Bytes)>,
     writing: BTreeMap<OpId, (Bytes, Bytes)>,
     /// The keys that a contender has asked to delete, and that have not been deleted since.
     cleanups: BTreeSet<Bytes>,
-    /// What is compacted.
+    /// The compacted revision.
     compacted: Revision,
-    /// When each lock worker, and each conversation for one, asked for something last.
+    /// When each lock worker, and each service call for one, last invoked an operation.
     asked: BTreeMap<ClientId, Nanos>,
     excuses: Excuses,
 }
@@ -198,7 +198,7 @@ impl Locks {
         }
     }
 
-    /// Everything is quiet, and somebody still observes.
+    /// Checks an observer that is still open after the cluster has converged.
     fn check_observer(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let Observation::Lock(LockEvent::StillObserves { mutex, worker }) = &seen.what else { return Ok(()) };
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
@@ -238,7 +238,7 @@ impl Locks {
         if let Some(asked) = self.asked.get_mut(&client) {
             *asked = at;
         }
-        // Whoever asks for it: etcd lets anybody delete a key or revoke a lease.
+        // The client does not matter, because etcd lets any client delete a key or revoke a lease.
         let (lease, key) = match request {
             Request::LeaseGrant(grant) => {
                 self.renewals.insert(op, PendingRenewal { at, lease: grant.id });
@@ -252,7 +252,7 @@ impl Locks {
             Request::DeleteRange(delete) => (None, Some(&delete.key)),
             Request::Txn(txn) => {
                 self.writing.extend(self.next_write.take().map(|write| (op, write)));
-                // A contender that was not told that it owns the lock deletes its key only to clean up.
+                // A contender that has not acquired the lock deletes its key only to clean up.
                 let is_contender = self.asked.contains_key(&client);
                 self.cleanups.extend(deleted(txn).filter(|_| is_contender).cloned());
                 if let Some((key, created)) = resigned(txn) {
@@ -282,7 +282,7 @@ impl Locks {
             Outcome::Ok(Response::LeaseGrant(granted)) => {
                 let before = self.leases.entry(granted.id).or_default();
                 if before.gone.is_some_and(|gone| gone < asked.at) {
-                    // Another life of the same id.
+                    // This is a new lease with the same ID.
                     *before = Lease::default();
                 }
                 (granted.id, granted.ttl)
@@ -329,7 +329,7 @@ impl Locks {
         Ok(())
     }
 
-    /// A worker takes itself for the owner because of what it asked last.
+    /// Checks a worker that considers itself the owner, because of the response to its last request.
     fn owns(&mut self, at: Nanos, mutex: &Mutex, created: Revision, worker: ClientId) -> Result<(), String> {
         let owner = Owner { key: mutex.key.clone(), lease: mutex.lease, created, worker };
         let asked = self.asked.get(&worker).copied().unwrap_or(at);
@@ -348,7 +348,7 @@ impl Locks {
             let key = show(key);
             return Err(format!("{claim} by revision {created}, while {key} has been there since revision {first}"));
         }
-        // Who may have lost its lease takes nothing from those after it, and those who may have take nothing from it.
+        // An owner whose lease may have expired does not conflict with its successors.
         let leases = &self.leases;
         let may_own = |owner: &Owner| leases.get(&owner.lease).is_some_and(|lease| at < lease.earliest);
         lock.owners.retain(|other| may_own(other) || lock.keys.contains_key(&other.created));
@@ -404,7 +404,7 @@ impl Lock {
         }
     }
 
-    /// The key of an owner is there, or was when its owner asked for the answer that it has got.
+    /// Checks that the owner's key exists, or still existed when its last request was invoked.
     fn check_key(&self, owner: &Owner, asked: Nanos) -> Result<(), String> {
         if self.keys.get(&owner.created) == Some(&owner.key) {
             return Ok(());
@@ -420,7 +420,7 @@ impl Lock {
         }
     }
 
-    /// A key below the lock was written.
+    /// Checks that a proclaimed value is written to the key of the owner that proclaimed it.
     fn check_proclaimed(&mut self, kv: &KeyValue) -> Result<(), String> {
         let Some(created) = self.proclaimed.remove(&kv.value) else { return Ok(()) };
         if created == kv.create_revision {
@@ -430,7 +430,7 @@ impl Lock {
         Err(format!("who owned the lock by revision {created} proclaimed something by {key} of revision {now}"))
     }
 
-    /// An owner was told that it has proclaimed this.
+    /// Checks that the value of an acknowledged `Proclaim` was written.
     fn check_done(&self, value: &Bytes) -> Result<(), String> {
         match self.proclaimed.get(value) {
             Some(created) => Err(format!(
@@ -441,7 +441,7 @@ impl Lock {
         }
     }
 
-    /// An owner's write took effect at a revision.
+    /// Checks that a fenced write took effect while its writer owned the lock.
     fn check_write(&self, revision: Revision, written: &KeyValue) -> Result<(), String> {
         let Some(created) = self.writes.get(&written.value) else { return Ok(()) };
         let first = self.keys.first_key_value();

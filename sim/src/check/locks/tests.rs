@@ -47,7 +47,7 @@ fn did(revision: Revision, events: impl Into<Vec<Event>>) -> HistoryEvent {
 }
 
 impl Script {
-    /// A session begins, whose lease lives 10 s.
+    /// Grants a session's lease with a TTL of 10 s.
     fn session(&mut self, lease: i64) -> &mut Script {
         let op = u64::from(client(lease)) * 100;
         let grant = pb::LeaseGrantRequest { id: lease, ttl: 10 };
@@ -171,8 +171,7 @@ fn a_lock_is_not_got_with_a_key_that_was_gone_before_or_never_there() {
     assert!(checked(550, 4).expect_err("never").detail.contains("never created at revision 4"));
 }
 
-/// The second one is told that it owns the lock at a time when the first one's key is gone; what happens first is up to
-/// `before`.
+/// Runs `before`, and then lets the second worker acquire the lock after the first one's key is gone.
 fn second_owner(ms: u64, before: impl FnOnce(&mut Script)) -> Result<(), Violation> {
     let mut run = two_queue();
     run.at_ms(10).asks(A, 1).owns(A, 2).at_ms(11);
@@ -315,7 +314,7 @@ fn who_resigns_owns_it_no_more_if_it_is_about_the_key_that_owned() {
     assert!(other.is_err(), "what deletes the key in any case is no resignation");
 }
 
-/// What an owner proclaims is written to the key that it owns by, before it is told so.
+/// A proclaimed value must be written to the owner's own key before the call is acknowledged.
 #[test]
 fn what_is_proclaimed_by_a_later_key_or_not_at_all_is_a_violation() {
     let proclaimed = |written: Option<(Revision, Revision)>| {
@@ -336,7 +335,7 @@ fn what_is_proclaimed_by_a_later_key_or_not_at_all_is_a_violation() {
     assert!(proclaimed(None).expect_err("nothing").detail.contains("has proclaimed \"me\", which nobody wrote"));
 }
 
-/// The rules of who looks on are tested beside them; here, that they are asked.
+/// `leading.rs` tests the rules for observers. This test shows that the checker applies them.
 #[test]
 fn who_looks_on_is_judged_by_the_revisions_of_the_lock() {
     let worker = ClientId(9);

@@ -18,9 +18,9 @@ use super::{KeyRange, Store, show, show_kv, tombstone};
 /// The reason why an operation cannot have been executed at a given revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// etcd would have answered this there, and done nothing.
+    /// etcd would have failed with this error, without any effect.
     With(Status),
-    /// etcd would have answered something else there.
+    /// etcd would have returned another response.
     Otherwise(String),
 }
 

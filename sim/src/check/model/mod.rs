@@ -56,7 +56,7 @@ type EventPosition = (Revision, usize);
 #[derive(Debug)]
 struct Change {
     events: Arc<[Event]>,
-    /// What made the version before of the key of the first event, which most of the time is the only one.
+    /// The event that wrote the previous version of the first event's key. Most revisions have only one event.
     replaced: Option<EventPosition>,
 }
 
@@ -116,12 +116,12 @@ impl Store {
 
     /// What `key` was at `revision`, which must not be older than the floor.
     pub(crate) fn at(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
-        // Most of those who ask have written the key in the revision after it.
+        // Most lookups are by the operation that wrote the key in the next revision.
         if let Some(change) = self.change(revision + 1)
             && change.begins_with(key)
         {
             let (replaced, place) = change.replaced?;
-            // What was before the floor is only known by its key.
+            // A version from before the floor can only be found by its key.
             if let Some(before) = self.change(replaced) {
                 return left_by(&before.events[place]);
             }
@@ -165,7 +165,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes one event of a revision. Gives back what made the version of its key before.
+    /// Applies one event of a revision. Returns the event that wrote the previous version of its key.
     fn take_event(
         &mut self,
         revision: Revision,
@@ -277,7 +277,7 @@ pub(crate) fn tombstone(key: &Bytes, revision: Revision) -> KeyValue {
 }
 
 fn version_at(versions: &VecDeque<Version>, revision: Revision) -> Option<&KeyValue> {
-    // Most questions are about the newest two.
+    // Most lookups hit one of the two newest versions.
     let newest = versions.iter().rev().take(2).find(|version| version.revision <= revision);
     if let Some(version) = newest {
         return version.kv();

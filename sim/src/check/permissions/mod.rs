@@ -45,13 +45,13 @@ use crate::observe::{CallerRequest, Observation, Observed};
 /// The checker's name.
 pub const NAME: &str = "permissions";
 
-/// Why a watcher was refused, if that is about its caller.
+/// Returns the auth error with which a watcher was canceled, if any.
 pub(super) fn refusal_in(response: &WatchResponse) -> Option<Status> {
     let mut refusals = Status::ALL.iter().copied().filter(|status| status.refuses_caller());
     refusals.find(|status| response.canceled && status.long_form() == response.cancel_reason)
 }
 
-/// From one entry about users to the next.
+/// The span of the log from one auth change to the next.
 struct Epoch {
     index: LogIndex,
     /// The store's revision at its beginning.
@@ -71,7 +71,7 @@ struct Open {
 struct Watcher {
     need: Need,
     caller: Caller,
-    /// The last edit before it was asked for, until it has got an event from there on.
+    /// The epoch of the last change to users or roles before its request, until it has received a later event.
     begun: Option<usize>,
     /// The epoch that allowed it.
     allowed_in: Option<usize>,
@@ -81,9 +81,10 @@ struct Watcher {
 pub struct Permissions {
     config: CheckConfig,
     epochs: Vec<Epoch>,
-    /// The last entry, and the last revision, that were told.
+    /// The index of the last reported auth entry, and the last reported revision.
     newest: (LogIndex, Revision),
-    /// For each lease, which key hung on it at which revisions; and where each key stands there that does now.
+    /// For each lease, its keys and the revisions at which each was attached; and for each key that is attached now,
+    /// its place in that list.
     attached: BTreeMap<i64, Vec<(Bytes, Range<Revision>)>>,
     hanging: BTreeMap<Bytes, (i64, usize)>,
     open: BTreeMap<OpId, Open>,
@@ -124,7 +125,7 @@ impl Permissions {
         first.max(before)..self.epochs.partition_point(|epoch| epoch.revision <= *revisions.end())
     }
 
-    /// The keys that hung on a lease, or on any, at all of these revisions or at some.
+    /// Returns the keys that were attached to `lease`, or to any lease, at all of these revisions or at some of them.
     fn keys_of(&self, lease: Option<i64>, revisions: &RangeInclusive<Revision>, at_all: bool) -> Vec<Bytes> {
         let (first, last) =
             if at_all { (revisions.start(), revisions.end()) } else { (revisions.end(), revisions.start()) };
@@ -255,7 +256,7 @@ impl Permissions {
         };
         let shows = |epoch: usize| response.is_none_or(|response| self.epochs[epoch].model.shows(request, response));
         let epochs = self.epochs_with(first, &revisions);
-        // "user name not found" tells of the store, or is the refusal of a caller who is no user.
+        // "user name not found" is either the result of the request, or the rejection of an unknown caller.
         let fits =
             |wanted: Option<Status>| wanted == actual || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
         if epochs.clone().rev().any(|epoch| shows(epoch) && callers.iter().any(|caller| fits(verdict(epoch, caller)))) {
@@ -376,7 +377,7 @@ fn is_answered_alone(request: &Request) -> bool {
     }
 }
 
-/// Whether it travels on from the member that is asked.
+/// Returns whether the receiving member forwards `request`, so that another member authorizes it.
 fn is_judged_elsewhere(request: &Request) -> bool {
     match request {
         Request::Txn(_) => may_write(request),
@@ -384,7 +385,7 @@ fn is_judged_elsewhere(request: &Request) -> bool {
     }
 }
 
-/// The revisions on which an answer may have been decided, if its header tells.
+/// Returns the revisions at which a request may have been authorized, if the header of its response shows that.
 fn place_of(response: &Response) -> Option<RangeInclusive<Revision>> {
     let header = header_revision(response)?;
     match response {

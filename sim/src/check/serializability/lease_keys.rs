@@ -11,8 +11,8 @@ use crate::check::Excuse;
 use crate::check::model::show;
 
 impl Serializability {
-    /// A revocation leaves no key with the lease. It may own its header's revision if that looks like the end of the
-    /// lease; but that may as well be the work of a deletion just before, so it claims nothing.
+    /// Checks that no key is attached to a revoked lease. The revocation does not claim its header revision, because a
+    /// deletion just before it may have had the same events.
     pub(super) fn check_revocation(&mut self, lease: i64, header: Revision) -> Result<(), String> {
         if header < self.store.floor() {
             self.excuses.count(Excuse::StateForgotten);
@@ -24,8 +24,8 @@ impl Serializability {
         }
     }
 
-    /// What is told of a lease is that of the header's revision: all its keys, if they were asked for, in any order; of
-    /// one that is unknown, nothing (contract, section 1.3 TimeToLive).
+    /// Checks that a time-to-live response has the lease's keys at its header revision, in any order, if they were
+    /// requested. An unknown lease has none (contract, section 1.3 TimeToLive).
     pub(super) fn check_keys(
         &mut self,
         asked: bool,
@@ -47,7 +47,7 @@ impl Serializability {
         Err(format!("at revision {header} it has the keys [{got}] instead of [{wanted}]"))
     }
 
-    /// The keys that hang on a lease at a revision that is known.
+    /// Returns the keys that are attached to `lease` at a retained revision.
     fn keys_of(&self, lease: i64, revision: Revision) -> BTreeSet<&Bytes> {
         let since = (revision + 1..=self.store.head()).flat_map(|revision| self.store.events(revision));
         let touched = since.filter_map(|event| event.kv.as_ref()).map(|kv| &kv.key);

@@ -106,7 +106,7 @@ impl LeaseHistories {
         }
     }
 
-    /// Judges that somebody asked for the lease, whatever became of it.
+    /// Checks that some grant may have created a listed lease, even if it has ended since.
     pub(super) fn check_existence(&self, lease: i64) -> Result<(), String> {
         let is_asked_for = self.by_id.get(&lease).is_some_and(|history| history.granted_from.is_some());
         if is_asked_for || !self.anonymous.is_empty() {

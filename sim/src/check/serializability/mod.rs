@@ -292,7 +292,7 @@ impl Serializability {
         self.settle()
     }
 
-    /// Judges an answer whose header's revision exists.
+    /// Checks a response whose header revision exists.
     fn judge(
         &mut self,
         op: OpId,
@@ -322,7 +322,7 @@ impl Serializability {
             return Err("it wrote something in revision 1, that of the empty store".to_string());
         }
         if is_linearizable(&operation.request) && header < operation.floor {
-            // If it fits no place even by itself, no other operation is needed to say so.
+            // Prefer a violation that needs no second operation to explain it.
             self.fits_alone(operation, response, header)?;
             let existed = operation.existed(header);
             return Err(format!("it was answered with revision {header}, but {existed}"));
@@ -343,7 +343,7 @@ impl Serializability {
                 self.check_keys(asked.keys, actual, header)
             }
             (Request::LeaseLeases(_), Response::LeaseLeases(actual)) => {
-                // A member that lags lists leases that are long gone, but none that nobody asked for.
+                // A lagging member may list leases that are long gone, but none that was never granted.
                 actual.leases.iter().try_for_each(|lease| self.leases.check_existence(lease.id))
             }
             (Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_), _) => {
@@ -353,7 +353,7 @@ impl Serializability {
         }
     }
 
-    /// Whether the answer is that of the revision that its header names, whenever that was.
+    /// Checks a response against the state at its header revision, without regard to real time.
     fn fits_alone(&mut self, operation: &Operation, response: &Response, header: Revision) -> Result<(), String> {
         let base = header - Revision::from(has_effect(response));
         let is_kv = matches!(

@@ -17,7 +17,7 @@ pub(super) struct Operation {
     pub(super) invoked: u64,
     /// It cannot have happened before this revision existed.
     pub(super) floor: Revision,
-    /// The newest revision that somebody had been answered with before it began.
+    /// The newest revision in any response before its invocation.
     pub(super) returned: Known,
     /// The newest compaction that was acknowledged before it began.
     pub(super) compacted: Known,
@@ -45,7 +45,8 @@ pub(super) fn named(by: Option<OpId>) -> String {
 }
 
 impl Operation {
-    /// What existed before it began and is newer than `revision`: by the answer of an operation, if there is one.
+    /// Describes a revision newer than `revision` that existed at the invocation, with the operation that returned it,
+    /// if one did.
     pub(super) fn existed(&self, revision: Revision) -> String {
         match self.returned {
             Known { revision: returned, by: Some(op) } if returned > revision => {

@@ -55,11 +55,11 @@ enum WriteKey {
 #[derive(Debug)]
 struct Unknown {
     operation: Operation,
-    /// The revision that it has got for now, and that one's position in the history.
+    /// The revision that it is assigned for now, and that revision's position in the history.
     owns: Option<(Revision, u64)>,
 }
 
-/// What comes of looking for an owner among those that have a revision already.
+/// The result of a search for an owner among the operations that already have a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Exchange {
     Found,
@@ -113,7 +113,7 @@ impl Ownership {
         }
     }
 
-    /// Nobody knows how `op` ended: from now on any revision may turn out to be its.
+    /// Adds an operation with an unknown outcome, which may own any later revision.
     pub(super) fn add_unknown(&mut self, op: OpId, operation: Operation) {
         // The end of a lease needs no operation, so revocations are not looked for.
         if !may_write(&operation.request) || matches!(operation.request, Request::LeaseRevoke(_)) {
@@ -200,7 +200,7 @@ impl Ownership {
         would_make(&self.unknown[&op].operation, revision, seq, store)
     }
 
-    /// Gives the revision to an operation that has another one, which finds another owner.
+    /// Assigns the revision to an operation that already has one, if that one can get another owner.
     fn exchange(
         &mut self,
         revision: Revision,
@@ -213,7 +213,7 @@ impl Ownership {
         let candidates: Vec<OpId> = write_keys.iter().flat_map(|write_key| in_index(&self.taken, write_key)).collect();
         let mut result = Exchange::None;
         for op in candidates {
-            // Who does not fit here was not tried: it may fit the revision from which the search came here.
+            // An operation that does not fit here stays untried, because it may fit an earlier revision of the path.
             if tried.contains(&op) || !self.fits(op, revision, seq, store, steps) {
                 continue;
             }
@@ -322,7 +322,7 @@ impl Ownership {
         })
     }
 
-    /// Where to look for whoever may have made the revision: where those are that can do least.
+    /// Returns the index keys of the possible owners of a revision, the most constrained operations first.
     fn write_keys_of(&self, revision: Revision, store: &Store) -> Vec<WriteKey> {
         let events = store.events(revision);
         let of = |event: &Event| -> Vec<WriteKey> {
@@ -343,7 +343,7 @@ impl Ownership {
                 (EventType::Delete, _) => vec![WriteKey::TxnDelete(kv.key.clone()), WriteKey::DeleteRange],
             }
         };
-        // Whoever made the revision made each of its events, so the one with the fewest candidates will do.
+        // The owner made every event of the revision, so it suffices to search by the event with the fewest candidates.
         let candidates = |write_keys: &Vec<WriteKey>| {
             write_keys
                 .iter()

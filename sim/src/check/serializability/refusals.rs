@@ -81,7 +81,7 @@ impl RefusalContext<'_> {
         Ok(())
     }
 
-    /// Whether a sequential etcd would refuse the operation so on the state of some revision at which it may have been.
+    /// Returns whether the model fails the operation with `status` at some revision at which it may have executed.
     fn somewhere(&mut self, operation: &Operation, status: Status, compacted: Revision) -> bool {
         let oldest = if is_linearizable(&operation.request) { operation.floor } else { self.store.floor() };
         if oldest < self.store.floor() {

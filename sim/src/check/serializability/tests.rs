@@ -13,7 +13,7 @@ use crate::check::model::has_effect;
 use crate::check::{CheckConfig, RevisionSource};
 use crate::history::{HistoryEvent, OpId, Outcome};
 
-/// Judges a whole history, told live.
+/// Checks a whole history with a live reference watcher.
 fn judge(history: &[HistoryEvent]) -> Result<(), String> {
     check_as(RevisionSource::Live, history)
 }

@@ -21,7 +21,7 @@ const RESERVE_FILE: &str = "member/snap/reserve.tmp";
 const HEADER_BYTES: u64 = 16 << 10;
 const LEASE_BYTES: u64 = 64;
 
-/// The writer measures a record by an upper bound, which may leave room for a small second record.
+/// The writer measures a record by an upper bound, which may leave space for a small second record.
 const RECORD_SLACK_BYTES: usize = 1 << 10;
 
 pub(super) fn is_segment(file: &str) -> bool {

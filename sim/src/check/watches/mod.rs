@@ -49,7 +49,7 @@ pub const NAME: &str = "watches";
 /// How many revisions behind the newest one stay known for watchers that start in the past, compacted or not.
 const WINDOW_REVISIONS: Revision = 20_000;
 
-/// How often forgetting is worth a look at all watchers.
+/// The number of revisions between attempts to discard old states, each of which visits all watchers.
 const FORGET_EVERY: Revision = 1_024;
 
 /// The revisions that the reference watcher reported, and the compactions that may have happened.
@@ -57,9 +57,9 @@ const FORGET_EVERY: Revision = 1_024;
 struct ReferenceLog {
     /// What watchers are compared with.
     store: Store,
-    /// The revisions after the store's head: nobody watches, and so nothing has to be looked up in them yet.
+    /// The revisions after the store's head. They are applied to it only while there are watchers.
     unread: VecDeque<Arc<[Event]>>,
-    /// When each revision after the store's floor was told.
+    /// When each revision after the store's floor was reported.
     reported_at: VecDeque<Nanos>,
     witness: RevisionSource,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
@@ -105,7 +105,7 @@ impl ReferenceLog {
         Ok(())
     }
 
-    /// Somebody watches: the store has to have everything that was told.
+    /// Applies all reported revisions to the store.
     fn read(&mut self) -> Result<(), String> {
         while let Some(events) = self.unread.pop_front() {
             self.store.append(self.store.head() + 1, &events)?;
@@ -113,7 +113,7 @@ impl ReferenceLog {
         Ok(())
     }
 
-    /// When a revision was told, if that is still known.
+    /// Returns when `revision` was reported, if that is still known.
     fn reported_at(&self, revision: Revision) -> Option<Nanos> {
         let place = usize::try_from(revision - self.store.floor() - 1).ok()?;
         self.reported_at.get(place).copied()
@@ -293,7 +293,7 @@ impl Watches {
         Ok(())
     }
 
-    /// The watcher needs nothing more. One that was canceled stays known, to notice if anything follows.
+    /// Stops queuing events for a watcher. A canceled one is kept, to detect any later response.
     fn end(&mut self, id: WatcherId) {
         let Some(watcher) = self.watchers.get(&id) else { return };
         if let Some(key) = watcher.range().point()

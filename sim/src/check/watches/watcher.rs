@@ -34,7 +34,7 @@ pub(super) struct Watcher {
     opened_at: Nanos,
     state: State,
     watch_id: i64,
-    /// It started before what is kept: its events are not judged.
+    /// Whether its events are checked. They are not if it started before the retained revisions.
     judged: bool,
     /// The revisions with events for it that it has not got yet.
     expected: VecDeque<Revision>,

@@ -47,7 +47,7 @@ impl ClientSide<'_, '_> {
         })
     }
 
-    /// An operation has ended. A token is known to all clients from now on, if it may be one.
+    /// Keeps the token that a login may have created, so that all clients can use it.
     pub(in crate::world) fn learn_as_user(&mut self, open: &Open, outcome: &Outcome) {
         match (&open.request, outcome) {
             (_, Outcome::Failed(Status::PermissionDenied)) => self.run.mark(Mark::PermissionDenied),

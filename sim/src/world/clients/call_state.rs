@@ -20,39 +20,39 @@ pub(in crate::world) struct Open {
     pub caller: Caller,
     pub request: Request,
     pub attempts: u32,
-    /// Decides what is left open.
+    /// The source of the operation's remaining random choices.
     pub draw: u64,
-    /// Some attempt may have been taken up by a member.
+    /// Whether a member may have received one of its attempts.
     pub may_have_happened: bool,
 }
 
 /// The purpose of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Role {
-    /// The operations of the mix.
+    /// Runs the operations of the workload's mix.
     Usual,
-    /// It stays with its member and asks until it has what it needs.
+    /// Stays with its member, and retries its probe until it succeeds.
     Prober,
-    /// What the lock worker of this number asks for.
+    /// Sends the requests of the lock worker with this number.
     Locker(u32),
-    /// Keeping the session of the lock worker of this number alive.
+    /// Sends the keepalives of the lock worker with this number.
     Keeper(u32),
 }
 
 #[derive(Debug)]
 pub(in crate::world) struct Client {
-    /// The member that it talks to, and in which of its lives it last had an answer of it.
+    /// The member that it uses, and the incarnation from which it last had a response.
     pub machine: MachineId,
     pub connected: Option<u32>,
     pub open: Option<Open>,
-    /// The number of the present attempt; what comes for an older one is ignored.
+    /// The number of the current attempt. Responses to older ones are ignored.
     pub attempt: u64,
-    /// It waits a while before its next attempt.
+    /// Whether it is backing off before its next attempt.
     pub is_between_attempts: bool,
     /// When the current attempt times out, and whether a timer is set for that time or earlier.
     pub gives_up_at: u64,
     pub has_timer: bool,
-    /// Places in the plan's list of operations.
+    /// The operations that are due, as indexes into the plan.
     pub waiting: VecDeque<usize>,
     pub seen: Seen,
     pub position: Position,
@@ -88,7 +88,7 @@ impl Client {
         }
     }
 
-    /// Whether it waits for nothing.
+    /// Returns whether it has neither an open nor a queued operation.
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.waiting.is_empty()
     }

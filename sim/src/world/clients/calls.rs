@@ -15,7 +15,7 @@ use crate::world::event::{Answer, Departure, Event};
 const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
-    /// The time of a planned operation has come.
+    /// Queues a planned operation that is due.
     pub(in crate::world) fn op_due(&mut self, index: usize) {
         self.run.plan_op(index + 1);
         let op = &self.run.plan.ops[index];
@@ -29,7 +29,7 @@ impl ClientSide<'_, '_> {
         self.begin_next(client);
     }
 
-    /// The client begins what it has waited to do, if it is free.
+    /// Starts the client's next queued operation, unless it has an open one.
     fn begin_next(&mut self, client: u32) {
         let state = &mut self.clients.all[client as usize];
         if state.open.is_some() {
@@ -55,7 +55,7 @@ impl ClientSide<'_, '_> {
         self.begin_as(caller, client, id, draw, request);
     }
 
-    /// The client begins an operation that no role may stand in the way of.
+    /// Starts an operation with the operator's credentials, which every role check accepts.
     pub(in crate::world) fn begin(&mut self, client: u32, op: OpId, draw: u64, request: Request) {
         self.begin_as(self.run.operator(), client, op, draw, request);
     }
@@ -73,7 +73,7 @@ impl ClientSide<'_, '_> {
         self.attempt(client);
     }
 
-    /// The client sends its operation to its member.
+    /// Sends the client's open operation to its member.
     fn attempt(&mut self, client: u32) {
         let state = &mut self.clients.all[client as usize];
         let open = state.open.as_mut().expect("an attempt is made at something");
@@ -93,7 +93,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// An answer arrives at its client.
+    /// Delivers the result of an attempt to its client.
     pub(in crate::world) fn answer_arrives(&mut self, client: u32, attempt: u64, from: Departure, answer: Answer) {
         let host = &self.cluster[from.machine];
         let state = &self.clients.all[client as usize];
@@ -118,13 +118,13 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The member answered with an error.
+    /// Handles an error response.
     fn failed(&mut self, client: u32, status: Status) {
         let open = self.clients.all[client as usize].open.as_ref().expect("an answer is for something");
         if says_nothing_was_done(status) {
             self.end(client, Outcome::Failed(status));
         } else if !open.request.is_write() || status == Status::DeadlineExceeded {
-            // Of a write that means that there was no leader to ask, and etcd's Go client relies on it.
+            // For a write, this means that there was no leader to forward it to. etcd's Go client relies on that.
             let attempts = open.attempts;
             self.try_elsewhere(client, attempts, status);
         } else {
@@ -133,7 +133,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The connection broke while the client waited.
+    /// Handles a connection that broke during an attempt.
     fn lost_connection(&mut self, client: u32) {
         let open = self.clients.all[client as usize].open.as_ref().expect("somebody waits");
         let attempts = open.attempts;
@@ -164,7 +164,7 @@ impl ClientSide<'_, '_> {
         self.lost_connection(client);
     }
 
-    /// The client tries another member after a while, if it has not tried often enough.
+    /// Retries on another member after a backoff, unless the attempts are used up.
     fn try_elsewhere(&mut self, client: u32, attempts: u32, status: Status) {
         let state = &mut self.clients.all[client as usize];
         let open = state.open.as_ref().expect("somebody waits");
@@ -176,7 +176,7 @@ impl ClientSide<'_, '_> {
             self.end(client, outcome);
             return;
         }
-        // What still comes for this attempt comes too late.
+        // Any later response to this attempt is ignored.
         state.attempt += 1;
         state.is_between_attempts = true;
         let attempt = state.attempt;
@@ -192,7 +192,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The client turns to another member.
+    /// Moves the client to another member.
     fn hop(&mut self, client: u32, draw: u64) {
         let machines = self.cluster.machines().count();
         let state = &mut self.clients.all[client as usize];
@@ -204,7 +204,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// An operation has ended for its client.
+    /// Ends the client's open operation, and reports its outcome to the history.
     fn end(&mut self, client: u32, outcome: Outcome) {
         self.run.begin(tag::RETURN, None);
         let state = &mut self.clients.all[client as usize];

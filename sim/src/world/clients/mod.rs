@@ -18,19 +18,19 @@ use watch_state::Session;
 /// The state of all clients.
 #[derive(Debug)]
 pub(super) struct Clients {
-    /// Those that ask for one thing at a time; lock workers have two each of them.
+    /// The clients that send one request at a time. Each lock worker has two of them.
     pub all: Vec<Client>,
-    /// Those that watch.
+    /// The watch clients.
     pub sessions: Vec<Session>,
-    /// Those that take locks.
+    /// The lock workers.
     pub workers: Vec<LockWorker>,
-    /// Which probers have not yet written and read since faults have ended.
+    /// The probers whose write has not yet succeeded since the faults ended.
     pub to_probe: Vec<u32>,
     /// The probers whose membership change has been answered.
     pub have_probed_members: Vec<u32>,
     /// The probers whose linearizable read has been answered.
     pub have_read: Vec<u32>,
-    /// The simple tokens that were given out, oldest first.
+    /// The simple tokens that were issued, oldest first.
     pub tokens: Vec<bytes::Bytes>,
 }
 
@@ -47,7 +47,7 @@ impl Clients {
         }
     }
 
-    /// How long something travels between a client and a member.
+    /// Returns the latency of a message between a client and a member.
     pub fn delay_ns(&mut self, run: &Run<'_>, client: u32, machine: MachineId, direction: u64) -> u64 {
         let ms = run.now() / 1_000_000;
         let position = match self.all.get_mut(client as usize) {

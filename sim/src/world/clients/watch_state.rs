@@ -9,11 +9,11 @@ use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
 
 const MS: u64 = 1_000_000;
-/// How much an eager reader takes at once.
+/// The flow-control credit that a fast reader grants at once.
 pub(in crate::world) const CREDIT_BYTES: u64 = 1 << 20;
 /// A session opens at most so many watchers, one after the other.
 const WATCHERS_MAX: u64 = 1 << 12;
-/// The id of responses that are about all of a stream.
+/// The watch ID of a response that applies to the whole stream.
 const NO_WATCH_ID: i64 = -1;
 
 /// A watch client, which has one stream at a time.
@@ -24,25 +24,25 @@ pub(in crate::world) struct Session {
     pub caller: Caller,
     pub op: u64,
     pub draw: u64,
-    /// When it has seen enough.
+    /// When the session ends.
     pub until: u64,
     pub machine: MachineId,
-    /// Counts its streams; what comes for an older one is ignored.
+    /// The number of its current stream. Events of older ones are ignored.
     pub generation: u64,
     /// Whether it has a stream, as far as it knows.
     pub is_open: bool,
-    /// The stream's name at its member, once it is there, and the member's life.
+    /// The stream's ID at its member, once it has arrived there, and the member's incarnation.
     pub stream: Option<(StreamId, u32)>,
-    /// What it watches; the first is asked for with the stream, others on it.
+    /// The ranges that it watches. The first is requested with the stream, and the others later on the same stream.
     pub watches: Vec<Watch>,
-    /// Counts its watchers.
+    /// The number of watchers that it has requested.
     watchers: u64,
     /// The IDs of the watchers that it has canceled on this stream, until the member confirms that.
     canceling: Vec<i64>,
-    /// Nothing arrives any more, and the client has not noticed yet.
+    /// Whether the stream has broken without the client noticing yet.
     pub is_broken: bool,
     pub is_over: bool,
-    /// What one side says arrives at the other in order.
+    /// The latest arrival in each direction, so that no message overtakes another.
     pub last_sent: u64,
     pub last_arrival: u64,
 }
@@ -51,11 +51,11 @@ pub(in crate::world) struct Session {
 #[derive(Debug)]
 pub(in crate::world) struct Watch {
     request: WatchCreateRequest,
-    /// Where to go on: 0 for wherever the store is.
+    /// The revision from which to resume, or 0 for the current one.
     next: Revision,
     /// Its watcher, while it has one.
     pub watcher: Option<WatcherId>,
-    /// When that was asked for, whether the member has heard of it, and whether it has confirmed it.
+    /// When that watcher was requested, whether the request has reached the member, and whether it was confirmed.
     asked_at: u64,
     has_arrived: bool,
     was_created: bool,
@@ -64,17 +64,17 @@ pub(in crate::world) struct Watch {
     gap: Option<Gap>,
 }
 
-/// A watcher is gone that was confirmed, and its client goes on with another one from where it stood.
+/// The time between the loss of a confirmed watcher and the first event of the one that resumes it.
 #[derive(Clone, Copy, Debug)]
 struct Gap {
-    /// How far the store was compacted when the client lost the watcher.
+    /// The compacted revision when the client lost the watcher.
     compacted: Revision,
-    /// Whether the next one was created by a member whose store had been compacted meanwhile.
+    /// Whether the member that created the next watcher had compacted since.
     is_across: bool,
 }
 
 impl Watch {
-    /// One that has no watcher yet.
+    /// Creates a watch that has no watcher yet.
     pub fn new(request: WatchCreateRequest) -> Watch {
         Watch {
             next: request.start_revision,
@@ -93,8 +93,8 @@ impl Watch {
         !self.is_over && self.watcher.is_none()
     }
 
-    /// Learns from a response that is for it how far it has come. Says whether this shows that it went on across a
-    /// compaction: its client had lost it, the store was compacted, and a new watcher gives it what came next.
+    /// Advances the resume revision by a response. Returns whether the response has the first events after a gap in
+    /// which the store was compacted.
     pub fn learn(&mut self, response: &WatchResponse) -> bool {
         let newest = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -107,7 +107,7 @@ impl Watch {
             (self.was_created, self.watch_id) = (true, response.watch_id);
         }
         if response.canceled {
-            // Of what is compacted away the rest can be watched; what was refused is refused for good.
+            // After a compaction, the watch resumes at the compacted revision. Any other cancellation is final.
             (self.next, self.is_over) = (response.compact_revision, response.compact_revision == 0);
             self.gap = None;
         }
@@ -115,7 +115,7 @@ impl Watch {
         went_on && self.gap.take().is_some_and(|gap| gap.is_across)
     }
 
-    /// Its watcher is gone, while the store is compacted so far as anybody knows.
+    /// Takes its watcher, which is lost. `compacted` is the newest compacted revision of any member.
     pub fn lose(&mut self, compacted: Revision) -> Option<WatcherId> {
         if self.was_created && self.watcher.is_some() && self.next > 0 && !self.is_over {
             self.gap.get_or_insert(Gap { compacted, is_across: false });
@@ -125,7 +125,7 @@ impl Watch {
 }
 
 impl Session {
-    /// A client that wants to watch something; it has no stream yet.
+    /// Creates a session that has no stream yet.
     pub fn new(client: u32, op: u64, draw: u64, until: u64, machine: MachineId, watches: Vec<Watch>) -> Session {
         Session {
             client,
@@ -147,35 +147,35 @@ impl Session {
         }
     }
 
-    /// The operation that it is.
+    /// Returns the ID of the planned operation that started the session.
     pub fn op(&self) -> u64 {
         self.op
     }
 
-    /// Whether it can open no further stream.
+    /// Returns whether the session may open no further stream.
     pub fn is_used_up(&self, now: u64) -> bool {
         let watchers_left = WATCHERS_MAX.saturating_sub(self.watchers);
         self.is_over || watchers_left <= self.watches.len() as u64 || now >= self.until
     }
 
-    /// Whether something that it wants to watch has no watcher, or one that no member has confirmed.
+    /// Returns whether one of its watches lacks a confirmed watcher.
     pub fn is_waiting(&self) -> bool {
         let waits = |watch: &Watch| !(watch.is_over || watch.watcher.is_some() && watch.was_created);
         !self.is_over && self.watches.iter().any(waits)
     }
 
-    /// Whether a member has not confirmed a watcher within a time.
+    /// Returns whether the creation of a watcher has been pending for `within_ns`.
     pub fn is_unanswered(&self, now: u64, within_ns: u64) -> bool {
         let unanswered = |watch: &Watch| watch.watcher.is_some() && !watch.was_created;
         self.watches.iter().any(|watch| unanswered(watch) && watch.asked_at + within_ns <= now)
     }
 
-    /// How many things are to be watched and have no watcher.
+    /// Returns the number of watches that need a watcher.
     pub fn wanted(&self) -> usize {
         self.watches.iter().filter(|watch| watch.is_wanted()).count()
     }
 
-    /// Names a watcher for the first thing that has none, and says how to ask for it.
+    /// Assigns a watcher to the first watch that needs one, and returns its create request.
     pub fn ask(&mut self, now: u64) -> Option<(WatcherId, WatchCreateRequest)> {
         if self.watchers + 1 >= WATCHERS_MAX {
             return None;
@@ -215,9 +215,9 @@ impl Session {
         true
     }
 
-    /// The places of those that a response is for: who was asked for first, of those that are not confirmed; everybody
-    /// who is confirmed, if it is about the stream; else who has the id. What is for nobody is for the first: let the
-    /// oracle judge it.
+    /// Returns the indexes of the watches that a response belongs to. A `created` response belongs to the oldest
+    /// unconfirmed watcher, a progress response for the stream to all confirmed ones, and any other to the watcher with
+    /// its ID. A response that matches none goes to the first watcher, so that the checker sees it.
     pub fn meant(&self, response: &WatchResponse) -> Vec<usize> {
         let open = || self.watches.iter().enumerate().filter(|(_, watch)| watch.watcher.is_some());
         let meant: Vec<usize> = if response.created {
@@ -231,15 +231,14 @@ impl Session {
         if meant.is_empty() { open().map(|(place, _)| place).take(1).collect() } else { meant }
     }
 
-    /// Ends the stream and everything on it, for the client, while the store is compacted so far as anybody knows;
-    /// gives the watchers that it had.
+    /// Ends the stream on the client's side, and returns its watchers. `compacted` is as in [`Watch::lose`].
     pub fn end_stream(&mut self, compacted: Revision) -> Vec<WatcherId> {
         self.is_open = false;
         self.canceling.clear();
         self.watches.iter_mut().filter_map(|watch| watch.lose(compacted)).collect()
     }
 
-    /// A member whose store is compacted so far hears of the next watcher that it was asked for.
+    /// Records that the next create request has reached a member with this compacted revision.
     pub fn arrives(&mut self, compacted: Revision) {
         let on_their_way = self.watches.iter_mut().filter(|watch| watch.watcher.is_some() && !watch.has_arrived);
         let Some(watch) = on_their_way.min_by_key(|watch| watch.watcher) else { return };
@@ -249,7 +248,7 @@ impl Session {
         }
     }
 
-    /// Whether a reader of this stream lets its member wait, and for how long at most.
+    /// Returns the longest time for which the reader withholds flow-control credit, or 0 if it never does.
     pub fn holds_credit_ns(&self) -> u64 {
         match below(nth(self.draw, 1), 4) {
             0 => 3_000 * MS,
@@ -258,7 +257,7 @@ impl Session {
         }
     }
 
-    /// How much the reader takes at first.
+    /// Returns the initial flow-control credit of a stream.
     pub fn first_credit(&self, is_healed: bool) -> u64 {
         match below(nth(self.draw, 2), 4) {
             0 if !is_healed => 1 + below(nth(self.draw, 3), 300),
@@ -266,7 +265,7 @@ impl Session {
         }
     }
 
-    /// Whether it asks for progress now and then.
+    /// Returns whether the client sends progress requests.
     pub fn asks_progress(&self) -> bool {
         permille(nth(self.draw, 4), 300)
     }
@@ -301,7 +300,7 @@ mod tests {
         assert!(session.is_waiting() && !session.is_unanswered(9, 5) && session.is_unanswered(10, 5));
     }
 
-    /// Whether events for a watcher that is resumed at a member show that it went on across a compaction.
+    /// Returns whether the events of a resumed watcher count as crossing a compaction.
     fn resumed(was_created: bool, lost_at: Revision, arrived_at: Revision, arrived_first: Option<Revision>) -> bool {
         let mut session = session(1);
         session.ask(1).expect("it is wanted");

@@ -26,7 +26,7 @@ const FIRST_WATCHING_CLIENT: u32 = 1_000_000;
 const UNANSWERED_NS: u64 = 2_500 * MS;
 
 impl ClientSide<'_, '_> {
-    /// A planned watch begins.
+    /// Starts a planned watch session.
     pub(in crate::world) fn open_session(&mut self, index: usize, until: u64) {
         let op = &self.run.plan.ops[index];
         let (seen, load) = (&self.clients.all[op.client as usize].seen, &self.run.plan.workload);
@@ -46,7 +46,7 @@ impl ClientSide<'_, '_> {
         self.open_stream(self.clients.sessions.len() - 1);
     }
 
-    /// The client opens a stream and asks for its first watcher; for the others a little later.
+    /// Opens a stream with the first watcher. The others are requested a little later.
     fn open_stream(&mut self, session: usize) {
         let now = self.run.now();
         let state = &mut self.clients.sessions[session];
@@ -64,7 +64,7 @@ impl ClientSide<'_, '_> {
             self.plan_timer(session, WatchTimer::Another, now + 20 * MS + below(nth(draw, n as u64), 400 * MS));
         }
         if until < u64::MAX && generation == 1 {
-            // Seen enough is seen enough on every stream.
+            // This timer ends the session, whichever stream it has by then.
             self.run.at(until, Event::Watch { session, generation: 0, timer: WatchTimer::Enough });
         }
         if asks_progress {
@@ -72,7 +72,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The client asks for the next watcher that it wants.
+    /// Requests the next watcher that the session needs.
     fn ask_for_watcher(&mut self, session: usize, way: impl FnOnce(WatchRequest) -> StreamIn) {
         let now = self.run.now();
         let state = &mut self.clients.sessions[session];
@@ -94,7 +94,7 @@ impl ClientSide<'_, '_> {
         self.run.at(at, Event::Watch { session, generation, timer });
     }
 
-    /// Something goes from a watching client to its member.
+    /// Sends a message on the session's stream.
     fn say_to_member(&mut self, session: usize, what: StreamIn) {
         let state = &self.clients.sessions[session];
         let (generation, machine, client) = (state.generation, state.machine, state.client);
@@ -105,7 +105,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The end of a stream arrives at its client.
+    /// Delivers the end of a stream to its client.
     pub(in crate::world) fn stream_ended(&mut self, session: usize, generation: u64, from: Departure) {
         if self.cluster[from.machine].process.let_go(&from) {
             let notices = self.cluster[from.machine].service.is_reachable();
@@ -113,7 +113,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// Responses arrive at a watching client.
+    /// Delivers responses to a watch client.
     pub(in crate::world) fn stream_out(
         &mut self,
         session: usize,
@@ -128,7 +128,7 @@ impl ClientSide<'_, '_> {
         }
         let host = &self.cluster[from.machine];
         if !host.service.is_reachable() || !host.process.let_go(&from) {
-            // A later one must not arrive without this one.
+            // A stream has no gaps, so the loss of one response breaks it.
             self.break_stream(session, generation, false);
             return;
         }
@@ -175,7 +175,8 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// A watcher was canceled. If others are on the stream, the client stays with it; else it turns elsewhere.
+    /// Handles the cancellation of a watcher. The client keeps the stream if it has other watchers, and otherwise moves
+    /// to another member.
     fn canceled(&mut self, session: usize, place: usize) {
         let others = self.clients.sessions[session].watches.iter().filter(|watch| watch.watcher.is_some()).count() - 1;
         if others == 0 {
@@ -206,7 +207,7 @@ impl ClientSide<'_, '_> {
         self.run.history(&HistoryEvent::WatchEnd { watcher });
     }
 
-    /// The stream is over for its client, who opens another one elsewhere if it has not seen enough.
+    /// Closes the stream on the client's side. Unless the session is over, it opens a new one on another member.
     fn end_stream_here(&mut self, session: usize, pause_ns: u64) {
         let state = &mut self.clients.sessions[session];
         if !state.is_open {
@@ -223,7 +224,7 @@ impl ClientSide<'_, '_> {
         }
         let generation = self.clients.sessions[session].generation;
         if let Some((stream, boot)) = stream {
-            // Where the client cannot be heard, the member notices by itself.
+            // If the client cannot reach the member, the member times out by itself.
             let heard = self.cluster[machine].service.is_reachable();
             let wait_ns = if heard { self.run.watch_delay_ns(client, machine, 4) } else { 5_000 * MS };
             let what = StreamIn::Close(stream, boot);
@@ -234,7 +235,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// A stream breaks; its client notices at once or after a while.
+    /// Breaks a stream. Its client notices at once, or after a while.
     pub(in crate::world) fn break_stream(&mut self, session: usize, generation: u64, notices: bool) {
         let state = &mut self.clients.sessions[session];
         if state.generation != generation || !state.is_open || (state.is_broken && !notices) {
@@ -246,7 +247,7 @@ impl ClientSide<'_, '_> {
         self.plan_timer(session, WatchTimer::Broken, self.run.now() + wait_ns);
     }
 
-    /// From now on no reader lets its member wait.
+    /// Makes all readers grant flow-control credit at once from now on.
     pub(in crate::world) fn read_freely(&mut self) {
         for session in 0..self.clients.sessions.len() {
             if self.clients.sessions[session].stream.is_some() {
@@ -255,8 +256,8 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// Clients can no longer reach a member: their streams there are dead, those too that are still on their way to it
-    /// or wait until it goes on. Else what is sent from now on would be missing in the middle of a stream.
+    /// Breaks the streams of a member that clients can no longer reach. That includes those whose opening is in flight,
+    /// or is deferred by a pause. Otherwise a stream could continue later with a gap.
     pub(in crate::world) fn break_streams_at(&mut self, machine: MachineId) {
         let sessions = self.clients.sessions.iter().enumerate();
         let here = sessions.filter(|(_, session)| session.is_open && session.machine == machine);
@@ -309,8 +310,7 @@ mod tests {
     use crate::scenario::Scenario;
     use crate::world::World;
 
-    /// What is sent during a cut does not arrive. On a stream whose opening waits at a paused member it would be
-    /// missing in the middle, if that went on afterwards.
+    /// A stream whose opening waits at a paused member would otherwise continue without what was sent during the cut.
     #[test]
     fn a_cut_breaks_the_streams_that_are_on_their_way_too() {
         let scenario = Scenario::parse("cut.toml", "name = \"cut\"\nwhy = \"cuts\"\nnodes = 3\n").expect("it is one");

@@ -17,7 +17,7 @@ use crate::world::World;
 use crate::world::event::{Answer, Event, PendingRead};
 
 impl World<'_> {
-    /// An attempt arrives at a member, or where one should be.
+    /// Delivers an attempt to a machine, whose member may be down.
     pub(in crate::world) fn call_arrives(
         &mut self,
         client: u32,
@@ -33,7 +33,7 @@ impl World<'_> {
         let is_current = state.attempt == attempt && state.open.is_some();
         let stale_connection = state.machine == machine && state.connected.is_some_and(|connected| connected != boot);
         if !self.cluster[machine].is_up() || stale_connection {
-            // Who had a connection cannot know when it broke.
+            // A client with an established connection cannot know whether it broke before or after the request.
             let answer = if state.connected.is_some() { Answer::Reset } else { Answer::Refused };
             self.answer(client, attempt, machine, answer);
             return;
@@ -72,8 +72,8 @@ impl World<'_> {
         workload.timeout_ns >> if is_short { 1 + below(nth(draw, 0), 12) } else { 0 }
     }
 
-    /// Half of the reads that ask for no confirmation are answered from the published view beside the node, as a
-    /// server with many threads does. Says whether this is one.
+    /// Answers half of the serializable reads from the published view, outside the node, as a multi-threaded server
+    /// does. Returns whether it has answered this one.
     fn reads_unconfirmed(&mut self, machine: MachineId, call: CallId, caller: &api::Caller, request: &Request) -> bool {
         let Request::Range(range) = request else { return false };
         let host = &self.cluster[machine];
@@ -104,7 +104,7 @@ impl World<'_> {
         true
     }
 
-    /// A member answers a call.
+    /// Passes the node's response to a call on to its caller.
     pub(in crate::world) fn reply(&mut self, machine: MachineId, call: CallId, answer: Answer) {
         if let Some(caller) = self.cluster[machine].service.calls.remove(call) {
             self.answer(caller.client, caller.attempt, machine, answer);
@@ -113,14 +113,14 @@ impl World<'_> {
         }
     }
 
-    /// An answer goes to its client.
+    /// Sends the result of an attempt to its client.
     fn answer(&mut self, client: u32, attempt: u64, machine: MachineId, answer: Answer) {
         let delay_ns = self.clients.delay_ns(&self.run, client, machine, 1);
         let from = self.cluster.departure(machine, self.run.now(), delay_ns);
         self.run.after(delay_ns, Event::Answer { client, attempt, from, answer });
     }
 
-    /// A member learns that a client waits no longer.
+    /// Cancels a call whose client has disconnected.
     pub(in crate::world) fn hangup_arrives(&mut self, machine: MachineId, client: u32, attempt: u64) {
         let is_it = |caller: &Caller| (caller.client, caller.attempt) == (client, attempt);
         let found = self.cluster[machine].service.calls.iter().find(|(_, caller)| is_it(caller));
@@ -132,7 +132,8 @@ impl World<'_> {
         }
     }
 
-    /// A member's process ends: its clients notice, if its machine is still there to tell them.
+    /// Breaks the client connections of a process that ends. The clients notice at once if the machine is still up to
+    /// reset them.
     pub(in crate::world) fn break_connections(&mut self, machine: MachineId, tells: bool) {
         let calls: Vec<Caller> = self.cluster[machine].service.calls.iter().map(|(_, caller)| *caller).collect();
         let streams: Vec<(usize, u64)> = self.cluster[machine].service.streams.values().copied().collect();

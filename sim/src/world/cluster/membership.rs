@@ -12,13 +12,13 @@ use crate::members::Members;
 /// Whether a machine hosts a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum MachineState {
-    /// Nobody has lived there yet.
+    /// It has never had a member.
     Free,
-    /// The cluster has a member for it, which is started soon.
+    /// A member was added for it, and is started soon.
     Expected,
-    /// A member lives there, or is down.
+    /// It has a member, which may be down.
     Taken,
-    /// Its member was removed, and knows it.
+    /// Its member was removed, and has exited.
     Left,
 }
 
@@ -33,7 +33,7 @@ pub(in crate::world) struct Membership {
 }
 
 impl Membership {
-    /// That of so many founders, on the first of `machines`.
+    /// Creates the membership of a new cluster, whose initial members are on the first `founders` machines.
     pub fn of_founders(founders: usize, machines: usize) -> Membership {
         let seat =
             |machine: MachineId| if machine.place() < founders { MachineState::Taken } else { MachineState::Free };
@@ -46,12 +46,12 @@ impl Membership {
         }
     }
 
-    /// Whether a member that was changed by a step may know better.
+    /// Returns whether a member whose status has changed like this may have a newer membership.
     pub fn may_learn(&self, before: &NodeStatus, now: &NodeStatus) -> bool {
         before.members != now.members && now.applied > self.known_at
     }
 
-    /// A member knows the cluster so. Gives the machines for which there are members now, and were none before.
+    /// Takes the membership from `view`. Returns the machines of the members that it adds.
     pub fn learn(&mut self, members: &Members, view: &StoreView) -> Vec<MachineId> {
         self.known_at = view.applied();
         let machine = |id: u64| members.machine_of(NodeId(id)).expect("members are added for machines that there are");
@@ -82,7 +82,7 @@ impl Membership {
         self.removed[machine]
     }
 
-    /// The machines on which somebody lives, in order.
+    /// Returns the machines that host a member, in order.
     pub fn taken(&self) -> Vec<MachineId> {
         self.machine_states
             .by_machine()

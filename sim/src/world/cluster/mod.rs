@@ -57,7 +57,7 @@ impl IndexMut<MachineId> for Cluster {
 }
 
 impl Cluster {
-    /// One in which nobody is up yet.
+    /// Creates a cluster in which no member has started.
     pub fn new(plan: &Plan, prng: Prng) -> Cluster {
         let machines = plan.nodes.count();
         Cluster {
@@ -77,36 +77,36 @@ impl Cluster {
         self.late_start.filter(|(late, _)| *late == machine).map_or(0, |(_, at)| at)
     }
 
-    /// The names of all machines on which members live.
+    /// Returns the machines that host a member.
     pub fn machines(&self) -> impl Iterator<Item = MachineId> + Clone + use<> {
         self.membership.taken().into_iter()
     }
 
-    /// One of them.
+    /// Draws one of the machines that host a member.
     pub fn drawn(&self, draw: u64) -> MachineId {
         let taken = self.membership.taken();
         taken[MachineId::drawn(draw, taken.len()).place()]
     }
 
-    /// The one so many places behind `machine` among them, where the first comes after the last.
+    /// Returns the machine that is `places` after `machine` among those that host a member, wrapping around.
     pub fn behind(&self, machine: MachineId, places: usize) -> MachineId {
         let taken = self.membership.taken();
         let place = taken.iter().position(|other| *other == machine).unwrap_or(0);
         taken[(place + places) % taken.len()]
     }
 
-    /// The machine of a member that another one speaks to.
+    /// Returns the machine of the recipient of a peer message.
     pub fn machine_of(&self, member: NodeId) -> MachineId {
         self.members.machine_of(member).expect("members speak to members")
     }
 
-    /// Whether the member on one machine knows that the one on the other was removed.
+    /// Returns whether the member on `machine` has applied the removal of the one on `other`.
     pub fn knows_removed(&self, machine: MachineId, other: MachineId) -> bool {
         let node = self[machine].process.node.as_ref();
         node.is_some_and(|node| node.view().has_removed(self.members.on(other)))
     }
 
-    /// A departure from a member's present life after a small part of a journey of `journey_ns`.
+    /// Returns the departure of a message with this latency. It leaves its member after a small part of that time.
     pub fn departure(&self, machine: MachineId, now: u64, journey_ns: u64) -> Departure {
         Departure { machine, boot: self[machine].process.boot, at: now + journey_ns / 16 }
     }
@@ -124,7 +124,7 @@ impl Cluster {
         self[machine].previous_release.is_some_and(|supported| supported < self.version)
     }
 
-    /// Whether so many voters are a quorum.
+    /// Returns whether `count` voters are a quorum.
     pub fn is_majority(&self, count: usize) -> bool {
         count > self.membership.voters.len() / 2
     }
@@ -157,7 +157,7 @@ impl Cluster {
         healthy.iter().copied().filter(|machine| self.can_elect(|other| reaches(*machine, other))).collect()
     }
 
-    /// Whether some quorum of healthy voters reach each other, all of them.
+    /// Returns whether some quorum of healthy voters is fully connected.
     pub fn has_clique(&self) -> bool {
         let voters = &self.membership.voters;
         (0..1u32 << voters.len()).filter(|set| self.is_majority(set.count_ones() as usize)).any(|set| {

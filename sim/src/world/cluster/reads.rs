@@ -27,8 +27,8 @@ const CHUNK_BYTES_MAX: u64 = 500;
 /// The most keys that a slice of a planned read visits.
 const SLICE_KEYS_MAX: u64 = 60;
 
-/// Whether the chunks of a range are together what the range is. With a target and no order a range is sorted, and its
-/// chunks come in the order of keys.
+/// Returns whether `RangeStream` gives the same result as `Range`. With a sort target and no sort order, `Range` sorts,
+/// but the chunks of a stream are in key order.
 fn streams_alike(range: &RangeRequest) -> bool {
     let is_sorted = range.sort_order() == SortOrder::None && range.sort_target() != SortTarget::Key;
     read_stream::unsupported(range).is_none() && !is_sorted

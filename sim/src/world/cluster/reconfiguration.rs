@@ -18,11 +18,11 @@ use crate::world::clients::ClientSide;
 use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
-/// How long it takes until somebody starts a member that was added, at most.
+/// The longest time until the operator starts an added member.
 const STARTED_WITHIN_MS: u64 = 2_000;
 
 impl ClientSide<'_, '_> {
-    /// What a client wants of the members that there are: the cluster is to have another size, or other members.
+    /// Draws a membership request that moves the cluster towards a drawn size, or replaces a member.
     pub(in crate::world) fn change_of_members(&self, draw: u64) -> Option<Request> {
         let (membership, spec) = (&self.cluster.membership, self.run.plan.members.as_ref()?);
         if self.run.plan.rollout.holds_version && permille(nth(draw, 7), 200) {
@@ -39,7 +39,7 @@ impl ClientSide<'_, '_> {
         }
         if size > wanted || size == wanted && permille(nth(draw, 3), 500) {
             let listed: Vec<MachineId> = membership.listed().collect();
-            // Whoever is down for good goes first, if somebody looks.
+            // An operator usually removes a member first that refuses to start.
             let lost = listed.iter().find(|machine| self.cluster[**machine].refuses()).map(number);
             let id = lost.filter(|_| permille(nth(draw, 4), 700)).or(pick(&listed, 5))?;
             return Some(Request::MemberRemove(pb::MemberRemoveRequest { id }));
@@ -104,7 +104,7 @@ impl ClientSide<'_, '_> {
 }
 
 impl World<'_> {
-    /// The member on this machine knows other members than before its last step.
+    /// Adopts the membership that the member on `machine` has just applied, and schedules the start of new members.
     pub(in crate::world) fn membership_changes(&mut self, machine: MachineId) {
         let view = self.cluster[machine].process.node.as_ref().expect("it has just stepped").view();
         let new = self.cluster.membership.learn(&self.cluster.members, &view);
@@ -116,10 +116,10 @@ impl World<'_> {
         self.report_conditions();
     }
 
-    /// Somebody starts a member that was added, and tells it who the others are, as one of them knows it.
+    /// Starts an added member, with the member list of a running member that knows it.
     pub(in crate::world) fn join(&mut self, machine: MachineId) {
         if !self.cluster.membership.lists(machine) {
-            // It was removed before it ever came.
+            // It was removed before it started.
             return;
         }
         let own = self.cluster.members.on(machine);
@@ -143,13 +143,14 @@ impl World<'_> {
         self.aim_at(When::Join, machine);
     }
 
-    /// A member hears from one that was removed, and tells it so instead of taking what it says. That is the network's.
+    /// Schedules the notice of its removal with which `by` rejects a removed member. In the server, the peer transport
+    /// sends it.
     pub(in crate::world) fn dismiss(&mut self, removed: MachineId, by: MachineId) {
         let draw = self.run.prng.draw(Domain::Message, &[removed.word(), by.word(), self.run.now(), 1]);
         self.run.after(MS + below(draw, 20 * MS), Event::Dismissed { machine: removed, by });
     }
 
-    /// A member is told that it was removed, if it can be.
+    /// Delivers the notice of its removal to a member that is up and reachable.
     pub(in crate::world) fn dismissed(&mut self, machine: MachineId, by: MachineId) {
         if self.cluster[machine].is_up() && !self.cluster.network.is_cut(by, machine) {
             self.run.begin(tag::REMOVED, Some(machine));
@@ -158,8 +159,8 @@ impl World<'_> {
         }
     }
 
-    /// Whoever removed a member ends it if it is still there when all others know: if those that it knew are gone, too,
-    /// nobody tells it.
+    /// Stops the removed members whose removal all voters have applied, as an operator would. If all peers that such a
+    /// member knows are gone, too, it would never get a notice.
     pub(in crate::world) fn end_removed(&mut self) {
         for machine in self.cluster.machines() {
             if !self.cluster.membership.has_removed(machine) {
@@ -172,7 +173,7 @@ impl World<'_> {
         }
     }
 
-    /// The member says that it was removed, and goes for good.
+    /// Stops a removed member for the rest of the run.
     pub(in crate::world) fn leaves(&mut self, machine: MachineId) {
         self.run.record.say(|| format!("{machine} leaves the cluster"));
         self.run.mark(Mark::MemberLeft);

@@ -39,7 +39,7 @@ impl World<'_> {
         host.process.boot += 1;
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), u64::from(host.process.boot), 1]);
         let rate_ppm = self.run.plan.clock_ppm[machine];
-        // A clock starts anywhere: its reading means nothing.
+        // The origin of a monotonic clock is arbitrary.
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
         let mut config = self.run.plan.nodes[machine].clone();
         config.seed = nth(config.seed, u64::from(host.process.boot));
@@ -72,7 +72,7 @@ impl World<'_> {
         }
     }
 
-    /// The member goes down, if it is up. Its machine loses power even if its process was down before.
+    /// Kills the member, if it is up. Its machine loses power even if the process was already down.
     pub(in crate::world) fn kill(&mut self, machine: MachineId, death: Death) {
         let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now()]);
         let odds = self.run.plan.disk.crash;
@@ -145,7 +145,7 @@ impl World<'_> {
         self.do_without(machine);
     }
 
-    /// The member is asked to stop, as an operator asks.
+    /// Asks the member to shut down gracefully.
     pub(in crate::world) fn ask_to_stop(&mut self, machine: MachineId) {
         if self.cluster[machine].is_up() && !self.cluster[machine].process.is_stopping {
             self.cluster[machine].process.is_stopping = true;

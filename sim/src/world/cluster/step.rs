@@ -74,7 +74,7 @@ impl Run<'_> {
 }
 
 impl World<'_> {
-    /// The node takes one input; what comes out is performed, or planned.
+    /// Steps the node with one input, and performs or schedules its effects.
     pub(in crate::world) fn step(&mut self, machine: MachineId, input: Input) {
         let host = &mut self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_mut() else { return };
@@ -101,8 +101,8 @@ impl World<'_> {
         self.outputs = out;
     }
 
-    /// Tells the observers, performs the effects. There is one thread, so that the view need not be kept to be public
-    /// from here on: who reads asks the node for it, and finds it as this step left it.
+    /// Reports a step to the checkers, and performs its effects. The simulation has one thread, so the view need not be
+    /// published: a reader gets it from the node, as this step left it.
     pub(in crate::world) fn stepped(&mut self, machine: MachineId, out: &mut Outputs) {
         let host = &mut self.cluster[machine];
         let node = host.process.node.as_ref().expect("only a living node steps");
@@ -167,7 +167,7 @@ impl World<'_> {
         }
     }
 
-    /// Learns from a step of a member that left it otherwise than it was.
+    /// Updates the kernel's state after a step that changed the member.
     fn changed(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         self.retire_keys(machine, status.encryption);
         self.plan_probe(machine, status);
@@ -193,7 +193,7 @@ impl World<'_> {
         self.run.record.notes(notes.all(), &self.cluster.members);
     }
 
-    /// Performs an effect, or plans its being performed.
+    /// Performs an effect, or schedules it.
     pub(in crate::world) fn perform(&mut self, machine: MachineId, effect: Effect) {
         self.run.observe_output(machine, &effect);
         match effect {
@@ -212,7 +212,7 @@ impl World<'_> {
             Effect::Hash(work) => {
                 let boot = self.cluster[machine].process.boot;
                 let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), work.id.0, 2]);
-                // Of a long history it takes so long that other compactions come meanwhile.
+                // Hashing a long history takes so long that other compactions happen meanwhile.
                 let wait_ns =
                     if permille(draw, 50) { below(nth(draw, 0), 5_000_000_000) } else { below(draw, 1_000_000) };
                 self.run.after(wait_ns, Event::HashDue { machine, boot, work: Box::new(work) });
@@ -261,7 +261,7 @@ impl World<'_> {
         if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
             self.run.begin(tag::FRAME, Some(to));
             self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
-            // What the frame says was rolled in when it was sent.
+            // The contents of the frame went into the digest when it was sent.
             self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
             if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);

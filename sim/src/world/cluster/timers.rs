@@ -12,7 +12,7 @@ use crate::world::event::Event;
 use crate::world::run::Run;
 
 const MS: u64 = 1_000_000;
-/// A node that wants to be woken at once is woken this much later: time never stands still.
+/// A node that wants to be woken at once is woken this much later, so that time always advances.
 const WAKE_STEP_NS: u64 = 1_000;
 /// Until the faults end, a slice of work may take this long, so that inputs arrive between the slices.
 const SLICE_NS_MAX: u64 = 5 * MS;
@@ -37,7 +37,7 @@ impl Cluster {
         Some(wakeup)
     }
 
-    /// The machine's clock runs at another rate from now on.
+    /// Changes the rate of the machine's clock.
     pub fn set_clock_rate(&mut self, run: &mut Run<'_>, machine: MachineId, rate_ppm: u64) {
         let host = &mut self[machine];
         host.clock.set_rate(run.now(), rate_ppm);
@@ -45,7 +45,7 @@ impl Cluster {
         self.plan_wakeup(run, machine);
     }
 
-    /// The machine's clock jumps ahead.
+    /// Makes the machine's clock jump ahead.
     pub fn step_clock(&mut self, run: &mut Run<'_>, machine: MachineId, ahead_ns: u64) {
         let host = &mut self[machine];
         host.clock.step(run.now(), ahead_ns);
@@ -53,14 +53,14 @@ impl Cluster {
         self.plan_wakeup(run, machine);
     }
 
-    /// The member is woken when it is due again, unless another fault delays that.
+    /// Ends the delay of the member's wakeups, unless another fault still delays them.
     pub fn wake_in_time(&mut self, run: &mut Run<'_>, machine: MachineId) {
         if self[machine].wakeups.come_in_time(run.now()) {
             self.plan_wakeup(run, machine);
         }
     }
 
-    /// Peers learn that a member came or went, if they can.
+    /// Schedules the link notifications for a member that has started or stopped.
     pub fn hint_peers(&self, run: &mut Run<'_>, machine: MachineId, up: bool) {
         for peer in self.machines() {
             let draw = run.prng.draw(Domain::Message, &[machine.word(), peer.word(), run.now()]);
@@ -74,7 +74,7 @@ impl Cluster {
         }
     }
 
-    /// Where an event waits that would happen to a member which stands still; `None` if it may happen.
+    /// Returns the queue in which `event` must wait because its member is paused, or `None` if it need not.
     pub fn deferral_queue(&mut self, event: &Event) -> Option<&mut VecDeque<Event>> {
         let machine = match event {
             Event::Wake { machine, .. }
@@ -95,7 +95,7 @@ impl Cluster {
         (host.faults.is_paused() && host.is_up()).then_some(&mut host.faults.deferred)
     }
 
-    /// The member goes on where it stood still.
+    /// Schedules the events that were deferred while the member was paused.
     pub fn resume(&mut self, run: &mut Run<'_>, machine: MachineId) {
         while let Some(event) = self[machine].faults.deferred.pop_front() {
             run.at(run.now(), event);

@@ -18,7 +18,7 @@ fn is_creation(request: &WatchRequest) -> bool {
 }
 
 impl World<'_> {
-    /// Something of a watching client arrives at its member.
+    /// Delivers a watch client's message to its member.
     pub(in crate::world) fn stream_in(&mut self, session: usize, generation: u64, machine: MachineId, what: StreamIn) {
         if let StreamIn::Close(stream, boot) = what {
             let host = &mut self.cluster[machine];
@@ -84,7 +84,7 @@ impl World<'_> {
         }
     }
 
-    /// A member writes to a stream.
+    /// Sends the member's responses on a watch stream.
     pub(in crate::world) fn push(&mut self, machine: MachineId, stream: StreamId, batch: Vec<WatchMessage>) {
         let now = self.cluster[machine].clock.local(self.run.now());
         self.run.observe_io(machine, IoEvent::Pushed { stream, batch: &batch, now });
@@ -99,7 +99,7 @@ impl World<'_> {
         self.run.at(at, Event::StreamOut { session, generation, from, batch });
     }
 
-    /// A member ends a stream.
+    /// Closes a watch stream on the member's side.
     pub(in crate::world) fn end_stream(&mut self, machine: MachineId, stream: StreamId, why: Status) {
         self.run.observe_io(machine, IoEvent::StreamEnded(stream));
         let Some((session, generation)) = self.cluster[machine].service.streams.remove(&stream) else {

@@ -18,7 +18,7 @@ use crate::world::event::{LockServiceReply, LockServiceRequest};
 const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
-    /// The worker asks some member who owns a lock.
+    /// Calls `Leader` or `Observe` on a random member.
     pub(in crate::world) fn look_on(&mut self, worker: u32, turn: LockAttempt, how: LooksOn) {
         let Some(OpId(number)) = self.lock_session(worker).next_op() else { return self.end_lock_session(worker) };
         let turn = LockAttempt { by: client_of(number), ..turn };
@@ -32,7 +32,8 @@ impl ClientSide<'_, '_> {
         self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
-    /// An observer is told of an owner, and goes on to observe; other workers have to know what they are told.
+    /// Reports a leader that an observer receives, whose call stays open. Returns any other reply, for the caller to
+    /// handle.
     pub(in crate::world) fn receive_as_observer(
         &mut self,
         worker: u32,
@@ -48,7 +49,7 @@ impl ClientSide<'_, '_> {
         None
     }
 
-    /// What looking on came to, at its end.
+    /// Handles the end of a `Leader` or `Observe` call.
     pub(in crate::world) fn looked_on(
         &mut self,
         worker: u32,
@@ -77,19 +78,20 @@ impl ClientSide<'_, '_> {
         self.run.observe(Observation::Lock(LockEvent::ToldLeader { mutex, worker, how, leader }));
     }
 
-    /// A worker whose session has come to its end stays, if it observes and no other session follows.
+    /// Keeps an observer running beyond the end of its session, unless another session follows. Returns whether it
+    /// stays.
     pub(in crate::world) fn stays_to_observe(&mut self, worker: u32) -> bool {
         let (now, heal_at) = (self.run.now(), self.run.plan.heal_at);
         let session = self.lock_session(worker);
         let is_heard = session.asked.is_some_and(|asked| !asked.is_broken);
         let is_last = session.until == heal_at && now >= session.until;
         let stays = is_heard && is_last && matches!(session.stage, Stage::QueryingLeader(_, LooksOn::Observes));
-        // Nobody keeps its lease alive any more.
+        // Its lease is no longer renewed.
         session.is_lost |= stays;
         stays
     }
 
-    /// Everything is quiet: who still observes has to know who owns the lock.
+    /// Reports the observers that are still open after convergence. They must know the current leader.
     pub(in crate::world) fn report_open_observers(&mut self) {
         for worker in 0..self.clients.workers.len() {
             let Some(session) =

@@ -24,15 +24,15 @@ use crate::world::clients::watch_state::CREDIT_BYTES;
 use crate::world::event::{ConversationEvent, Event, LockServiceReply, LockServiceRequest};
 
 const MS: u64 = 1_000_000;
-/// For how long it is tried to take back what a client left behind.
+/// For how long the cleanup of an abandoned call is retried.
 const UNDO_NS_MAX: u64 = 60_000 * MS;
-/// How long to wait before it is tried again.
+/// The pause between those retries.
 const UNDO_PAUSE_NS: u64 = 200 * MS;
-/// How long it takes from the node to what holds a conversation beside it, at most.
+/// The longest latency between the node and the task that runs a conversation.
 const WORD_NS_MAX: u64 = 200_000;
 
 impl World<'_> {
-    /// Something happens to a conversation.
+    /// Executes an event of a conversation.
     pub(in crate::world) fn conversation(&mut self, machine: MachineId, number: u64, word: ConversationEvent) {
         match word {
             ConversationEvent::Begins { worker, asked } => self.conversation_begins(machine, number, worker, *asked),
@@ -60,7 +60,7 @@ impl World<'_> {
         self.cluster[machine].service.conversations.held.insert(number, talk);
     }
 
-    /// A conversation hears of something a little later, and of one thing after the other.
+    /// Delivers an event to a conversation after a short delay, in order.
     fn send_to_conversation(&mut self, machine: MachineId, number: u64, word: ConversationEvent) {
         let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), number, 2]);
         let at = self.run.now() + 1_000 + below(draw, WORD_NS_MAX);
@@ -70,7 +70,7 @@ impl World<'_> {
         self.run.at(at, Event::Conversation { machine, number, word });
     }
 
-    /// The node answers a call, if a conversation made it.
+    /// Passes the node's response on to the conversation that made the call, if one did.
     pub(in crate::world) fn conversation_is_answered(
         &mut self,
         machine: MachineId,
@@ -82,7 +82,7 @@ impl World<'_> {
         }
     }
 
-    /// The node has something for a stream, if it is a conversation's.
+    /// Passes an event of a watch stream on to the conversation that owns the stream, if one does.
     pub(in crate::world) fn conversation_receives(
         &mut self,
         machine: MachineId,
@@ -121,7 +121,7 @@ impl World<'_> {
         }
     }
 
-    /// The client is told what it is to know before the end.
+    /// Sends the leaders that an `Observe` call has found so far.
     fn send_to_observer(&mut self, machine: MachineId, number: u64) {
         let Some(talk) = self.talk(machine, number) else { return };
         let (worker, tells) = (talk.worker, talk.tells());
@@ -130,7 +130,7 @@ impl World<'_> {
         }
     }
 
-    /// A conversation calls its own member, and the history has that like the call of a client.
+    /// Sends a conversation's request to its own member. The history has it as a client operation.
     fn conversation_calls(&mut self, machine: MachineId, number: u64, request: Request) {
         let call = self.cluster[machine].service.new_call();
         let Some(talk) = self.talk(machine, number) else { return };
@@ -256,7 +256,7 @@ impl World<'_> {
         self.conversation_asks(machine, number, ask);
     }
 
-    /// A conversation needs its watchers no longer.
+    /// Closes the watch stream of a conversation.
     fn stop_watching(&mut self, machine: MachineId, number: u64) {
         let Some(stream) = self.talk(machine, number).and_then(|talk| talk.stream.take()) else { return };
         if self.cluster[machine].service.conversations.streams.remove(&stream).is_some() {
@@ -264,7 +264,7 @@ impl World<'_> {
         }
     }
 
-    /// A conversation needs the answer to its call no longer.
+    /// Cancels the pending call of a conversation.
     fn stop_calling(&mut self, machine: MachineId, number: u64) {
         let Some((call, op)) = self.talk(machine, number).and_then(|talk| talk.call.take()) else { return };
         self.run.begin(tag::SERVICE_CANCEL, Some(machine));
@@ -275,7 +275,7 @@ impl World<'_> {
         }
     }
 
-    /// The client is told how it ended.
+    /// Sends the result of a conversation to its client.
     fn conversation_over(&mut self, machine: MachineId, number: u64) {
         if self.talk(machine, number).is_none_or(|talk| talk.answer.is_none()) {
             return;
@@ -287,7 +287,7 @@ impl World<'_> {
         }
     }
 
-    /// The client has gone.
+    /// Handles a client that has disconnected.
     fn conversation_left(&mut self, machine: MachineId, number: u64) {
         let Some(mut talk) = self.take_talk(machine, number) else { return };
         talk.answer = None;
@@ -320,7 +320,7 @@ impl World<'_> {
         self.conversation_calls(machine, number, request);
     }
 
-    /// A member tells a worker something, or its machine does.
+    /// Sends a worker the member's reply, or the machine's connection error.
     pub(in crate::world) fn reply_to_lock_worker(
         &mut self,
         machine: MachineId,
@@ -339,7 +339,7 @@ impl World<'_> {
         self.run.at(at, Event::LockServiceReply { worker, number, from, reply });
     }
 
-    /// A member's process ends, and all its conversations with it.
+    /// Ends all conversations of a process that ends.
     pub(in crate::world) fn break_conversations(&mut self, machine: MachineId, tells: bool) {
         for (number, talk) in std::mem::take(&mut self.cluster[machine].service.conversations).held {
             if let Some((_, op)) = talk.call {

@@ -15,13 +15,13 @@ use crate::history::{ClientId, OpId, Outcome, says_nothing_was_done};
 use crate::workload::locks::{FIRST_SESSION, Mutex, Tried};
 use crate::world::event::{LockServiceReply, LockServiceRequest};
 
-/// Calls of conversations are numbered from here on, and have so many numbers each.
+/// The first operation ID of conversations. Each conversation has [`CALLS_MAX`] of them.
 const FIRST_CALL: u64 = 1 << 42;
 const CALLS_MAX: u64 = 1 << 10;
 /// In the history each conversation is a client of its own; these are numbered from here on.
 const FIRST_CLIENT: u32 = 2_000_000;
 
-/// The client that a conversation's calls are told of in the history.
+/// Returns the client under which the history has the calls of a conversation.
 pub(in crate::world) fn client_of(number: u64) -> ClientId {
     ClientId(FIRST_CLIENT + u32::try_from(number - FIRST_SESSION).expect("a number of a session"))
 }
@@ -35,7 +35,7 @@ pub(in crate::world) struct Conversations {
 }
 
 impl Conversations {
-    /// Whether one has to end by itself, or waits for an answer.
+    /// Returns whether a conversation is still due to end, or has a pending call.
     pub fn has_to_end(&self) -> bool {
         self.held.values().any(|talk| !talk.is_observed() || talk.call.is_some())
     }
@@ -46,18 +46,18 @@ impl Conversations {
 pub(in crate::world) struct ConversationState {
     pub worker: u32,
     pub state: State,
-    /// How it ended, while that waits to leave for its client.
+    /// Its result, until that is sent to the client.
     pub answer: Option<Result<Answer, Status>>,
-    /// The call under way, and its number in the history.
+    /// Its pending call, and that call's ID in the history.
     pub call: Option<(CallId, OpId)>,
     calls: u64,
     /// The stream on which it watches.
     pub stream: Option<StreamId>,
-    /// When its key was created, once it knows.
+    /// The create revision of its key, once known.
     created: Revision,
-    /// It has waited for others.
+    /// Whether it has had to wait for another contender.
     pub has_watched: bool,
-    /// What it is told arrives in order.
+    /// When its last event arrives, so that none overtakes another.
     pub last_word_at: u64,
 }
 
@@ -66,15 +66,15 @@ pub(in crate::world) struct ConversationState {
 pub(in crate::world) enum State {
     /// Its client waits.
     Held(Held),
-    /// Its client has gone, and the answer to its last call tells what is to be taken back.
+    /// Its client has disconnected. The response to its last call shows what must be undone.
     Pending(Pending),
-    /// Its client has gone, and this is tried until then.
+    /// Its client has disconnected, and this cleanup request is retried until that time.
     Undoing(Request, u64),
-    /// Nobody does.
+    /// It has ended.
     Over,
 }
 
-/// What it is about.
+/// The state machine of the call that a conversation serves.
 #[derive(Debug)]
 pub(in crate::world) enum Held {
     Lock(Lock),
@@ -87,27 +87,27 @@ pub(in crate::world) enum Held {
 }
 
 impl Held {
-    /// Whether it is about a key of its own that may have to wait for others.
+    /// Returns whether it creates a key that may have to queue behind others.
     fn contends(&self) -> bool {
         matches!(self, Held::Lock(_) | Held::Campaign(_))
     }
 }
 
-/// What a conversation gives its client in the end.
+/// The result of a conversation that has succeeded.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::world) enum Answer {
     /// The key that owns the lock.
     Key(Bytes),
     /// The leader key that won an election.
     Elected(LeaderKey),
-    /// That it is done.
+    /// A response without contents.
     Done,
     /// The owner of the lock.
     Leader(Box<LeaderResponse>),
 }
 
 impl ConversationState {
-    /// One that has not begun.
+    /// Creates a conversation that has made no call yet.
     pub fn new(worker: u32, asked: LockServiceRequest) -> ConversationState {
         let held = match asked {
             LockServiceRequest::Lock(request) => Held::Lock(Lock::new(&request)),
@@ -131,7 +131,7 @@ impl ConversationState {
         }
     }
 
-    /// The number of its next call, if it is the conversation of this number; none if an observer has seen so much.
+    /// Returns the ID of the next call of the conversation `number`, or `None` if an observer has used up its IDs.
     pub fn next_op(&mut self, number: u64) -> Option<OpId> {
         self.calls += 1;
         let has_one = self.calls < CALLS_MAX;
@@ -139,7 +139,7 @@ impl ConversationState {
         has_one.then(|| OpId(FIRST_CALL + (number - FIRST_SESSION) * CALLS_MAX + self.calls))
     }
 
-    /// Learns when its key was created: the first transaction of a contender's conversation asks for that.
+    /// Takes the create revision of a contender's key from the response to its first transaction.
     pub fn learn(&mut self, result: &Result<Response, Status>) {
         if let (0, State::Held(held), Ok(response)) = (self.created, &self.state, result)
             && held.contends()
@@ -149,18 +149,18 @@ impl ConversationState {
         }
     }
 
-    /// Whether its client only looks on, for as long as it likes.
+    /// Returns whether it serves `Observe`, which lasts until the client cancels it.
     pub fn is_observed(&self) -> bool {
         matches!(self.state, State::Held(Held::Observe(_)))
     }
 
-    /// What its client is told before it is over, in order.
+    /// Takes the responses that an `Observe` call has yet to send, in order.
     pub fn tells(&mut self) -> Vec<LockServiceReply> {
         let State::Held(Held::Observe(observe)) = &mut self.state else { return Vec::new() };
         observe.take().into_iter().map(|leader| LockServiceReply::Led(Box::new(leader))).collect()
     }
 
-    /// What its client is told, now that it is over.
+    /// Returns the reply of a conversation that has ended.
     pub fn reply(self) -> Option<LockServiceReply> {
         self.answer.map(|answer| match answer {
             Ok(Answer::Key(key)) => {
@@ -260,7 +260,7 @@ impl Conversation for Held {
     }
 }
 
-/// How a call of a conversation ended; all of them may write.
+/// Returns the outcome of a conversation's call. Any of them may write.
 pub(in crate::world) fn outcome_of(result: &Result<Response, Status>) -> Outcome {
     match result {
         Ok(response) => Outcome::Ok(response.clone()),

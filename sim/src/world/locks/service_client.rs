@@ -26,13 +26,13 @@ use crate::world::clients::ClientSide;
 use crate::world::event::{ConversationEvent, Departure, Event, LockServiceReply, LockServiceRequest};
 
 const MS: u64 = 1_000_000;
-/// What a candidate would have others know.
+/// The value with which a candidate campaigns.
 const PROCLAIMED: Bytes = Bytes::from_static(b"me");
-/// When a member notices by itself that a client is gone which it cannot hear.
+/// How long a member takes to notice the disconnection of a client that cannot reach it.
 const DISCONNECT_TIMEOUT_NS: u64 = 5_000 * MS;
 
 impl ClientSide<'_, '_> {
-    /// The worker asks some member for a lock. Now and then its process stands still meanwhile.
+    /// Calls `Lock` or `Campaign` on a random member. Sometimes the worker's process is paused meanwhile.
     pub(in crate::world) fn ask_for_lock(&mut self, worker: u32, turn: LockAttempt) {
         let Some(OpId(number)) = self.lock_session(worker).next_op() else { return self.end_lock_session(worker) };
         let mutex = if turn.round.by_own_lease() { Mutex { lease: 0, ..turn.mutex } } else { turn.mutex };
@@ -105,7 +105,7 @@ impl ClientSide<'_, '_> {
         repeats
     }
 
-    /// The worker gives a lock back, perhaps at another member than the one that gave it the lock.
+    /// Releases a lock, possibly on another member than the one that granted it.
     pub(in crate::world) fn return_lock(&mut self, worker: u32, turn: &LockAttempt) {
         let session = self.lock_session(worker);
         let Some(OpId(number)) = session.next_op() else { return self.end_lock_session(worker) };
@@ -119,7 +119,7 @@ impl ClientSide<'_, '_> {
         self.ask_lock_service(worker, number, asked, timeout_ns);
     }
 
-    /// The worker says something as the elected owner, perhaps at another member than the one that told it so.
+    /// Calls `Proclaim`, possibly on another member than the one that reported the election.
     pub(in crate::world) fn proclaim(&mut self, worker: u32, turn: LockAttempt, created: Revision, keeps: HoldPlan) {
         let session = self.lock_session(worker);
         let value = session.next_value();
@@ -160,7 +160,7 @@ impl ClientSide<'_, '_> {
         self.lock_waits(worker, timeout_ns);
     }
 
-    /// The worker waits for a lock service no longer, if it did; says whether.
+    /// Abandons the worker's pending service call. Returns whether it had one.
     pub(in crate::world) fn leave_lock_service(&mut self, worker: u32) -> bool {
         let Some(PendingServiceCall { number, machine, arrives_at, .. }) = self.lock_session(worker).asked.take()
         else {
@@ -169,13 +169,13 @@ impl ClientSide<'_, '_> {
         let (client, _) = self.clients_of(worker);
         let heard = self.cluster[machine].service.is_reachable();
         let wait_ns = if heard { self.run.watch_delay_ns(client, machine, 6) } else { DISCONNECT_TIMEOUT_NS };
-        // On one connection nothing overtakes.
+        // The cancellation must not overtake the request on their connection.
         let at = (self.run.now() + wait_ns).max(arrives_at + 1);
         self.run.at(at, Event::Conversation { machine, number, word: ConversationEvent::Hangup });
         true
     }
 
-    /// That arrives, unless its member died before it left, or cannot be heard.
+    /// Delivers a reply to a worker, unless its member crashed before it was sent, or is unreachable.
     pub(in crate::world) fn lock_service_replies(
         &mut self,
         worker: u32,
@@ -206,7 +206,7 @@ impl ClientSide<'_, '_> {
         }
     }
 
-    /// The worker has its answer.
+    /// Handles the final reply to a worker's service call.
     fn lock_service_ended(&mut self, worker: u32, reply: LockServiceReply) {
         let session = self.lock_session(worker);
         (session.asked, session.ticket) = (None, session.ticket + 1);

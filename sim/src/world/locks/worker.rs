@@ -26,14 +26,14 @@ impl ClientSide<'_, '_> {
         self.begin_lock_session(worker);
     }
 
-    /// The clients of a worker: the one that asks, and the one that keeps its session alive.
+    /// Returns the two clients of a worker: the one for requests, and the one for keepalives.
     pub(in crate::world) fn clients_of(&self, worker: u32) -> (u32, u32) {
         let all = u32::try_from(self.clients.all.len()).expect("few clients");
         let first = all - 2 * self.run.plan.workload.locks.workers + 2 * worker;
         (first, first + 1)
     }
 
-    /// Begins the next session that is due, if the worker has none and nothing of the last one is on its way.
+    /// Starts the next session that is due, if the worker has none and no request of the last one is open.
     fn begin_lock_session(&mut self, worker: u32) {
         let (asks, keeps) = self.clients_of(worker);
         let is_free = |client: u32| self.clients.all[client as usize].open.is_none();
@@ -81,7 +81,7 @@ impl ClientSide<'_, '_> {
         self.clients.workers[worker as usize].session.as_mut().expect("it has a session")
     }
 
-    /// The worker asks for something.
+    /// Sends a request of the worker.
     fn lock_asks(&mut self, worker: u32, request: Request) {
         let (asks, _) = self.clients_of(worker);
         let now = self.run.now();
@@ -92,7 +92,7 @@ impl ClientSide<'_, '_> {
         self.begin(asks, op, draw, request);
     }
 
-    /// The worker does the next thing after a while, or when its process goes on.
+    /// Schedules the worker's next step after `wait_ns`, or after the pause of its process.
     pub(in crate::world) fn lock_waits(&mut self, worker: u32, wait_ns: u64) {
         let at = self.run.now() + wait_ns;
         let session = self.lock_session(worker);
@@ -108,13 +108,13 @@ impl ClientSide<'_, '_> {
         self.run.at(at, Event::Lock { worker, session: number, timer: LockTimer::Keep });
     }
 
-    /// The session is over for its process; what was left undone is left to the lease.
+    /// Ends the worker's process. The expiry of its lease cleans up what it leaves behind.
     pub(in crate::world) fn end_lock_session(&mut self, worker: u32) {
         self.clients.workers[worker as usize].session = None;
         self.begin_lock_session(worker);
     }
 
-    /// A worker's time has come.
+    /// Handles a timer of a worker.
     pub(in crate::world) fn lock_timer(&mut self, worker: u32, number: u64, timer: LockTimer) {
         let Some(session) = &mut self.clients.workers[worker as usize].session else { return };
         if session.number != number {
@@ -147,10 +147,10 @@ impl ClientSide<'_, '_> {
         self.begin(keeps, op, draw, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }));
     }
 
-    /// The keeper's answer arrives.
+    /// Handles the outcome of a keepalive.
     fn keeper_answered(&mut self, worker: u32, outcome: &Outcome) {
         let Some(session) = &mut self.clients.workers[worker as usize].session else {
-            // The next one has waited for this.
+            // The next session has waited for this response.
             return self.begin_lock_session(worker);
         };
         let again_ns = match outcome {
@@ -168,7 +168,7 @@ impl ClientSide<'_, '_> {
         self.lock_keeps(worker, again_ns);
     }
 
-    /// The worker's answer arrives.
+    /// Handles the outcome of the worker's request.
     fn locker_answered(&mut self, worker: u32, outcome: &Outcome) {
         let stage = std::mem::replace(&mut self.lock_session(worker).stage, Stage::Idle);
         match stage {
@@ -214,7 +214,7 @@ impl ClientSide<'_, '_> {
             }
             Stage::Holding(..) => unreachable!("an owner that asks for nothing has nothing to hear"),
             Stage::Releasing if matches!(outcome, Outcome::Ok(_)) => self.lock_waits(worker, 10 * MS),
-            // Who does not know whether it gave the lock back must not take it again with the same key.
+            // A worker that does not know whether it has released the lock must not acquire it again with the same key.
             Stage::Releasing => self.revoke_lock_session(worker),
             Stage::Revoking => self.end_lock_session(worker),
         }
@@ -231,7 +231,7 @@ impl ClientSide<'_, '_> {
         self.lock_waits(worker, 0);
     }
 
-    /// Does what the stage asks for next.
+    /// Performs the next action of the current stage.
     fn lock_acts(&mut self, worker: u32) {
         if self.stays_to_observe(worker) {
             return;
@@ -247,7 +247,7 @@ impl ClientSide<'_, '_> {
             (session.stage, has_gone) = (Stage::Idle, false);
         }
         if has_gone || now >= session.until {
-            // One in three processes just dies, and leaves what it has to its lease.
+            // One in three processes just exits, and leaves its keys to the expiry of its lease.
             let dies = below(nth(session.draw, 6), 3) == 0;
             return if dies { self.end_lock_session(worker) } else { self.revoke_lock_session(worker) };
         }
@@ -314,7 +314,7 @@ impl ClientSide<'_, '_> {
         self.lock_waits(worker, wait_ns);
     }
 
-    /// Now and then the process stands still: neither does it ask for anything, nor does it keep its session alive.
+    /// Sometimes pauses the worker's process, which then sends neither requests nor keepalives.
     pub(in crate::world) fn pause_lock_worker(&mut self, worker: u32, round: Round, owns: bool) {
         let ttl_ns = self.lock_session(worker).ttl_ns;
         let pause_ns = round.pause_ns(&self.run.plan.workload.locks, owns, ttl_ns);
@@ -324,7 +324,7 @@ impl ClientSide<'_, '_> {
         session.has_slept = owns && pause_ns > 0;
     }
 
-    /// The worker takes itself for the owner from now on.
+    /// Reports that the worker considers itself the owner from now on.
     pub(in crate::world) fn lock_owned(&mut self, worker: u32, turn: LockAttempt, own: Revision) {
         let (asks, _) = self.clients_of(worker);
         self.run.begin(tag::LOCK_OWNED, None);
@@ -374,12 +374,12 @@ impl ClientSide<'_, '_> {
     pub(in crate::world) fn revoke_lock_session(&mut self, worker: u32) {
         let session = self.lock_session(worker);
         session.stage = Stage::Revoking;
-        // The session's own lease ends by itself soon enough, if there is another one.
+        // If the lock has a lease of its own, the session's lease is left to expire.
         let id = session.lock_lease.take().unwrap_or(session.lease);
         self.lock_asks(worker, Request::LeaseRevoke(pb::LeaseRevokeRequest { id }));
     }
 
-    /// Gives an answer to the lock worker whose client got it, if it is one's.
+    /// Passes an outcome on to the lock worker that a client with this role belongs to, if any.
     pub(in crate::world) fn answer_to_lock_worker(&mut self, role: Role, outcome: &Outcome) {
         match role {
             Role::Locker(worker) => self.locker_answered(worker, outcome),

@@ -15,18 +15,18 @@ use crate::workload::padded;
 /// A process that acquires locks. It has one connection for its requests and one for keepalives.
 #[derive(Debug, Default)]
 pub(in crate::world) struct LockWorker {
-    /// Sessions that are due, by their places in the plan's list of operations.
+    /// The sessions that are due, as indexes into the plan.
     pub waiting: VecDeque<usize>,
     pub session: Option<LockSession>,
 }
 
 impl LockWorker {
-    /// Whether it has something to end.
+    /// Returns whether it has a session that must still end.
     pub fn is_at_work(&self, now: u64) -> bool {
         self.session.as_ref().is_some_and(|session| !session.stays(now))
     }
 
-    /// What it waits for from a lock service, if that is the conversation of this number.
+    /// Returns its pending service call, if that is the conversation `number`.
     pub fn asked(&mut self, number: u64) -> Option<&mut PendingServiceCall> {
         self.session.as_mut()?.asked.as_mut().filter(|asked| asked.number == number)
     }
@@ -35,37 +35,37 @@ impl LockWorker {
 /// A session, from the request for its lease until the worker's process ends.
 #[derive(Debug)]
 pub(in crate::world) struct LockSession {
-    /// The number of its operation; those that it does are numbered from there on.
+    /// The ID of its planned operation. Its own operations are numbered from there on.
     pub number: u64,
     pub draw: u64,
     /// When it is to end.
     pub until: u64,
     pub lease: i64,
-    /// How long the lease lives, by the worker's own clock; 0 until it is granted.
+    /// The TTL of the lease, or 0 until it is granted.
     pub ttl_ns: u64,
-    /// The rate of the worker's clock; a million is right.
+    /// The rate of the worker's clock. An exact clock has 1,000,000.
     pub rate_ppm: u64,
-    /// When the worker, and when its keeper, last asked for something.
+    /// When the last request, and the last keepalive, were sent.
     pub asked_at: u64,
     pub kept_at: u64,
-    /// The lease must be taken for ended from then on, by the worker's own clock.
+    /// When the lease may have expired, by the worker's own clock.
     pub over_at: u64,
-    /// The keeper was told that the lease has ended.
+    /// Whether a keepalive has reported that the lease is gone.
     pub is_lost: bool,
-    /// The process stands still until then.
+    /// The process is paused until then.
     pub paused_until: u64,
-    /// It has stood still, and does not know yet.
+    /// Whether it was paused, and has not looked at its clock since.
     pub has_slept: bool,
     /// Whether it has abandoned a `Lock` or `Campaign` call and repeated it.
     pub has_repeated: bool,
     pub stage: Stage,
     pub rounds: u64,
     pub steps: u64,
-    /// Counts its timers: only the last one counts.
+    /// The number of its newest timer. Older ones are ignored.
     pub ticket: u64,
-    /// What it waits for from a lock service.
+    /// Its pending call to the Lock or Election service.
     pub asked: Option<PendingServiceCall>,
-    /// The lease that a member has made for the lock that it owns.
+    /// The lease that the member has granted for the lock that it owns.
     pub lock_lease: Option<i64>,
 }
 
@@ -76,25 +76,25 @@ pub(in crate::world) enum Stage {
     Granting,
     /// It wants no lock at present.
     Idle,
-    /// It asks for a lock.
+    /// It creates its key.
     Acquiring(LockAttempt),
-    /// It waits until a lock service says that it owns a lock.
+    /// It waits for the service to report that it owns the lock.
     Asking(LockAttempt),
-    /// It waits until a lock service says that it has given a lock back.
+    /// It waits for the service to confirm the release.
     Returning,
     /// Its key was created at this revision, and it waits for those that were created before.
     Waiting(LockAttempt, Revision),
-    /// Nobody is before it any more; is its own key still there?
+    /// All older keys are gone, and it checks that its own still exists.
     Confirming(LockAttempt, Revision),
-    /// It owns the lock until then, and is to write so often.
+    /// It owns the lock.
     Holding(LockAttempt, Revision, HoldPlan),
-    /// It writes to what the lock protects.
+    /// It writes to the key that the lock protects.
     Writing(LockAttempt, Revision, HoldPlan),
-    /// It waits until an election service says that it has proclaimed something as the owner.
+    /// It waits for the response to `Proclaim` with this value.
     Proclaiming(LockAttempt, Revision, HoldPlan, Bytes),
     /// It asks a lock service who owns the lock.
     QueryingLeader(LockAttempt, LooksOn),
-    /// It gives the lock back.
+    /// It deletes its key.
     Releasing,
     /// It ends its session.
     Revoking,
@@ -105,9 +105,9 @@ pub(in crate::world) enum Stage {
 pub(in crate::world) struct LockAttempt {
     pub mutex: Mutex,
     pub round: Round,
-    /// Whose requests decide who owns it: the worker's client, or that of a member's conversation for it.
+    /// The client whose requests acquire the lock: the worker's own, or that of the conversation that serves it.
     pub by: ClientId,
-    /// How the election service that says so calls its owner.
+    /// The leader key that the Election service has returned.
     pub elected: Option<Box<LeaderKey>>,
 }
 
@@ -119,9 +119,9 @@ pub(in crate::world) struct PendingServiceCall {
     pub machine: MachineId,
     /// When the request arrives.
     pub arrives_at: u64,
-    /// What the service tells arrives in order.
+    /// When the last reply arrives, so that none overtakes another.
     pub replied_at: u64,
-    /// Something that it told was lost with the connection.
+    /// Whether a reply was lost with the connection.
     pub is_broken: bool,
 }
 
@@ -133,26 +133,26 @@ pub(in crate::world) struct HoldPlan {
 }
 
 impl LockSession {
-    /// The number of its next operation; none if it has done so many that it has to end.
+    /// Returns the ID of its next operation, or `None` if it has used up its IDs and must end.
     pub fn next_op(&mut self) -> Option<OpId> {
         self.steps += 1;
         (self.steps < STEPS_MAX).then_some(OpId(self.number + self.steps))
     }
 
-    /// What the next operation writes: no other one of the run writes the same.
+    /// Returns the value that its next operation writes, which is unique within the run.
     pub fn next_value(&self) -> Bytes {
         padded(self.number + self.steps + 1, 0, 0)
     }
 
-    /// The lease was acknowledged to live for its whole time from `asked_at` on.
+    /// Records a grant or a renewal of the lease that was requested at `asked_at`.
     pub fn is_alive_from(&mut self, asked_at: u64) {
         let own_ns = u128::from(self.ttl_ns) * 1_000_000 / u128::from(self.rate_ppm);
         let own_ns = u64::try_from(own_ns).expect("a lease of a worker is short");
         self.over_at = self.over_at.max(asked_at + own_ns);
     }
 
-    /// Whether an owner has to take its lease for ended, as far as it knows. Who has just stood still does not look at
-    /// its clock before it does what it was about to do.
+    /// Returns whether an owner must assume that its lease has expired. After a pause, it first finishes what it was
+    /// about to do, without looking at its clock.
     pub fn has_to_stop(&mut self, now: u64) -> bool {
         if std::mem::take(&mut self.has_slept) {
             return false;
@@ -160,12 +160,12 @@ impl LockSession {
         self.is_lost || now >= self.over_at
     }
 
-    /// Whether it has come to its end, and only goes on to be told who owns a lock.
+    /// Returns whether the session is over, and only its `Observe` call stays open.
     pub fn stays(&self, now: u64) -> bool {
         matches!(self.stage, Stage::QueryingLeader(_, LooksOn::Observes)) && self.is_lost && now >= self.until
     }
 
-    /// Whether the answer to a write says that the lock has gone.
+    /// Returns whether the outcome of a fenced write shows that the lock is lost.
     pub fn is_fenced_off(outcome: &Outcome) -> bool {
         matches!(outcome, Outcome::Ok(Response::Txn(done)) if !done.succeeded)
     }

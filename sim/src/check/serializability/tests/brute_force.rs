@@ -85,7 +85,7 @@ struct Search {
     anonymous: BTreeSet<i64>,
     /// Whether leases may end by themselves.
     leases_end: bool,
-    /// Whether it counts when the witness told.
+    /// Whether the times of the reference watcher's reports count.
     timed: bool,
 }
 
@@ -146,7 +146,7 @@ impl Search {
     /// Lets an operation happen next, and everything else after it.
     fn happens(&self, place: usize, first_return: usize, store: &Naive, done: &mut Vec<bool>) -> bool {
         let op = &self.ops[place];
-        // The next revision was made before the witness told of it.
+        // The next revision was made before the reference watcher reported it.
         let next_reported_at =
             self.reported(store).filter(|_| self.timed).map_or(usize::MAX, |(reported, _)| *reported);
         if !(op.must_happen() || op.outcome == Outcome::Unknown) || op.invoked > first_return {
@@ -173,7 +173,7 @@ impl Search {
         possible
     }
 
-    /// Nobody is told of a revision before the witness is.
+    /// No client receives a revision before the reference watcher does.
     fn newest_reported_at(&self, store: &Naive) -> usize {
         let revisions = usize::try_from(store.revision() - 1).expect("small");
         revisions.checked_sub(1).filter(|_| self.timed).map_or(0, |last| self.witness[last].0)
@@ -292,7 +292,7 @@ fn revisions_to_own(history: &[HistoryEvent], ops: &BTreeSet<OpId>, verdict: &st
 fn names_the_smallest_set(history: &[HistoryEvent], verdict: &str) -> usize {
     let ops: BTreeSet<OpId> = numbers_after(verdict, "operation ").into_iter().map(OpId).collect();
     if ops.is_empty() && !verdict.contains("belongs to no operation") {
-        return 0; // What the witness told is no etcd's, whoever asked for it.
+        return 0; // No operation can make etcd produce the reported events.
     }
     let mut claimed = BTreeSet::new();
     if verdict.contains(" was applied ") {
@@ -302,7 +302,7 @@ fn names_the_smallest_set(history: &[HistoryEvent], verdict: &str) -> usize {
         assert_eq!(claimed.len(), ops.len() + 1, "one revision more than operations: {verdict}");
     }
     let claimed: BTreeSet<i64> = claimed.into_iter().map(|revision| i64::try_from(revision).expect("small")).collect();
-    // Where two operations contradict each other, what the witness told between them is no part of it.
+    // Where two operations contradict each other, the revisions reported between them are irrelevant.
     let timed = !verdict.contains("had been answered with it");
     let possible =
         |ops: &BTreeSet<OpId>, claimed: &BTreeSet<i64>| Search::about(history, ops, claimed, timed).possible();

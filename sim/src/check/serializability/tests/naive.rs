@@ -44,7 +44,7 @@ impl Naive {
         self.states.last().expect("there is always a state")
     }
 
-    /// Lets happen what the witness told, whoever did it.
+    /// Applies the reported events of a revision, whichever operation caused them.
     pub(super) fn let_happen(&mut self, events: &[Event]) {
         let mut keys = self.newest().clone();
         for event in events {

@@ -8,13 +8,13 @@ use crate::world::faults::crash_trigger::CrashTrigger;
 /// The active crash and pause faults of one machine.
 #[derive(Debug, Default)]
 pub(in crate::world) struct HostFaults {
-    /// How many keep its member paused.
+    /// The number of faults that keep the member paused.
     pauses: u32,
-    /// What happens to the member while it stands still.
+    /// The events that wait until the member resumes.
     pub deferred: VecDeque<Event>,
-    /// How many keep the member down.
+    /// The number of faults that keep the member down.
     pub downs: u32,
-    /// A crash that waits for the member to do something.
+    /// A crash that waits for a certain disk action.
     pub trigger: Option<CrashTrigger>,
 }
 
@@ -23,18 +23,18 @@ impl HostFaults {
         self.pauses > 0
     }
 
-    /// One fault more lets it stand still.
+    /// Adds a fault that pauses the member.
     pub fn pause(&mut self) {
         self.pauses += 1;
     }
 
-    /// One fault less does. Says whether it was the last one.
+    /// Removes such a fault. Returns whether it was the last one.
     pub fn unpause(&mut self) -> bool {
         self.pauses -= 1;
         self.pauses == 0
     }
 
-    /// Forgets what was to happen to a process that is dead.
+    /// Drops the deferred events and the crash trigger of a process that has ended.
     pub fn forget(&mut self) {
         self.deferred.clear();
         self.trigger = None;

@@ -51,12 +51,12 @@ impl Host {
         self.process.is_up()
     }
 
-    /// Whether its member refuses to start on what its disk has become.
+    /// Returns whether its member refuses to start on its corrupt or wiped disk.
     pub fn refuses(&self) -> bool {
         self.drive.damages.refusal.is_some()
     }
 
-    /// Forgets what a dead process forgets.
+    /// Drops the state of a process that has ended.
     pub fn die(&mut self, now: u64) {
         self.process.die(now);
         self.wakeups.forget();

@@ -10,16 +10,16 @@ use crate::world::event::Departure;
 pub(in crate::world) struct Process {
     /// None while it is down.
     pub node: Option<Box<dyn Core>>,
-    /// How often it was started; the present life's number.
+    /// The number of starts so far, which identifies the current incarnation.
     pub boot: u32,
-    /// When each life ended, by number.
+    /// When each incarnation ended, by its number.
     deaths: Vec<u64>,
     pub status: NodeStatus,
     /// The newest and the compacted revision of its store, as its last step left it.
     revisions: (Revision, Revision),
-    /// It was asked to stop cleanly.
+    /// Whether it was asked to shut down.
     pub is_stopping: bool,
-    /// In this life it was told that an operation on its disk failed.
+    /// Whether this incarnation has received an I/O error after which its disk has dropped data.
     pub has_disk_failed: bool,
 }
 
@@ -42,22 +42,22 @@ impl Process {
         self.node.is_some()
     }
 
-    /// Whether it is up, and in this life.
+    /// Returns whether the incarnation `boot` is running.
     pub fn is_running_as(&self, boot: u32) -> bool {
         self.boot == boot && self.is_up()
     }
 
-    /// Whether its last step left it so.
+    /// Returns whether its status and revisions are the same as after its previous step.
     pub fn is_unchanged(&self, status: &NodeStatus, view: &StoreView) -> bool {
         self.status == *status && self.revisions == revisions(view)
     }
 
-    /// A step left it so.
+    /// Records the status and revisions after a step.
     pub fn record_status(&mut self, status: &NodeStatus, view: &StoreView) {
         (self.status, self.revisions) = (*status, revisions(view));
     }
 
-    /// Forgets what a dead process forgets.
+    /// Ends the current incarnation.
     pub fn die(&mut self, now: u64) {
         self.node = None;
         self.deaths.push(now);
@@ -65,14 +65,14 @@ impl Process {
         (self.is_stopping, self.has_disk_failed) = (false, false);
     }
 
-    /// Everything that was sent in the life that has just ended arrives, as if it had left at once.
+    /// Lets all messages of the incarnation that has just ended arrive, even those that had not left the machine.
     pub fn let_everything_go(&mut self) {
         if let Some(death) = self.deaths.last_mut() {
             *death = u64::MAX;
         }
     }
 
-    /// Whether something that left in one of its lives really left before that life ended.
+    /// Returns whether a message left the machine before its incarnation ended.
     pub fn let_go(&self, departure: &Departure) -> bool {
         let boot = usize::try_from(departure.boot).expect("few lives");
         self.deaths.get(boot).is_none_or(|death| departure.at <= *death)

@@ -20,47 +20,47 @@ pub(in crate::world) struct Caller {
 /// The client connections of a member's current incarnation.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Service {
-    /// Those that it has not answered yet.
+    /// The pending calls.
     pub calls: InOrder<Caller, CallId>,
     calls_made: u64,
-    /// For each stream, the session whose it is, and the generation of that.
+    /// For each stream, its session and that session's stream number.
     pub streams: BTreeMap<StreamId, (usize, u64)>,
     streams_made: u64,
-    /// What it holds for clients of its lock service, and whose calls and watches are for that.
+    /// The Lock and Election calls that it serves.
     pub conversations: Conversations,
-    /// How many faults keep clients away from it.
+    /// The number of faults that cut it off from clients.
     cuts: u32,
 }
 
 impl Service {
-    /// Whether clients and the machine can hear each other.
+    /// Returns whether clients can reach the machine.
     pub fn is_reachable(&self) -> bool {
         self.cuts == 0
     }
 
-    /// One fault more keeps clients away.
+    /// Adds a fault that cuts the machine off from clients.
     pub fn cut(&mut self) {
         self.cuts += 1;
     }
 
-    /// One fault less does.
+    /// Removes such a fault.
     pub fn mend(&mut self) {
         self.cuts -= 1;
     }
 
-    /// A name for a call that it has not had before.
+    /// Returns an unused call ID.
     pub fn new_call(&mut self) -> CallId {
         self.calls_made += 1;
         CallId(self.calls_made)
     }
 
-    /// A name for a stream that it has not had before.
+    /// Returns an unused stream ID.
     pub fn new_stream(&mut self) -> StreamId {
         self.streams_made += 1;
         StreamId(self.streams_made)
     }
 
-    /// Forgets what a dead process forgets.
+    /// Drops the connections of a process that has ended.
     pub fn end(&mut self) {
         self.calls.clear();
         self.streams.clear();

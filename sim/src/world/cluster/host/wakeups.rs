@@ -3,16 +3,16 @@
 /// The wake-up timer of a member. Scheduled events cannot be canceled, so a token identifies the valid one.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Wakeups {
-    /// When one is planned, and which of the planned ones counts.
+    /// The time and the token of the valid wakeup, if one is scheduled.
     at: Option<u64>,
     token: u64,
-    /// They come only at multiples of this, if it is not 0, until then.
+    /// Unless this is 0, wakeups fire only at multiples of it, until `late_until`.
     every_ns: u64,
     late_until: u64,
 }
 
 impl Wakeups {
-    /// One is wanted at this time: when to plan it, and its token, if it is earlier than the one that is planned.
+    /// Requests a wakeup at `at`. Returns the time and the token to schedule, unless an earlier one is scheduled.
     pub fn plan(&mut self, at: u64) -> Option<(u64, u64)> {
         let at = if self.every_ns > 0 { at.next_multiple_of(self.every_ns) } else { at };
         if self.at.is_some_and(|planned| at >= planned) {
@@ -23,7 +23,7 @@ impl Wakeups {
         Some((at, self.token))
     }
 
-    /// One comes; says whether it counts.
+    /// Handles a wakeup that fires. Returns whether it is the valid one.
     pub fn comes(&mut self, token: u64) -> bool {
         let counts = self.token == token;
         if counts {
@@ -32,24 +32,24 @@ impl Wakeups {
         counts
     }
 
-    /// The next one is planned as if there were none.
+    /// Lets the next request replace the scheduled wakeup, even if it is later.
     pub fn reschedule(&mut self) {
         self.at = None;
     }
 
-    /// None of those that are planned counts any more.
+    /// Invalidates all scheduled wakeups.
     pub fn forget(&mut self) {
         self.at = None;
         self.token += 1;
     }
 
-    /// From now on they come only so often, until then at least.
+    /// Delays wakeups to multiples of `every_ns`, at least until `until`.
     pub fn delay(&mut self, every_ns: u64, until: u64) {
         self.every_ns = self.every_ns.max(every_ns);
         self.late_until = self.late_until.max(until);
     }
 
-    /// They come in time again, unless another fault delays them. Says so.
+    /// Ends the delay, unless another fault lasts longer. Returns whether it has ended.
     pub fn come_in_time(&mut self, now: u64) -> bool {
         let in_time = self.late_until <= now;
         if in_time {
