@@ -1,14 +1,30 @@
-//! Draws the fault schedule before a run starts: the kind, start, end and strength of each fault.
+//! The way of a fault from the scenario file to the cluster:
+//!
+//! 1. Each `[[faults]]` entry is a template, a [`FaultSpec`]. For a swarm run, `swarm` draws the templates.
+//! 2. Before the run, [`draw`] turns each template into [`Episode`]s: faults with a start, an end and a strength.
+//! 3. During the run, the [`Schedule`] starts each episode and resolves its `place`, which gives [`Strike`]s: faults
+//!    with a machine and, for a partition, the links to cut.
+//! 4. A runner applies and reverts the strikes; for a partition, with
+//!    [`Network::set_cut`](crate::network::Network::set_cut). The runner of the core level is `world/faults/nemesis.rs`.
+//!    The others use the schedule through a [`Driver`].
 
-pub mod partition;
+mod driver;
+mod partition;
+mod schedule;
 pub(crate) mod swarm;
-pub mod targets;
+mod targets;
+
+pub use driver::{Change, Driver};
+pub use schedule::{Action, ClusterView, Schedule, Strike, Timer};
+pub use targets::Links;
 
 use crate::machine::MachineId;
-use crate::prng::{Choice, Domain, Prng, below, nth};
-use crate::scenario::{Count, Cue, FaultKind, FaultSpec};
+use crate::prng::{Domain, Prng, below, nth};
+use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Span};
 
-/// One scheduled fault of a run.
+const MS: u64 = 1_000_000;
+
+/// One planned fault of a run. Its targets are chosen when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Episode {
     /// An ID that is unique within the run. The upper 32 bits are the index of the template, and the lower 32 bits
@@ -16,7 +32,7 @@ pub struct Episode {
     pub id: u64,
     /// The kind of fault.
     pub kind: FaultKind,
-    /// The ID of the fault that triggers this one, if any. `start` is then only the earliest possible start.
+    /// The ID of the fault that triggers this one, if any. `start` is then only an estimate.
     pub after: Option<u64>,
     /// The start, in nanoseconds of virtual time.
     pub start: u64,
@@ -33,28 +49,51 @@ pub struct Episode {
 }
 
 impl Episode {
+    /// The `end` of a fault that lasts until the cluster is healed.
+    pub const ENDLESS: u64 = u64::MAX;
+
+    /// Draws a fault that a user asks for at the time `start`. Without a duration, it is endless unless it is instant.
+    pub fn on_demand(spec: &FaultSpec, id: u64, start: u64, draw: u64) -> Episode {
+        let pick = |span: Option<Span>| span.map(|span| span.pick(draw));
+        let duration_ms = pick(spec.duration_ms).or(spec.kind.is_instant().then_some(0));
+        Episode {
+            id,
+            kind: spec.kind,
+            after: None,
+            start,
+            end: duration_ms.map_or(Episode::ENDLESS, |ms| start + ms * MS),
+            is_timed: true,
+            strength: pick(spec.strength).unwrap_or(0),
+            flap_ns: pick(spec.flap_ms).unwrap_or(0).min(u32::MAX.into()) * MS,
+            draw,
+        }
+    }
+
     /// Returns the index of this fault's template in the scenario's list of faults.
-    pub fn list(&self) -> usize {
+    pub fn template(&self) -> usize {
         (self.id >> 32) as usize
     }
-}
 
-const MS: u64 = 1_000_000;
+    /// Returns the time from the start to the end.
+    pub fn duration_ns(&self) -> u64 {
+        self.end - self.start
+    }
+}
 
 /// Draws the faults of the templates `specs` that start between `from` and `until`, sorted by start time. No fault
 /// lasts beyond `until`.
 pub fn draw(prng: Prng, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episode> {
     let mut episodes = Vec::new();
-    for (list, spec) in (0u64..).zip(specs) {
+    for (template, spec) in (0u64..).zip(specs) {
         let times = match spec.after {
-            Some(_) => following(spec, specs, &episodes, until),
-            None => starts(prng, list, spec, from, until).into_iter().map(|start| (start, None)).collect(),
+            Some(_) => triggered_starts(spec, specs, &episodes, until),
+            None => starts(prng, template, spec, from, until).into_iter().map(|start| (start, None)).collect(),
         };
         for (ordinal, (start, after)) in (0u64..).zip(times) {
-            let draw = prng.draw(Domain::Fault, &[list, ordinal, 1]);
+            let draw = prng.draw(Domain::Fault, &[template, ordinal, 1]);
             let end = start + spec.duration_ms.map_or(0, |span| span.pick(nth(draw, 0))) * MS;
             episodes.push(Episode {
-                id: list << 32 | ordinal,
+                id: template << 32 | ordinal,
                 kind: spec.kind,
                 after,
                 start,
@@ -80,43 +119,38 @@ pub fn some_of(mut all: Vec<MachineId>, count: Count, draw: u64) -> Vec<MachineI
 }
 
 /// Returns the delay between the trigger of a fault (`after`) and its start.
-pub(crate) fn delay_ns(spec: &FaultSpec) -> u64 {
+fn delay_ns(spec: &FaultSpec) -> u64 {
     spec.at_ms.iter().flatten().sum::<u64>() * MS
 }
 
-/// One for each of those that it waits for: its earliest start, and the number of that one.
-fn following(spec: &FaultSpec, specs: &[FaultSpec], earlier: &[Episode], until: u64) -> Vec<(u64, Option<u64>)> {
+/// For a template with `after`, returns the estimated start and the trigger's ID of one fault for each trigger.
+fn triggered_starts(spec: &FaultSpec, specs: &[FaultSpec], earlier: &[Episode], until: u64) -> Vec<(u64, Option<u64>)> {
     let after = spec.after.as_ref().expect("it follows another one");
-    let others = earlier.iter().filter(|other| specs[other.list()].name.as_ref() == Some(&after.fault));
+    let others = earlier.iter().filter(|other| specs[other.template()].name.as_ref() == Some(&after.fault));
     let start = |other: &Episode| delay_ns(spec) + if after.cue == Cue::Starts { other.start } else { other.end };
     others.map(|other| (start(other), Some(other.id))).filter(|(start, _)| *start < until).collect()
 }
 
-fn starts(prng: Prng, list: u64, spec: &FaultSpec, from: u64, until: u64) -> Vec<u64> {
+/// Draws the start times of the template with the index `template`, from its `at_ms` or its `per_minute`.
+fn starts(prng: Prng, template: u64, spec: &FaultSpec, from: u64, until: u64) -> Vec<u64> {
     if let Some(times) = &spec.at_ms {
         return times.iter().map(|ms| from + ms * MS).filter(|start| *start < until).collect();
     }
-    let draw = prng.draw(Domain::Fault, &[list]);
+    let draw = prng.draw(Domain::Fault, &[template]);
     let per_minute = spec.per_minute.expect("checked: a rate or times").pick(nth(draw, 0));
     // Half a fault on average is one fault in every other run.
     let expected = u128::from(per_minute) * u128::from(until - from) * 1_000 / (60_000 * u128::from(MS));
     let expected = u64::try_from(expected).unwrap_or(u64::MAX);
     let count = (expected + below(nth(draw, 1), 1_000)) / 1_000;
-    let start = |n| from + below(prng.draw(Domain::Fault, &[list, n]), until - from);
+    let start = |n| from + below(prng.draw(Domain::Fault, &[template, n]), until - from);
     (0..count).map(start).collect()
-}
-
-/// Draws the fault templates of a swarm run that has no particular focus: several random kinds, each with its own rate
-/// and strength, and always one that targets the leader.
-pub fn swarm(prng: Prng, nodes: u64) -> Vec<FaultSpec> {
-    swarm::mixed(prng.choose(Choice::SwarmFaults, []), nodes)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::swarm::template;
+    use super::swarm::{mixed, template};
     use super::*;
-    use crate::scenario::{Group, Span};
+    use crate::scenario::Group;
 
     fn spec(per_minute: u64) -> FaultSpec {
         FaultSpec { per_minute: Some(Span::fixed(per_minute)), ..template(FaultKind::Crash, 1) }
@@ -147,9 +181,11 @@ mod tests {
     #[test]
     fn every_swarm_strikes_a_leader_and_has_faults_of_two_kinds() {
         for seed in 0..100 {
-            let specs = swarm(Prng::new(seed), 1 + seed % 5);
+            let specs = mixed(nth(seed, 0), 1 + seed % 5);
             let episodes = draw(Prng::new(seed), &specs, 0, 30_000 * MS);
-            assert!(episodes.iter().filter(|episode| specs[episode.list()].place.of == [Group::Leader]).count() >= 2);
+            assert!(
+                episodes.iter().filter(|episode| specs[episode.template()].place.of == [Group::Leader]).count() >= 2
+            );
             assert!(episodes.len() >= 3);
         }
     }

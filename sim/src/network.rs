@@ -194,6 +194,16 @@ impl Network {
         self.cuts[link] = self.cuts[link].checked_sub(1).expect("what is mended was cut");
     }
 
+    /// Cuts each of the directed `links`, or undoes one cut of each.
+    ///
+    /// # Panics
+    /// If a cut is undone on a link that is not cut.
+    pub fn set_cut(&mut self, links: &[(MachineId, MachineId)], is_cut: bool) {
+        for &(from, to) in links {
+            if is_cut { self.cut(from, to) } else { self.mend(from, to) }
+        }
+    }
+
     /// Replaces the impairments of all links. Each of `active` applies to the links to and from one machine, or to all
     /// links if that is `None`. They add up where they overlap.
     pub fn impair(&mut self, active: impl Iterator<Item = (Option<MachineId>, Impairment)>) {

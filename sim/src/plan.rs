@@ -12,7 +12,7 @@ use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{Member, NodeConfig};
 
 use crate::disk::{CrashOdds, PAGE_BYTES, SECTOR_BYTES};
-use crate::faults::{self, Episode};
+use crate::faults::{self, Episode, Schedule};
 use crate::machine::{MachineId, PerMachine};
 use crate::network::Topology;
 use crate::options::RunOptions;
@@ -101,9 +101,15 @@ impl Plan {
         workload::OTHER_KEYS + keys + txn_writes.map_or(0, |span| span.max) + of_locks
     }
 
+    /// Returns the schedule that starts and ends the faults of this plan.
+    #[doc(hidden)]
+    pub fn fault_schedule(&self) -> Schedule {
+        Schedule::new(self.templates.clone(), self.faults.clone(), self.racks.clone(), self.heal_at)
+    }
+
     /// Returns the maximum number of members that `fault` can affect.
     pub fn targets_max(&self, fault: &Episode) -> u64 {
-        if self.templates[fault.list()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
+        if self.templates[fault.template()].place.count == Count::One { 1 } else { self.nodes.count() as u64 }
     }
 
     /// Returns the knobs that differ from their defaults, each with the range of the initial members' values.

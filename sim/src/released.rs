@@ -6,6 +6,13 @@ use crate::plan::Plan;
 pub use crate::prng as weather;
 
 #[doc(hidden)]
+impl Episode {
+    pub fn list(&self) -> usize {
+        self.template()
+    }
+}
+
+#[doc(hidden)]
 impl Plan {
     pub fn blows_max(&self, fault: &Episode) -> u64 {
         self.targets_max(fault)

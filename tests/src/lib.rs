@@ -4,6 +4,7 @@
 
 pub mod calls;
 pub mod differential;
+pub mod fault_cycle;
 pub mod history;
 
 pub use detcd::rpc;

@@ -128,7 +128,7 @@ fn preface(case: &Case, ending: &Ending) -> String {
     let ops =
         plan.ops.iter().map(|op| (op.at, format!("operation {}, client {}: {}", op.id, op.client, planned(op.kind))));
     let faults = plan.faults.iter().map(|fault| {
-        let (kind, place) = (fault.kind.name(), String::from(plan.templates[fault.list()].place.clone()));
+        let (kind, place) = (fault.kind.name(), String::from(plan.templates[fault.template()].place.clone()));
         (fault.start, format!("fault {}: {kind} ({place}) until {} ms", fault.id, fault.end / MS))
     });
     let mut steps: Vec<_> = ops.chain(faults).collect();

@@ -1,24 +1,27 @@
 //! The shapes of network partitions, and the timing of those that flap.
 
-use super::Episode;
+use super::{Episode, Links};
 use crate::machine::{MachineId, PerMachine};
 use crate::prng::{below, nth, permille};
 use crate::scenario::FaultKind;
 
 /// Returns the time until a flapping partition flips again: 0.5 to 1.5 times the fault's interval.
-pub fn flap_ns(fault: &Episode, flips: u64) -> u64 {
+pub(super) fn flap_ns(fault: &Episode, flips: u64) -> u64 {
     fault.flap_ns / 2 + below(nth(fault.draw, 1_000 + flips), fault.flap_ns) + 1
 }
 
-/// The links that a fault at `machine` cuts, each with its direction.
-pub fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode) -> Vec<(MachineId, MachineId)> {
+/// Draws the links among `machines` machines that a fault on `machine` cuts. There are none unless it is a partition.
+pub(super) fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode) -> Links {
+    if !fault.kind.cuts_links() {
+        return Links::new();
+    }
     let side = |member: MachineId| permille(nth(fault.draw, 100 + member.word()), 500);
     let (outgoing, one_peer) = (permille(nth(fault.draw, 1), 500), permille(nth(fault.draw, 2), 300));
     let peer = MachineId::drawn(nth(fault.draw, 3), machines);
     let ring = ring(machines, fault.draw);
     let cuts = |from: MachineId, to: MachineId| match fault.kind {
         FaultKind::Isolate | FaultKind::StaleMember => from == machine || to == machine,
-        // The member of the fault is always on the first side, its successor on the second.
+        // The target is always on the first side and the next machine on the second, so neither side is empty.
         FaultKind::Split | FaultKind::Bridge => {
             let is_bridge = |n| fault.kind == FaultKind::Bridge && n == peer;
             let second = |n: MachineId| n != machine && (side(n) || n == machine.behind(1, machines));
@@ -28,6 +31,7 @@ pub fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode) -> Vec
             let apart = ring[from].abs_diff(ring[to]);
             apart != 1 && apart != machines - 1
         }
+        // `one-way-cut`
         _ => {
             let (near, far) = if outgoing { (from, to) } else { (to, from) };
             near == machine && (!one_peer || far == peer)
@@ -38,7 +42,7 @@ pub fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode) -> Vec
     links.filter(|(from, to)| from != to && cuts(*from, *to)).collect()
 }
 
-/// The place of each member in a ring, in any order.
+/// Draws the position of each machine in a ring.
 fn ring(machines: usize, draw: u64) -> PerMachine<usize> {
     let mut order: Vec<MachineId> = MachineId::first(machines).collect();
     order.sort_by_key(|machine| nth(draw, 200 + machine.word()));

@@ -1,20 +1,19 @@
-//! Resolves the `place`, `to` and `via` of a fault to machines and links, for all levels.
+//! Resolves the `place`, `to` and `via` of a fault to machines and links.
 
 use std::collections::BTreeMap;
 
-use super::partition::links_to_cut;
-use super::{Episode, some_of};
+use super::some_of;
 use crate::machine::MachineId;
 use crate::prng::nth;
-use crate::scenario::{Count, FaultKind, FaultSpec, FaultTarget};
+use crate::scenario::{Count, FaultKind, FaultSpec, FaultTarget, Group};
 
 /// Directed links between machines.
 pub type Links = Vec<(MachineId, MachineId)>;
 
 /// The cluster at the moment at which a fault starts.
 #[derive(Debug)]
-pub struct Targets<'a> {
-    /// The machines of the current members.
+pub(super) struct Targets<'a> {
+    /// The machines that the fault may strike.
     pub members: Vec<MachineId>,
     /// The leader of the newest term.
     pub leader: Option<MachineId>,
@@ -43,32 +42,17 @@ impl Targets<'_> {
         (some_of(fitting, spec.place.count, nth(draw, 0)), via)
     }
 
-    /// Returns the links that a partition with named sides cuts. `near` and `via` are those of [`Targets::choose`].
-    pub(crate) fn named_links(&self, spec: &FaultSpec, near: &[MachineId], via: &[MachineId], draw: u64) -> Links {
-        let (rest, taken) = (FaultTarget { count: Count::All, ..FaultTarget::default() }, [near, via].concat());
+    /// Returns the links that a partition with explicit sides cuts. `near` and `via` come from [`Targets::choose`].
+    pub fn links_between_sides(&self, spec: &FaultSpec, near: &[MachineId], via: &[MachineId], draw: u64) -> Links {
+        let (rest, taken) = (FaultTarget::all_of(Group::Any), [near, via].concat());
         let to = spec.to.as_ref().unwrap_or(&rest);
         let mut far = some_of(self.fitting(to, &taken), to.count, nth(draw, 3));
+        // A bridge without `via` needs one member that is on neither side.
         if spec.kind == FaultKind::Bridge && via.is_empty() && far.len() == self.fitting(&rest, &taken).len() {
             far.pop();
         }
         let ways = if spec.kind == FaultKind::OneWayCut { 1 } else { 2 };
         let pairs = near.iter().flat_map(|near| far.iter().map(|far| [(*near, *far), (*far, *near)]));
         pairs.flat_map(|both| both.into_iter().take(ways)).collect()
-    }
-
-    /// Resolves a fault that waits for no event, among `machines` machines. Returns those that it strikes, and the
-    /// links
-    /// that it cuts.
-    pub fn resolve(&self, spec: &FaultSpec, fault: &Episode, machines: usize) -> (Vec<MachineId>, Links) {
-        let (struck, via) = self.choose(spec, fault.draw);
-        match struck.first() {
-            _ if spec.kind == FaultKind::PowerLoss => (MachineId::first(machines).collect(), Vec::new()),
-            Some(_) if spec.names_sides() => {
-                let links = self.named_links(spec, &struck, &via, fault.draw);
-                (struck, links)
-            }
-            Some(&machine) if spec.kind.cuts_links() => (struck, links_to_cut(machines, machine, fault)),
-            _ => (struck, Vec::new()),
-        }
     }
 }

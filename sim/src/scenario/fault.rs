@@ -191,6 +191,12 @@ impl FaultKind {
         matches!(self, Isolate | Split | Bridge | Ring | OneWayCut | StaleMember)
     }
 
+    /// Returns whether this kind stops its targets, and keeps them down until it ends.
+    pub(crate) fn stops_members(self) -> bool {
+        use FaultKind::{Crash, NewAddress, PowerLoss, Restart};
+        matches!(self, Crash | PowerLoss | Restart | NewAddress) || self.damage().is_some()
+    }
+
     /// Returns whether this kind takes effect instantly and so has no duration.
     pub fn is_instant(self) -> bool {
         matches!(self, FaultKind::ClockStep | FaultKind::KeyChange | FaultKind::LeaderChange)

@@ -77,6 +77,11 @@ impl FaultTarget {
     pub fn one_of(group: Group) -> FaultTarget {
         FaultTarget { count: Count::One, of: vec![group], but: Vec::new() }
     }
+
+    /// Returns the target that selects all members of `group` at once.
+    pub fn all_of(group: Group) -> FaultTarget {
+        FaultTarget { count: Count::All, ..FaultTarget::one_of(group) }
+    }
 }
 
 impl Default for FaultTarget {

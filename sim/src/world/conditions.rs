@@ -6,12 +6,13 @@ use detcd_core::types::LogIndex;
 use super::World;
 use super::cluster::Cluster;
 use super::cluster::host::Host;
-use super::faults::nemesis::ActiveFault;
 use crate::check::progress;
+use crate::faults::Strike;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{Conditions, HostState, KernelEvent};
 use crate::plan::Plan;
+use crate::scenario::FaultKind;
 
 impl Cluster {
     pub(super) fn state_of<'a>(&'a self, machine: MachineId, plan: &'a Plan) -> HostState<'a> {
@@ -50,15 +51,15 @@ impl World<'_> {
     }
 
     fn conditions(&self) -> Conditions {
-        let (now, cluster, faults) = (self.run.now(), &self.cluster, || self.nemesis.present());
-        let is_full_disk = |fault: &ActiveFault| matches!(fault, ActiveFault::FullDisk(_));
+        let (now, cluster, faults) = (self.run.now(), &self.cluster, || self.nemesis.active_kinds());
+        let is_full_disk = |kind| kind == FaultKind::NoSpace;
         let is_calm =
             |host: &Host| !host.faults.is_paused() && !host.process.is_stopping && host.drive.stalls(now).is_none();
         Conditions {
             is_healed: now >= self.run.plan.heal_at,
-            is_partitioned: faults().any(|fault| matches!(fault, ActiveFault::Links(_))),
+            is_partitioned: faults().any(FaultKind::cuts_links),
             has_full_disks: faults().any(is_full_disk),
-            is_calm: faults().all(|fault| matches!(fault, ActiveFault::Links(_) | ActiveFault::Down(_)))
+            is_calm: faults().all(|kind| kind.cuts_links() || kind.stops_members())
                 && cluster.hosts.iter().all(is_calm),
             has_only_full_disks: faults().all(is_full_disk),
             has_clique: cluster.has_clique(),
@@ -87,10 +88,8 @@ impl World<'_> {
 
     /// Reports the state of a machine whose disk is about to be corrupted or wiped.
     pub(super) fn report_before_damage(&mut self, machine: MachineId) {
-        let is_on_it = |(index, (at, _)): (&usize, &(MachineId, _))| {
-            *at == machine && !self.run.plan.faults[*index].kind.cuts_links()
-        };
-        let has_fault = self.nemesis.uncounted.iter().any(is_on_it);
+        let is_on_it = |strike: &Strike| strike.machine == machine && !strike.fault.kind.cuts_links();
+        let has_fault = self.nemesis.schedule.active().any(is_on_it);
         let event = KernelEvent::BeforeDamage { host: &self.cluster.state_of(machine, &self.run.plan), has_fault };
         self.run.checkers.report(&mut self.run.record, self.run.time.now(), event);
     }

@@ -13,6 +13,7 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{DiskError, DiskReply, StoreView};
 
 use crate::disk::Durable;
+use crate::faults::Timer;
 use crate::history::OpId;
 use crate::machine::MachineId;
 
@@ -158,11 +159,8 @@ pub(super) enum Event {
     Lock { worker: u32, session: u64, timer: LockTimer },
     Conversation { machine: MachineId, number: u64, word: ConversationEvent },
     LockServiceReply { worker: u32, number: u64, from: Departure, reply: LockServiceReply },
-    FaultStart { index: usize },
-    FaultEnd { index: usize },
-    Round { index: usize },
-    Look { index: usize },
-    Flap { index: usize },
+    Fault(Timer),
+    DelayedCrash { number: usize },
     Start { machine: MachineId, boot: u32 },
     PowerReturns { machine: MachineId },
     Join { machine: MachineId },

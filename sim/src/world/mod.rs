@@ -140,9 +140,7 @@ impl<'a> World<'a> {
             self.run.at(self.cluster.first_start_at(machine), Event::Start { machine, boot: 0 });
         }
         self.run.plan_op(0);
-        for index in 0..self.run.plan.faults.len() {
-            self.plan_fault(index);
-        }
+        self.schedule_faults();
     }
 
     /// Runs the simulation to its end.
@@ -226,11 +224,8 @@ impl<'a> World<'a> {
             Event::LockServiceReply { worker, number, from, reply } => {
                 self.client_side().lock_service_replies(worker, number, from, reply)
             }
-            Event::FaultStart { index } => self.fault_starts(index),
-            Event::FaultEnd { index } => self.fault_ends(index),
-            Event::Round { index } => self.round_starts(index),
-            Event::Look { index } => self.look_at_round(index),
-            Event::Flap { index } => self.flap(index),
+            Event::Fault(timer) => self.fire_fault_timer(timer),
+            Event::DelayedCrash { number } => self.start_delayed_crash(number),
             Event::Start { machine, boot } => self.start(machine, boot),
             Event::PowerReturns { machine } => self.power_returns(machine),
             Event::Join { machine } => self.join(machine),
@@ -249,7 +244,7 @@ impl<'a> World<'a> {
     }
 
     fn report(mut self) -> RunReport {
-        (0..self.run.plan.faults.len()).for_each(|index| self.count_fault(index));
+        self.count_active_strikes();
         let Run { plan, time, record, checkers, stats, .. } = self.run;
         let drives = self.cluster.hosts.iter().map(|host| &host.drive);
         let report = RunReport {

@@ -53,7 +53,7 @@ pub fn setup(scenario: &Scenario, seed: u64, program: &Path, extra_flags: &[Stri
     let (mut plan, settled) = (Plan::draw(scenario, seed, &RunOptions::default()), scenario.settled(seed));
     let mut left_out = ignored_fields(&settled);
     left_out.extend(plan.templates.iter().filter_map(|spec| unsupported(spec, &plan.templates)));
-    plan.faults.retain(|fault| unsupported(&plan.templates[fault.list()], &plan.templates).is_none());
+    plan.faults.retain(|fault| unsupported(&plan.templates[fault.template()], &plan.templates).is_none());
     plan.ops.retain(|op| !matches!(op.kind, Admin | Alarm { .. } | AlarmOff { .. } | HashKv));
     plan.ops.retain(|op| !matches!(op.kind, ChangeMembers | EditUsers | LogIn | LockSession { .. }));
     let knobs = settled.knobs.unwrap_or_default().fields();

@@ -17,7 +17,6 @@ use detcd_sim::clock::Clock;
 use detcd_sim::history::Nanos;
 use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
-use detcd_sim::network::Impairment;
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::{Domain, Position, Prng};
 
@@ -73,8 +72,6 @@ pub(crate) struct State {
     pub draws: Draws,
     pub machines: PerMachine<Machine>,
     pub tcp: Tcp,
-    /// The active `loss` and `delay` faults, by ID and target.
-    pub impairments: BTreeMap<(u64, Option<MachineId>), Impairment>,
     /// The newest member list that any node has applied, with its index.
     pub roster: (LogIndex, Vec<pb::Member>),
     pub frames: FrameAudit,
@@ -191,7 +188,6 @@ impl World {
             draws: Draws { prng, positions: BTreeMap::new() },
             machines: PerMachine::new(plan.nodes.count(), machine),
             tcp: Tcp::new(&plan, &settings, prng),
-            impairments: BTreeMap::new(),
             roster: Default::default(),
             frames: FrameAudit::default(),
         };

@@ -1,137 +1,125 @@
-//! Injects faults under madsim: crashes, pauses, partitions and packet loss.
+//! Applies and reverts the strikes of the fault schedule under madsim: crashes, pauses, partitions and packet loss.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_core::seed::{draw, draw_below};
+use detcd_sim::faults::{Change, Strike};
+use detcd_sim::prng::nth;
+use detcd_sim::scenario::FaultKind;
+use detcd_tests::fault_cycle::{self, Members};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use madsim::time::sleep;
 
-use crate::member::{MEMBERS, Site};
+use crate::member::Site;
 use crate::record::Seen;
 
-/// Of so many packets, how many are lost when nothing else is wrong, and when much is.
-const LOSS_ALWAYS: f64 = 0.01;
-const LOSS_MUCH: f64 = 0.25;
+/// The share of packets that are lost between the faults.
+const BACKGROUND_LOSS: f64 = 0.01;
 
-/// The order in which faults come, again and again.
-const ORDER: [Fault; 8] = [
-    Fault::Kill,
-    Fault::Isolate,
-    Fault::Loss,
-    Fault::Kill,
-    Fault::ClogOneWay,
-    Fault::KillAll,
-    Fault::Pause,
-    Fault::Kill,
-];
-
-/// One fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    /// A member loses its memory, and its disk some of what was not synced.
-    Kill,
-    /// All members do, at once.
-    KillAll,
-    /// A member reaches nobody, and nobody it.
-    Isolate,
-    /// Nothing comes through from one member to another.
-    ClogOneWay,
-    /// Many packets are lost.
-    Loss,
-    /// A member stands still, and goes on later as if nothing had been.
-    Pause,
-}
-
-/// What was done.
+/// The counts of the faults that were injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Done {
     /// Members killed.
     pub kills: u64,
-    /// Links and members that were clogged.
+    /// Links and members that were cut off.
     pub clogs: u64,
-    /// Times that many packets were lost.
+    /// Periods of heavy packet loss.
     pub losses: u64,
     /// Members paused.
     pub pauses: u64,
 }
 
-/// Strikes at the members of a run.
+/// Injects the faults of a run.
 pub struct Nemesis {
-    /// The members and their nodes, by place.
+    /// The members and their nodes, by machine index.
     pub members: Vec<(Arc<Site>, NodeId)>,
-    /// What was done.
+    /// The faults so far.
     pub done: Done,
 }
 
 impl Nemesis {
-    /// Packets may be lost from now on.
-    pub fn begin(&self) {
-        NetSim::current().update_config(|config| config.packet_loss_rate = LOSS_ALWAYS);
-    }
-
-    /// The world is well from now on.
-    pub fn end(&self) {
-        NetSim::current().update_config(|config| config.packet_loss_rate = 0.0);
-    }
-
-    /// Fault number `number`, from its beginning to its end.
-    pub async fn strike(&mut self, number: u64) {
-        let (net, handle) = (NetSim::current(), Handle::current());
-        let seed = self.members[0].0.seed;
-        let chosen = |word, bound| draw_below(seed, &[number, word], bound);
-        let place = usize::try_from(chosen(1, MEMBERS as u64)).expect("a small number");
-        let (site, node) = &self.members[place];
-        let next = self.members[(place + 1) % MEMBERS].1;
-        let lasts = Duration::from_millis(200 + chosen(2, 1_800));
-        match ORDER[usize::try_from(number).expect("few faults") % ORDER.len()] {
-            Fault::Kill => {
-                kill(&handle, site, *node, draw(seed, &[number, 3]));
-                self.done.kills += 1;
-                sleep(lasts).await;
-                handle.restart(node);
+    /// Follows the schedule of `seed`, and returns when all faults have ended.
+    pub async fn run(&mut self, seed: u64) {
+        let (mut driver, mut now) = (fault_cycle::driver(seed), 0);
+        set_loss(BACKGROUND_LOSS);
+        while let Some(at) = driver.next_wakeup() {
+            if at > now {
+                sleep(Duration::from_nanos(at - now)).await;
+                now = at;
             }
-            Fault::KillAll => {
-                for (site, node) in &self.members {
-                    kill(&handle, site, *node, draw(seed, &[number, 4, site.place as u64]));
+            for change in driver.poll(now, &Members(self.members.len())) {
+                match change {
+                    Change::Apply(strike) => self.apply(&strike),
+                    Change::Revert(strike) => self.revert(&strike),
+                }
+            }
+        }
+        set_loss(0.0);
+    }
+
+    fn apply(&mut self, strike: &Strike) {
+        let (net, handle) = (NetSim::current(), Handle::current());
+        let node = &self.members[strike.machine.place()].1;
+        match strike.fault.kind {
+            FaultKind::Crash | FaultKind::PowerLoss => {
+                for (site, node) in targets(&self.members, strike) {
+                    // No task of the node runs after the kill, so no write comes between it and the power loss.
+                    handle.kill(*node);
+                    site.disk.lose_power(nth(strike.fault.draw, site.place as u64));
+                    site.recorder.see(Seen::Died(site.place));
                     self.done.kills += 1;
                 }
-                sleep(lasts).await;
-                self.members.iter().for_each(|(_, node)| handle.restart(node));
             }
-            Fault::Isolate => {
+            // This cuts off the clients, too.
+            FaultKind::Isolate => {
                 net.clog_node(*node);
-                sleep(lasts).await;
-                net.unclog_node(*node);
                 self.done.clogs += 1;
             }
-            Fault::ClogOneWay => {
-                net.clog_link(*node, next);
-                sleep(lasts).await;
-                net.unclog_link(*node, next);
+            FaultKind::OneWayCut => {
+                for (from, to) in &strike.links {
+                    net.clog_link(self.members[from.place()].1, self.members[to.place()].1);
+                }
                 self.done.clogs += 1;
             }
-            Fault::Loss => {
-                net.update_config(|config| config.packet_loss_rate = LOSS_MUCH);
-                sleep(lasts).await;
-                net.update_config(|config| config.packet_loss_rate = LOSS_ALWAYS);
+            FaultKind::Loss => {
+                set_loss(strike.fault.strength as f64 / 1_000.0);
                 self.done.losses += 1;
             }
-            Fault::Pause => {
+            FaultKind::Pause => {
                 handle.pause(node);
-                sleep(lasts).await;
-                handle.resume(node);
                 self.done.pauses += 1;
             }
+            kind => unreachable!("{} is not in the cycle", kind.name()),
+        }
+    }
+
+    fn revert(&self, strike: &Strike) {
+        let (net, handle) = (NetSim::current(), Handle::current());
+        let node = &self.members[strike.machine.place()].1;
+        match strike.fault.kind {
+            FaultKind::Crash | FaultKind::PowerLoss => {
+                targets(&self.members, strike).iter().for_each(|(_, node)| handle.restart(node));
+            }
+            FaultKind::Isolate => net.unclog_node(*node),
+            FaultKind::OneWayCut => {
+                for (from, to) in &strike.links {
+                    net.unclog_link(self.members[from.place()].1, self.members[to.place()].1);
+                }
+            }
+            FaultKind::Loss => set_loss(BACKGROUND_LOSS),
+            FaultKind::Pause => handle.resume(node),
+            kind => unreachable!("{} is not in the cycle", kind.name()),
         }
     }
 }
 
-/// No task of the node runs again in this life, so that nothing comes between its end and the loss.
-fn kill(handle: &Handle, site: &Site, node: NodeId, draw: u64) {
-    handle.kill(node);
-    site.disk.lose_power(draw);
-    site.recorder.see(Seen::Died(site.place));
+/// Returns those of `members` that `strike` affects.
+fn targets<'a, T>(members: &'a [T], strike: &Strike) -> &'a [T] {
+    strike.target().map_or(members, |machine| std::slice::from_ref(&members[machine.place()]))
+}
+
+fn set_loss(rate: f64) {
+    NetSim::current().update_config(|config| config.packet_loss_rate = rate);
 }

@@ -18,8 +18,7 @@ use crate::nemesis::{Done, Nemesis};
 use crate::record::{Record, Recorder, Seen};
 
 const CLIENTS: u32 = 12;
-const FAULTS: u64 = 24;
-/// Between two faults.
+/// How long the members keep running after the clients have finished.
 const CALM: Duration = Duration::from_millis(900);
 /// How long the cluster may take to answer when the faults have ended.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(10);
@@ -91,12 +90,7 @@ async fn drive(seed: u64, lie: Option<HostBug>) -> Run {
     for (id, (key, range_end)) in (CLIENTS..).zip(WATCHED) {
         working.push(machine(id).spawn(follow(id, Arc::clone(&load), key, range_end)));
     }
-    nemesis.begin();
-    for number in 0..FAULTS {
-        sleep(CALM).await;
-        nemesis.strike(number).await;
-    }
-    nemesis.end();
+    nemesis.run(seed).await;
     let last = machine(CLIENTS + u32::try_from(WATCHED.len()).expect("few"));
     let revision = last.spawn(settle(Arc::clone(&load))).await.expect("nobody kills a client");
     load.stop.store(true, Ordering::Relaxed);

@@ -99,7 +99,7 @@ impl World<'_> {
         if self.cluster[machine].has_previous_release() {
             self.run.mark(Mark::TooOld);
         }
-        let _ = self.take_down(vec![machine], Death::Process);
+        self.take_down(machine, Death::Process);
         self.upgrade(machine);
         self.bring_up(machine);
     }

@@ -1,8 +1,7 @@
 //! Injects disk corruption.
 
-use super::nemesis::ActiveFault;
 use crate::disk::Damage;
-use crate::faults::Episode;
+use crate::faults::Strike;
 use crate::machine::MachineId;
 use crate::observe::Observation;
 use crate::prng::nth;
@@ -11,14 +10,16 @@ use crate::world::cluster::host::Host;
 use crate::world::cluster::start_stop::Death;
 
 impl World<'_> {
-    /// The member's machine loses power, and its disk is damaged; none if it may not be, or cannot.
-    pub(in crate::world) fn damage_disk(&mut self, machine: MachineId, fault: &Episode) -> Option<ActiveFault> {
+    /// Cuts the power of the target and corrupts its disk. Returns false, and does nothing, if that would exceed the
+    /// fault model that the cluster must survive.
+    pub(super) fn damage_disk(&mut self, strike: &Strike) -> bool {
+        let Strike { fault, machine, .. } = *strike;
         let host = &self.cluster[machine];
         let others = self.cluster.hosts.iter().filter(|other| other.drive.damages.are_there()).count() as u64;
         let within_budget = host.drive.damages.are_there() || others < self.run.plan.disk.damaged_members_max;
-        // What is damaged before the member has looked at the damage before could take away what gives that away.
+        // A second corruption before the member has read its disk could destroy the evidence of the first.
         if !within_budget || host.drive.damages.are_open(host.process.boot) {
-            return None;
+            return false;
         }
         let damage = fault.kind.damage().expect("it damages disks");
         let (is_emptied, is_known) = (damage == Damage::Everything, self.is_directory_known(machine));
@@ -29,10 +30,10 @@ impl World<'_> {
         let has_id = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().founding() != 0);
         let is_detected = is_detected && (self.cluster.late_start.is_none() || self.cluster.hosts.iter().any(has_id));
         if is_emptied && !(is_detected && self.cluster.is_quorum(is_whole)) {
-            return None;
+            return false;
         }
         self.report_before_damage(machine);
-        let struck = self.take_down(vec![machine], Death::Power);
+        self.keep_down(strike, vec![machine], Death::Power);
         let host = &mut self.cluster[machine];
         if let Some(what) = host.drive.suffer(damage, nth(fault.draw, 3), host.process.boot) {
             self.run.record.say(|| what);
@@ -40,7 +41,7 @@ impl World<'_> {
         } else {
             self.run.record.say(|| "and its disk keeps everything".into());
         }
-        Some(struck)
+        true
     }
 
     /// Returns whether all other members know the ID of the data directory on `machine`.

@@ -1,36 +1,26 @@
-//! Decides whether a fault had an effect. It is counted only if it hit a message, a disk operation or a running member.
+//! Counts the faults of a run. A strike counts only if it has hit a message, a disk operation or a running member.
 
-use super::nemesis::ActiveFault;
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
 use crate::world::World;
 
+/// A strike that is not in the statistics yet.
+#[derive(Debug)]
+pub(super) struct Uncounted {
+    kind: FaultKind,
+    machine: MachineId,
+    /// The value of [`World::hits`] at its start, or `None` if it is already known to have had an effect.
+    hits_before: Option<u64>,
+}
+
 impl World<'_> {
-    /// A number that grows whenever a fault of this kind at this machine meets something.
-    pub(in crate::world) fn met(&self, kind: FaultKind, machine: MachineId) -> u64 {
-        use FaultKind as Kind;
-        let (host, drive) = (&self.cluster[machine], &self.cluster[machine].drive);
-        match kind {
-            // They are told by each message.
-            _ if kind.cuts_links() => 0,
-            Kind::Loss | Kind::Delay => self.run.stats.messages,
-            Kind::SlowDisk | Kind::DiskStall => drive.met.actions,
-            Kind::SyncStall => drive.met.syncs,
-            Kind::NoSpace => drive.met.refusals,
-            Kind::WriteError | Kind::SyncError => drive.met.errors,
-            _ => host.process.boot.into(),
-        }
+    /// Begins to track the effect of a strike that is about to be applied.
+    pub(super) fn uncounted(&self, kind: FaultKind, machine: MachineId) -> Uncounted {
+        Uncounted { kind, machine, hits_before: (!self.hits_at_once(kind, machine)).then(|| self.hits(kind, machine)) }
     }
 
-    /// The partitions that cut its link have met something.
-    pub(in crate::world) fn message_is_lost(&mut self, from: MachineId, to: MachineId) {
-        for (index, (_, met)) in &mut self.nemesis.uncounted {
-            met.take_if(|_| matches!(&self.nemesis.struck[*index], Some(ActiveFault::Links(it)) if it.cuts(from, to)));
-        }
-    }
-
-    /// Whether it meets something as it strikes.
-    pub(in crate::world) fn meets_at_once(&self, kind: FaultKind, machine: MachineId) -> bool {
+    /// Returns whether a strike that starts now has an immediate effect.
+    fn hits_at_once(&self, kind: FaultKind, machine: MachineId) -> bool {
         use FaultKind as Kind;
         match kind {
             Kind::PowerLoss => self.cluster.hosts.iter().any(|host| host.is_up()),
@@ -41,15 +31,43 @@ impl World<'_> {
         }
     }
 
-    /// A fault is over, or the run is: it counts if it has met something by now.
-    pub(in crate::world) fn count_fault(&mut self, index: usize) {
-        let kind = self.run.plan.faults[index].kind;
-        match self.nemesis.uncounted.remove(&index) {
-            Some((machine, Some(met))) if self.met(kind, machine) == met => {
-                self.run.record.say(|| "it had no effect".into());
-            }
-            Some(_) => *self.run.stats.faults.entry(kind.name()).or_default() += 1,
-            None => {}
+    /// Returns a counter that grows whenever a strike of this kind on `machine` has an effect.
+    fn hits(&self, kind: FaultKind, machine: MachineId) -> u64 {
+        use FaultKind as Kind;
+        let (host, drive) = (&self.cluster[machine], &self.cluster[machine].drive);
+        match kind {
+            // `message_is_lost` tracks partitions.
+            _ if kind.cuts_links() => 0,
+            Kind::Loss | Kind::Delay => self.run.stats.messages,
+            Kind::SlowDisk | Kind::DiskStall => drive.met.actions,
+            Kind::SyncStall => drive.met.syncs,
+            Kind::NoSpace => drive.met.refusals,
+            Kind::WriteError | Kind::SyncError => drive.met.errors,
+            _ => host.process.boot.into(),
+        }
+    }
+
+    /// Records an effect of each partition that cuts the link of a lost message.
+    pub(in crate::world) fn message_is_lost(&mut self, from: MachineId, to: MachineId) {
+        for (number, uncounted) in &mut self.nemesis.uncounted {
+            uncounted.hits_before.take_if(|_| self.nemesis.schedule.cuts(*number, from, to));
+        }
+    }
+
+    /// Adds a strike that has ended to the statistics, if it has had an effect.
+    pub(super) fn count_strike(&mut self, number: usize) {
+        let Some(Uncounted { kind, machine, hits_before }) = self.nemesis.uncounted.remove(&number) else { return };
+        if hits_before == Some(self.hits(kind, machine)) {
+            self.run.record.say(|| "it had no effect".into());
+        } else {
+            *self.run.stats.faults.entry(kind.name()).or_default() += 1;
+        }
+    }
+
+    /// Counts the strikes that are still active at the end of the run.
+    pub(in crate::world) fn count_active_strikes(&mut self) {
+        while let Some((&number, _)) = self.nemesis.uncounted.first_key_value() {
+            self.count_strike(number);
         }
     }
 }

@@ -70,7 +70,7 @@ impl World<'_> {
 
     /// Restarts a member without a key, after it has refused one during a held upgrade.
     pub(in crate::world) fn withdraw_key(&mut self, machine: MachineId) {
-        let _ = self.take_down(vec![machine], Death::Process);
+        self.take_down(machine, Death::Process);
         self.cluster[machine].keys = Some(KeyFile::default());
         self.bring_up(machine);
     }

@@ -2,9 +2,9 @@
 
 use detcd_core::{Input, MemoryUse};
 
-use super::nemesis::ActiveFault;
 use crate::machine::MachineId;
 use crate::prng::{Domain, below, nth};
+use crate::scenario::FaultKind;
 use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
@@ -21,7 +21,7 @@ impl World<'_> {
             return;
         }
         let draw = self.run.prng.draw(Domain::Node, &[machine.word(), self.run.now(), 4]);
-        let is_low = self.nemesis.present().any(|fault| matches!(fault, ActiveFault::LowMemory(at) if *at == machine));
+        let is_low = self.nemesis.schedule.affects(FaultKind::LowMemory, machine);
         let percent = if is_low { 85 + below(draw, 15) } else { 60 + below(draw, 25) };
         self.run.begin(tag::MEMORY, Some(machine));
         self.run.record.number(percent);

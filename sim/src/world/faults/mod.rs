@@ -1,6 +1,7 @@
-//! Fault injection: the nemesis, how it picks its targets, and the faults that need state of their own.
+//! Fault injection at the core level. [`crate::faults::Schedule`] decides what strikes whom and when, and `nemesis`
+//! applies and reverts that. The other modules implement the kinds of faults that need more than a switch.
 
-pub(super) mod aiming;
+mod aiming;
 pub(super) mod crash_point;
 pub(super) mod crash_trigger;
 mod disk_damage;
@@ -8,5 +9,3 @@ mod effectiveness;
 mod key_change;
 mod low_memory;
 pub(super) mod nemesis;
-mod partition;
-mod targeting;

@@ -1,283 +1,268 @@
-//! The nemesis: applies each fault when it starts, and reverts it when it ends.
+//! The nemesis of the core level. It performs the actions of the fault [`Schedule`]: it applies each strike to the
+//! simulated network, disks, clocks and processes, and reverts it when it ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::aiming::Aiming;
-use super::crash_trigger::DelayedCrash;
-use super::partition::Partition;
-use super::targeting::Script;
+use detcd_core::Phase;
+use detcd_core::types::{LogIndex, NodeId};
+
+use super::effectiveness::Uncounted;
 use crate::disk::Failing;
-use crate::faults::Episode;
+use crate::faults::{Action, ClusterView, Episode, Schedule, Strike, Timer};
 use crate::machine::MachineId;
-use crate::network::{Impairment, Network};
 use crate::observe::KernelEvent;
 use crate::plan::Plan;
 use crate::prng::{Domain, below, nth, permille};
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, FaultSpec};
 use crate::tag;
 use crate::world::World;
+use crate::world::cluster::Cluster;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;
 
 const MS: u64 = 1_000_000;
 
-/// The effect of an active fault, which is reverted when the fault ends.
+/// The fault schedule, and what the core level remembers about its strikes, by their numbers.
 #[derive(Debug)]
-pub(in crate::world) enum ActiveFault {
-    Links(Partition),
-    Down(Vec<MachineId>),
-    Paused(MachineId),
-    WokenLate(MachineId),
-    SlowDisk(MachineId),
-    StalledDisk,
-    StalledSync(MachineId),
-    FullDisk(MachineId),
-    /// The member, and whether it has halted over it.
-    FailingDisk(MachineId, bool),
-    Clock(MachineId),
-    /// Loss or delay on the links of one machine, or on all links.
-    Impaired(Option<MachineId>, Impairment),
-    Clients(MachineId),
-    LowMemory(MachineId),
-}
-
-/// The state of all active faults.
-#[derive(Debug, Default)]
 pub(in crate::world) struct Nemesis {
-    /// What each fault of the plan does at present.
-    pub struck: Vec<Option<ActiveFault>>,
-    /// Those that wait, or have waited, for their moment.
-    pub delayed: BTreeMap<usize, DelayedCrash>,
-    pub script: Script,
-    pub aiming: Aiming,
-    /// Where those are that are on, and what there was to meet before them, unless they met something at once.
-    pub uncounted: BTreeMap<usize, (MachineId, Option<u64>)>,
+    pub schedule: Schedule,
+    /// The members that a strike keeps down. They restart when it ends.
+    kept_down: BTreeMap<usize, Vec<MachineId>>,
+    /// The crashes that wait for a disk operation of their target.
+    pub(super) delayed: BTreeMap<usize, Strike>,
+    /// The strikes that are not in the statistics yet.
+    pub(super) uncounted: BTreeMap<usize, Uncounted>,
+    /// The coverage marks that members have reached, for `when = "rare-branch"`.
+    pub(super) marks_seen: BTreeSet<&'static str>,
 }
 
 impl Nemesis {
     pub fn new(plan: &Plan) -> Nemesis {
-        let struck = plan.faults.iter().map(|_| None).collect();
-        Nemesis { struck, ..Nemesis::default() }
+        let (kept_down, delayed, uncounted, marks_seen) = Default::default();
+        Nemesis { schedule: plan.fault_schedule(), kept_down, delayed, uncounted, marks_seen }
     }
 
-    /// What all faults that are on do.
-    pub fn present(&self) -> impl Iterator<Item = &ActiveFault> {
-        self.struck.iter().flatten()
+    /// Returns the kind of each active strike.
+    pub fn active_kinds(&self) -> impl Iterator<Item = FaultKind> {
+        self.schedule.active().map(|strike| strike.fault.kind)
+    }
+}
+
+impl ClusterView for Cluster {
+    fn machine_count(&self) -> usize {
+        self.hosts.count()
     }
 
-    /// Applies the active `loss` and `delay` faults to the network.
-    fn impair(&self, network: &mut Network) {
-        network.impair(self.present().filter_map(|fault| match fault {
-            ActiveFault::Impaired(machine, impairment) => Some((*machine, *impairment)),
-            _ => None,
-        }));
+    fn candidates(&self, _: &FaultSpec) -> Vec<MachineId> {
+        self.machines().collect()
+    }
+
+    fn leader(&self) -> Option<MachineId> {
+        Cluster::leader(self)
+    }
+
+    fn commit_index(&self) -> LogIndex {
+        self.commit
+    }
+
+    fn has_recovered(&self, machine: MachineId, index: LogIndex) -> bool {
+        let (host, status) = (&self[machine], &self[machine].process.status);
+        let is_serving = host.is_up() && status.phase == Phase::Serving && status.leader != NodeId(0);
+        (is_serving && status.applied >= index) || !self.membership.lists(machine)
     }
 }
 
 impl World<'_> {
-    pub(in crate::world) fn fault_starts(&mut self, index: usize) {
-        let fault = self.run.plan.faults[index];
-        let found = match self.nemesis.delayed.get(&index) {
-            Some(DelayedCrash::Over) => None,
-            Some(DelayedCrash::For(machine)) => Some(*machine),
-            None => self.find(&fault),
-        };
-        if let Some(machine) = found {
-            self.fault_strikes(machine, index);
+    /// Sets the first timers of the schedule.
+    pub(in crate::world) fn schedule_faults(&mut self) {
+        let actions = self.nemesis.schedule.begin();
+        self.perform_fault_actions(actions);
+    }
+
+    pub(in crate::world) fn fire_fault_timer(&mut self, timer: Timer) {
+        let actions = self.nemesis.schedule.fire(timer, self.run.now(), &self.cluster);
+        self.perform_fault_actions(actions);
+    }
+
+    pub(super) fn perform_fault_actions(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::SetTimer(at, timer) => self.run.at(at, Event::Fault(timer)),
+                Action::Start(strike) => {
+                    self.trace_start(&strike);
+                    if !self.delay_crash(&strike) {
+                        self.start_strike(strike);
+                    }
+                }
+                Action::Flap { strike, is_cut } => self.flap(&strike, is_cut),
+                Action::End { strike, is_applied } => self.end_strike(&strike, is_applied),
+            }
         }
     }
 
-    pub(in crate::world) fn fault_strikes(&mut self, machine: MachineId, index: usize) {
-        let fault = self.run.plan.faults[index];
-        self.run.begin(tag::FAULT_START, self.target_of(&fault, machine));
+    pub(super) fn trace_start(&mut self, strike: &Strike) {
+        let fault = strike.fault;
+        self.run.begin(tag::FAULT_START, strike.target());
         self.run.record.number(fault.id);
         self.run.record.say(|| {
-            let ms = (fault.end - fault.start) / MS;
+            let ms = fault.duration_ns() / MS;
             let strength = fault.kind.strengths().map_or(String::new(), |_| format!(", strength {}", fault.strength));
             format!("FAULT {} (number {}) for {ms} ms{strength}", fault.kind.name(), fault.id)
         });
-        if let Some(delayed) = self.nemesis.delayed.get_mut(&index) {
-            *delayed = DelayedCrash::Over;
-        } else if self.delay_crash(machine, index) {
-            return;
+    }
+
+    pub(super) fn start_strike(&mut self, strike: Strike) {
+        let Strike { number, fault: Episode { kind, .. }, machine, .. } = strike;
+        let uncounted = self.uncounted(kind, machine);
+        if !self.apply_strike(&strike) {
+            return self.run.record.say(|| "which changes nothing".into());
         }
-        let met = (!self.meets_at_once(fault.kind, machine)).then(|| self.met(fault.kind, machine));
-        if fault.kind == FaultKind::ClockStep {
-            self.cluster.step_clock(&mut self.run, machine, fault.strength * MS);
-        } else if fault.kind == FaultKind::KeyChange {
-            self.change_key(machine, fault.draw);
+        self.run.record.fault(self.run.now(), number, kind, true);
+        self.nemesis.uncounted.insert(number, uncounted);
+        if kind.is_instant() {
+            self.count_strike(number);
         } else {
-            let Some(struck) = self.strike(machine, index) else {
-                self.run.record.say(|| "which changes nothing".into());
-                return;
-            };
-            self.nemesis.struck[index] = Some(struck);
-            self.nemesis.impair(&mut self.cluster.network);
-            self.run.at(self.end_of(&fault), Event::FaultEnd { index });
-        }
-        self.run.record.fault(self.run.now(), index, fault.kind, true);
-        self.nemesis.uncounted.insert(index, (machine, met));
-        if fault.kind.is_instant() {
-            self.count_fault(index);
+            let timers = self.nemesis.schedule.applied(strike, self.run.now());
+            self.perform_fault_actions(timers);
+            self.update_impairments(kind);
         }
         // A key change excuses no delay.
-        if fault.kind != FaultKind::KeyChange {
+        if kind != FaultKind::KeyChange {
             self.report_conditions();
         }
     }
 
-    /// Returns the machine that was drawn for a fault, or `None` if the fault affects the whole cluster.
-    fn target_of(&self, fault: &Episode, drawn: MachineId) -> Option<MachineId> {
-        Some(drawn).filter(|_| !self.run.plan.templates[fault.list()].affects_all())
-    }
-
-    /// The fault strikes; none if it changes nothing that would have to be undone.
-    fn strike(&mut self, machine: MachineId, index: usize) -> Option<ActiveFault> {
-        let fault = self.run.plan.faults[index];
-        if fault.kind.cuts_links() {
-            return self.part(machine, index).map(ActiveFault::Links);
-        }
+    /// Applies a strike. Returns false if it changes nothing.
+    fn apply_strike(&mut self, strike: &Strike) -> bool {
+        let Strike { fault, machine, .. } = *strike;
+        let (host, coin) = (&mut self.cluster[machine], permille(nth(fault.draw, 1), 500));
         match fault.kind {
+            _ if strike.cuts_nothing() => return false,
+            kind if kind.cuts_links() => {
+                self.cluster.network.set_cut(&strike.links, true);
+                self.run.record.fact(|facts| facts.cut.clone_from(&strike.links));
+                self.run.record.say(|| crate::describe::cut(&strike.links));
+            }
+            kind if kind.damage().is_some() => return self.damage_disk(strike),
             FaultKind::Crash => {
                 let death = if permille(nth(fault.draw, 1), 750) { Death::Power } else { Death::Process };
-                Some(self.take_down(vec![machine], death))
+                self.keep_down(strike, vec![machine], death);
             }
-            FaultKind::RotTail | FaultKind::Rot | FaultKind::MisdirectedWrite | FaultKind::Wipe => {
-                self.damage_disk(machine, &fault)
-            }
-            FaultKind::PowerLoss => Some(self.take_down(self.cluster.machines().collect(), Death::Power)),
+            FaultKind::PowerLoss => self.keep_down(strike, self.cluster.machines().collect(), Death::Power),
+            FaultKind::Restart if !host.is_up() || host.faults.is_paused() => return false,
             FaultKind::Restart => {
-                if !self.cluster[machine].is_up() || self.cluster[machine].faults.is_paused() {
-                    return None;
-                }
-                self.cluster[machine].faults.downs += 1;
+                host.faults.downs += 1;
+                self.nemesis.kept_down.insert(strike.number, vec![machine]);
                 self.ask_to_stop(machine);
-                Some(ActiveFault::Down(vec![machine]))
             }
-            FaultKind::Pause => {
-                self.cluster[machine].faults.pause();
-                Some(ActiveFault::Paused(machine))
-            }
-            FaultKind::LateWakeups => {
-                self.cluster[machine].wakeups.delay(fault.strength * MS, fault.end);
-                Some(ActiveFault::WokenLate(machine))
-            }
+            FaultKind::Pause => host.faults.pause(),
+            FaultKind::LateWakeups => host.wakeups.delay(fault.strength * MS, fault.end),
             FaultKind::ClockSkew => {
                 let skew_ppm = fault.strength * 1_000;
-                let is_fast = permille(nth(fault.draw, 1), 500);
-                let rate_ppm = if is_fast { 1_000_000 + skew_ppm } else { 1_000_000 - skew_ppm };
+                let rate_ppm = if coin { 1_000_000 + skew_ppm } else { 1_000_000 - skew_ppm };
                 self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
-                Some(ActiveFault::Clock(machine))
             }
-            FaultKind::Loss => {
-                let impairment = Impairment { loss_permille: fault.strength, delay_ns: 0 };
-                Some(ActiveFault::Impaired(self.target_of(&fault, machine), impairment))
-            }
-            FaultKind::Delay => {
-                let impairment = Impairment { loss_permille: 0, delay_ns: fault.strength * MS };
-                Some(ActiveFault::Impaired(self.target_of(&fault, machine), impairment))
-            }
-            FaultKind::ClientCut => {
-                self.cluster[machine].service.cut();
-                self.client_side().break_streams_at(machine);
-                Some(ActiveFault::Clients(machine))
-            }
-            FaultKind::LowMemory => Some(ActiveFault::LowMemory(machine)),
-            _ => Some(self.strike_disk(machine, &fault)),
-        }
-    }
-
-    fn strike_disk(&mut self, machine: MachineId, fault: &Episode) -> ActiveFault {
-        let drive = &mut self.cluster[machine].drive;
-        match fault.kind {
-            FaultKind::SlowDisk => {
-                drive.slow_down(fault.strength, fault.end);
-                ActiveFault::SlowDisk(machine)
-            }
-            FaultKind::DiskStall => {
-                drive.stall(fault.end);
-                ActiveFault::StalledDisk
-            }
-            FaultKind::SyncStall => {
-                drive.hold_next_sync(fault.end);
-                ActiveFault::StalledSync(machine)
-            }
+            FaultKind::ClockStep => self.cluster.step_clock(&mut self.run, machine, fault.strength * MS),
+            FaultKind::SlowDisk => host.drive.slow_down(fault.strength, fault.end),
+            FaultKind::DiskStall => host.drive.stall(fault.end),
+            FaultKind::SyncStall => host.drive.hold_next_sync(fault.end),
             FaultKind::NoSpace => {
-                drive.no_space += 1;
-                drive.disk.fill(permille(nth(fault.draw, 1), 500));
-                ActiveFault::FullDisk(machine)
+                host.drive.no_space += 1;
+                host.drive.disk.fill(coin);
             }
             FaultKind::WriteError | FaultKind::SyncError => {
-                let is_sync = fault.kind == FaultKind::SyncError;
-                drive.disk.fail_next(Some(Failing { is_sync, reverts: permille(nth(fault.draw, 1), 500) }));
-                ActiveFault::FailingDisk(machine, false)
+                host.drive.disk.fail_next(Some(Failing { is_sync: fault.kind == FaultKind::SyncError, reverts: coin }));
             }
-            kind => unreachable!("{} does nothing to a disk", kind.name()),
+            FaultKind::ClientCut => {
+                host.service.cut();
+                self.client_side().break_streams_at(machine);
+            }
+            FaultKind::KeyChange => self.change_key(machine, fault.draw),
+            // `update_impairments` and `measure_memory` read these from the schedule.
+            FaultKind::Loss | FaultKind::Delay | FaultKind::LowMemory => {}
+            kind => unreachable!("the core level does not support {}", kind.name()),
+        }
+        true
+    }
+
+    /// Passes the active `loss` and `delay` strikes to the network, after one of this kind has started or ended.
+    fn update_impairments(&mut self, kind: FaultKind) {
+        if matches!(kind, FaultKind::Loss | FaultKind::Delay) {
+            self.cluster.network.impair(self.nemesis.schedule.impairments());
         }
     }
 
-    pub(in crate::world) fn take_down(&mut self, machines: Vec<MachineId>, death: Death) -> ActiveFault {
-        for machine in &machines {
-            self.kill(*machine, death);
-            self.cluster[*machine].faults.downs += 1;
-        }
-        ActiveFault::Down(machines)
+    fn flap(&mut self, strike: &Strike, is_cut: bool) {
+        let fault = strike.fault;
+        self.cluster.network.set_cut(&strike.links, is_cut);
+        self.report_conditions();
+        self.run.begin(tag::FLAP, None);
+        self.run.record.number(fault.id);
+        self.run.record.number(u64::from(is_cut));
+        self.run.record.fault(self.run.now(), strike.number, fault.kind, is_cut);
+        self.run.record.say(|| {
+            let how = if is_cut { "closes again" } else { "opens" };
+            format!("fault {} (number {}) {how}", fault.kind.name(), fault.id)
+        });
     }
 
-    pub(in crate::world) fn fault_ends(&mut self, index: usize) {
-        let fault = self.run.plan.faults[index];
-        let Some(struck) = self.nemesis.struck[index].take() else { return };
+    fn end_strike(&mut self, strike: &Strike, is_applied: bool) {
+        let fault = strike.fault;
         self.run.begin(tag::FAULT_END, None);
         self.run.record.number(fault.id);
         self.run.record.say(|| format!("fault {} (number {}) ends", fault.kind.name(), fault.id));
-        self.run.record.fault(self.run.now(), index, fault.kind, false);
-        if let Some((machine, _)) = self.nemesis.uncounted.get(&index).filter(|_| !fault.kind.cuts_links()) {
-            self.run.report(KernelEvent::FaultEnded(*machine));
+        self.run.record.fault(self.run.now(), strike.number, fault.kind, false);
+        if !fault.kind.cuts_links() {
+            self.run.report(KernelEvent::FaultEnded(strike.machine));
         }
-        self.count_fault(index);
-        match struck {
-            ActiveFault::Links(partition) => partition.unite(&mut self.cluster.network),
-            ActiveFault::Down(machines) => machines.iter().for_each(|machine| self.bring_up(*machine)),
-            ActiveFault::Paused(machine) => {
-                if self.cluster[machine].faults.unpause() {
-                    self.cluster.resume(&mut self.run, machine);
-                }
-            }
-            ActiveFault::WokenLate(machine) => self.cluster.wake_in_time(&mut self.run, machine),
-            ActiveFault::SlowDisk(machine) => self.cluster[machine].drive.speed_up(self.run.now()),
-            ActiveFault::StalledDisk | ActiveFault::LowMemory(_) => {}
-            ActiveFault::StalledSync(machine) => self.cluster[machine].drive.hold_next_sync(0),
-            ActiveFault::FullDisk(machine) => self.cluster[machine].drive.no_space -= 1,
-            ActiveFault::FailingDisk(machine, has_halted) => {
-                self.cluster[machine].drive.disk.fail_next(None);
-                if has_halted {
-                    self.bring_up(machine);
-                }
-            }
-            ActiveFault::Clock(machine) => {
-                let rate_ppm = self.run.plan.clock_ppm[machine];
-                self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
-            }
-            ActiveFault::Impaired(..) => self.nemesis.impair(&mut self.cluster.network),
-            ActiveFault::Clients(machine) => self.cluster[machine].service.mend(),
+        self.count_strike(strike.number);
+        if is_applied {
+            self.revert_strike(strike);
         }
         self.report_conditions();
     }
 
-    /// A member has halted over an operation that failed. It stays down as long as the fault lasts.
-    pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
-        let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
-        self.kill(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
-        self.cluster[machine].faults.downs += 1;
-        let mut present = self.nemesis.struck.iter_mut().flatten();
-        let over = present.find(|struck| matches!(struck, ActiveFault::FailingDisk(at, false) if *at == machine));
-        match over {
-            Some(struck) => *struck = ActiveFault::FailingDisk(machine, true),
-            None => self.bring_up(machine),
+    fn revert_strike(&mut self, strike: &Strike) {
+        let (kind, machine) = (strike.fault.kind, strike.machine);
+        let host = &mut self.cluster[machine];
+        match kind {
+            _ if kind.cuts_links() => self.cluster.network.set_cut(&strike.links, false),
+            FaultKind::Pause => {
+                if host.faults.unpause() {
+                    self.cluster.resume(&mut self.run, machine);
+                }
+            }
+            FaultKind::LateWakeups => self.cluster.wake_in_time(&mut self.run, machine),
+            FaultKind::ClockSkew => {
+                let rate_ppm = self.run.plan.clock_ppm[machine];
+                self.cluster.set_clock_rate(&mut self.run, machine, rate_ppm);
+            }
+            FaultKind::SlowDisk => host.drive.speed_up(self.run.now()),
+            FaultKind::SyncStall => host.drive.hold_next_sync(0),
+            FaultKind::NoSpace => host.drive.no_space -= 1,
+            FaultKind::WriteError | FaultKind::SyncError => _ = host.drive.disk.fail_next(None),
+            FaultKind::ClientCut => host.service.mend(),
+            FaultKind::Loss | FaultKind::Delay => self.update_impairments(kind),
+            _ => {}
+        }
+        for machine in self.nemesis.kept_down.remove(&strike.number).unwrap_or_default() {
+            self.bring_up(machine);
         }
     }
 
-    /// One fault less keeps the member down; if it was the last one, it starts soon.
+    /// Kills the members on `machines`, and keeps them down until `strike` ends.
+    pub(super) fn keep_down(&mut self, strike: &Strike, machines: Vec<MachineId>, death: Death) {
+        machines.iter().for_each(|machine| self.take_down(*machine, death));
+        self.nemesis.kept_down.insert(strike.number, machines);
+    }
+
+    /// Kills the member on `machine`, and keeps it down until a matching call of [`World::bring_up`].
+    pub(in crate::world) fn take_down(&mut self, machine: MachineId, death: Death) {
+        self.kill(machine, death);
+        self.cluster[machine].faults.downs += 1;
+    }
+
+    /// Undoes one [`World::take_down`]. The member restarts shortly after the last one is undone.
     pub(in crate::world) fn bring_up(&mut self, machine: MachineId) {
         let host = &mut self.cluster[machine];
         host.faults.downs -= 1;
@@ -287,6 +272,22 @@ impl World<'_> {
             let boot = self.cluster[machine].process.boot;
             let wait_ns = below(nth(machine.word(), self.run.now()), 20 * MS);
             self.run.after(wait_ns, Event::Start { machine, boot });
+        }
+    }
+
+    /// Keeps a member that has halted over a failed write or fsync down until the strike that caused that has ended.
+    pub(in crate::world) fn halted_over_disk(&mut self, machine: MachineId) {
+        let draw = self.run.prng.draw(Domain::Crash, &[machine.word(), self.run.now(), 1]);
+        self.take_down(machine, if permille(draw, 300) { Death::Power } else { Death::Process });
+        let is_cause = |strike: &&Strike| {
+            matches!(strike.fault.kind, FaultKind::WriteError | FaultKind::SyncError)
+                && strike.machine == machine
+                && !self.nemesis.kept_down.contains_key(&strike.number)
+        };
+        let cause = self.nemesis.schedule.active().find(is_cause).map(|strike| strike.number);
+        match cause {
+            Some(number) => _ = self.nemesis.kept_down.insert(number, vec![machine]),
+            None => self.bring_up(machine),
         }
     }
 }

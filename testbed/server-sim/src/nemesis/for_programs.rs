@@ -3,24 +3,26 @@
 use detcd_sim::scenario::FaultKind;
 use etcd_client::{Client, Error};
 
-use super::strike::Strike;
+use super::strike::StrikeTask;
 use crate::event::Event;
 use crate::world::{SECOND, within};
 
-impl Strike {
+impl StrikeTask {
     pub async fn strike_program(&self) {
-        let (world, key, kind) = (&self.cluster.world, (self.index, self.target), self.fault.kind);
+        let (world, strike) = (self.world(), &self.strike);
+        let (key, kind) = ((strike.number, strike.target()), strike.fault.kind);
         if kind == FaultKind::LeaderChange {
-            let successor = world.lock().machines[self.machine].status.map_or(0, |status| status.member.0);
-            return self.ask_leader(async |mut client| client.move_leader(successor).await.map(drop)).await;
+            let successor = world.lock().machines[strike.machine].status.map_or(0, |status| status.member.0);
+            self.ask_leader(async |mut client| client.move_leader(successor).await.map(drop)).await;
+            return self.nemesis.end(strike);
         }
-        world.tap.start(key, kind, self.fault.draw);
+        world.tap.start(key, kind, strike.fault.draw);
         self.nemesis.pace();
         tokio::select! {
             biased;
-            () = self.last_until(self.fault.end) => {}
+            () = self.ended.cancelled() => {}
             // A lost reply ends its fault.
-            () = world.tap.until(|| !world.tap.lock().faults.contains_key(&key)) => {}
+            () = world.tap.until(|| !world.tap.lock().faults.contains_key(&key)) => self.nemesis.end(strike),
         }
         if kind == FaultKind::WatchCompact {
             self.ask_leader(compact).await;
@@ -31,7 +33,7 @@ impl Strike {
 
     /// Makes an operator's call. It fails without a leader, or if the program has enabled authentication.
     async fn ask_leader(&self, call: impl AsyncFnOnce(Client) -> Result<(), Error>) {
-        let world = &self.cluster.world;
+        let world = self.world();
         let attempt = async { Some(call(self.nemesis.operator.connect(world.leader()?, 0).await?.client).await) };
         let why = match within(2 * SECOND, attempt).await.flatten() {
             Some(Ok(())) => return,
@@ -39,8 +41,8 @@ impl Strike {
             Some(Err(error)) => error.to_string(),
             None => "no leader has answered".into(),
         };
-        let text = format!("fault {} failed: {why}", self.fault.kind.name());
-        self.nemesis.errors.borrow_mut().insert(self.index, text.clone());
+        let text = format!("fault {} failed: {why}", self.strike.fault.kind.name());
+        self.nemesis.errors.borrow_mut().insert(self.strike.fault.id, text.clone());
         world.emit(Event::Noted(text));
     }
 }

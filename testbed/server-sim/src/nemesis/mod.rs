@@ -1,23 +1,25 @@
-//! The nemesis of the server level. It starts the planned faults and those that a user asks for, and heals them.
+//! The nemesis of the server level. It applies and reverts the strikes of the fault [`Schedule`], and adds the faults
+//! that a user asks for.
 
 mod for_programs;
 mod strike;
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd_sim::faults::Episode;
-use detcd_sim::faults::targets::{Links, Targets};
+use detcd_sim::faults::{Change, ClusterView, Driver, Episode, Schedule, Strike};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::nth;
-use detcd_sim::scenario::{FaultKind, FaultSpec, Span};
+use detcd_sim::scenario::{FaultKind, FaultSpec};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::strike::Strike;
+use self::strike::StrikeTask;
 use crate::clients::Clients;
+use crate::event::Event;
 use crate::host::executor::spawn;
 use crate::world::{MS, SECOND, World, sleep, within};
 
@@ -26,15 +28,15 @@ const FIRST_DEMANDED: u64 = 1_000_000_000;
 
 pub(crate) struct Nemesis {
     operator: Rc<Clients>,
-    /// The active faults by index and machine, each with its kind and whether it affects all machines.
-    pub active: RefCell<BTreeMap<(usize, MachineId), (FaultKind, bool)>>,
-    /// The machines that each named fault chose last.
-    chosen: RefCell<BTreeMap<String, Vec<MachineId>>>,
-    /// Why faults had no effect, by their index.
-    errors: RefCell<BTreeMap<usize, String>>,
-    demanded: Cell<usize>,
-    /// Cancelled and replaced when the cluster is healed.
-    healed: RefCell<CancellationToken>,
+    driver: RefCell<Driver>,
+    /// Notified when a fault on demand has set timers.
+    timers_changed: Notify,
+    /// By the number of its strike, the fault ID of each running [`StrikeTask`] and the token that ends it.
+    tasks: RefCell<BTreeMap<usize, (u64, CancellationToken)>>,
+    /// Why faults had no effect, by their ID.
+    errors: RefCell<BTreeMap<u64, String>>,
+    /// The number of faults on demand so far.
+    demanded: Cell<u64>,
     /// Under `serve`, whether time follows the real clock now.
     is_paced: Cell<Option<bool>>,
 }
@@ -44,62 +46,122 @@ pub(crate) fn is_healable(kind: FaultKind) -> bool {
     !matches!(kind, FaultKind::SlowDisk | FaultKind::DiskStall | FaultKind::SyncStall | FaultKind::ConnectionStall)
 }
 
-impl Nemesis {
-    /// Schedules all faults of the plan.
-    pub fn start(operator: &Rc<Clients>) -> Rc<Nemesis> {
-        let (active, chosen, errors, demanded, healed, is_paced) = Default::default();
-        let operator = Rc::clone(operator);
-        let nemesis = Rc::new(Nemesis { operator, active, chosen, errors, demanded, healed, is_paced });
-        let (own, healed) = (Rc::clone(&nemesis), nemesis.healed.borrow().clone());
-        spawn(async move {
-            let (world, mut started) = (own.world(), BTreeSet::new());
-            for (index, fault) in world.plan.faults.iter().enumerate() {
-                world.sleep_until(fault.start).await;
-                if !healed.is_cancelled() && fault.after.is_none_or(|trigger| started.contains(&trigger)) {
-                    started.insert(fault.id);
-                    own.strike(index, &world.plan.templates[fault.list()], *fault);
-                }
-            }
+impl ClusterView for World {
+    fn machine_count(&self) -> usize {
+        self.plan.nodes.count()
+    }
+
+    fn candidates(&self, spec: &FaultSpec) -> Vec<MachineId> {
+        let (mut members, leader, reader) = (self.members(), self.leader(), self.tap.lock().serializable_at);
+        let is_unplaced = spec.place == Default::default() && spec.to.is_none();
+        members.retain(|machine| match spec.kind {
+            FaultKind::CertificateExpiry => self.settings.has_tls,
+            FaultKind::LeaderChange => Some(*machine) != leader && self.lock().machines[*machine].is_ready,
+            FaultKind::StaleMember if is_unplaced => reader.is_none_or(|reader| reader == *machine),
+            _ => true,
         });
+        members
+    }
+
+    fn leader(&self) -> Option<MachineId> {
+        World::leader(self)
+    }
+}
+
+impl Nemesis {
+    /// Spawns the task that follows the schedule of the plan.
+    pub fn start(operator: &Rc<Clients>) -> Rc<Nemesis> {
+        let driver = RefCell::new(Driver::new(operator.world().plan.fault_schedule()));
+        let (timers_changed, tasks, errors, demanded, is_paced) = Default::default();
+        let operator = Rc::clone(operator);
+        let nemesis = Rc::new(Nemesis { operator, driver, timers_changed, tasks, errors, demanded, is_paced });
+        spawn(Rc::clone(&nemesis).follow_schedule());
         nemesis
+    }
+
+    async fn follow_schedule(self: Rc<Self>) {
+        let world = &**self.world();
+        loop {
+            let wakeup = self.driver.borrow().next_wakeup();
+            tokio::select! {
+                biased;
+                () = self.timers_changed.notified() => {}
+                () = world.sleep_until(wakeup.unwrap_or(0)), if wakeup.is_some() => {}
+            }
+            let changes = self.driver.borrow_mut().poll(world.now(), world);
+            self.make(changes);
+        }
+    }
+
+    /// A partition takes effect at once. Other strikes may have to wait for something, so each gets a task.
+    fn make(self: &Rc<Self>, changes: Vec<Change>) {
+        for change in changes {
+            match change {
+                Change::Apply(strike) if strike.fault.kind.cuts_links() => self.partition(&strike, true),
+                Change::Revert(strike) if strike.fault.kind.cuts_links() => self.partition(&strike, false),
+                Change::Apply(strike) => {
+                    let (nemesis, ended) = (Rc::clone(self), CancellationToken::new());
+                    self.tasks.borrow_mut().insert(strike.number, (strike.fault.id, ended.clone()));
+                    spawn(StrikeTask { nemesis, strike, ended }.run());
+                }
+                Change::Revert(strike) => self.tasks.borrow()[&strike.number].1.cancel(),
+            }
+        }
+    }
+
+    fn partition(&self, strike: &Strike, is_cut: bool) {
+        self.world().lock().tcp.network.set_cut(&strike.links, is_cut);
+        self.report(strike, is_cut);
+    }
+
+    /// Reports to the checkers and the trace that a strike was applied or reverted.
+    fn report(&self, strike: &Strike, is_active: bool) {
+        let (index, fault, machine) = (strike.number, strike.fault, strike.target());
+        let cut = if is_active { strike.links.clone() } else { Vec::new() };
+        self.world().emit(Event::Fault { index, fault, machine, is_active, cut });
     }
 
     pub fn world(&self) -> &Arc<World> {
         self.operator.world()
     }
 
+    /// Returns the schedule, which knows the active strikes.
+    pub fn schedule(&self) -> Ref<'_, Schedule> {
+        Ref::map(self.driver.borrow(), Driver::schedule)
+    }
+
     /// Starts a validated fault now, and returns its machines once it has taken effect.
     pub async fn inject(self: &Rc<Self>, spec: &FaultSpec) -> Result<Vec<MachineId>, String> {
-        let (world, kind, number) = (self.world(), spec.kind, self.demanded.replace(self.demanded.get() + 1));
-        let (index, id) = (world.plan.faults.len() + number, FIRST_DEMANDED + number as u64);
-        let (start, draw) = (world.now(), nth(world.settings.draw, id));
-        let pick = |span: Option<Span>| span.map(|span| span.pick(draw));
-        let end = pick(spec.duration_ms).or(kind.is_instant().then_some(0)).map_or(Nanos::MAX, |ms| start + ms * MS);
-        let (strength, flap_ns) =
-            (pick(spec.strength).unwrap_or(0), pick(spec.flap_ms).unwrap_or(0).min(u32::MAX.into()) * MS);
-        let fault = Episode { id, kind, after: None, start, end, is_timed: true, strength, flap_ns, draw };
-        // A partition may draw sides between which it cuts nothing.
-        let mut attempts = (0..32).map(|n| self.strike(index, spec, Episode { draw: nth(draw, n), ..fault }));
-        let Some(struck) = attempts.find(|struck| !struck.is_empty()) else {
+        let (world, kind) = (&**self.world(), spec.kind);
+        let id = FIRST_DEMANDED + self.demanded.replace(self.demanded.get() + 1);
+        let fault = Episode::on_demand(spec, id, world.now(), nth(world.settings.draw, id));
+        let Some((struck, changes)) = self.driver.borrow_mut().inject(spec.clone(), fault, world) else {
             let place = String::from(spec.place.clone());
             return Err(format!("fault `{}` on `{place}` has no target in this cluster", kind.name()));
         };
+        self.make(changes);
+        self.timers_changed.notify_one();
         sleep(MS).await;
         if kind.is_instant() || kind == FaultKind::FastForward {
-            world.wait_until(Nanos::MAX, || self.active.borrow().keys().all(|key| key.0 != index)).await;
+            world.wait_until(Nanos::MAX, || self.tasks.borrow().values().all(|(running, _)| *running != id)).await;
         }
-        self.errors
-            .borrow_mut()
-            .remove(&index)
-            .map_or(Ok(if spec.affects_all() { world.members() } else { struck }), Err)
+        self.errors.borrow_mut().remove(&id).map_or(Ok(if spec.affects_all() { world.members() } else { struck }), Err)
+    }
+
+    /// Ends a strike before its time.
+    fn end(self: &Rc<Self>, strike: &Strike) {
+        let changes = self.driver.borrow_mut().end(strike.number, self.world().now());
+        self.make(changes);
     }
 
     /// Ends all faults, cancels the planned ones, and waits until the cluster is healthy.
-    pub async fn heal(&self) -> Result<(), String> {
+    pub async fn heal(self: &Rc<Self>) -> Result<(), String> {
         let world = self.world();
-        self.healed.take().cancel();
+        let changes = self.driver.borrow_mut().heal(world.now(), is_healable);
+        self.make(changes);
+        let has_faults = || self.schedule().active().next().is_some() || !self.tasks.borrow().is_empty();
         let recovery = async {
-            while !(self.active.borrow().is_empty() && world.is_healthy() && self.read_everywhere().await.is_some()) {
+            while has_faults() || !world.is_healthy() || self.read_everywhere().await.is_none() {
                 sleep(20 * MS).await;
             }
         };
@@ -131,37 +193,5 @@ impl Nemesis {
             self.is_paced.set(Some(should_pace));
             if should_pace { tokio::time::resume() } else { tokio::time::pause() }
         }
-    }
-
-    fn strike(self: &Rc<Self>, index: usize, spec: &FaultSpec, fault: Episode) -> Vec<MachineId> {
-        let (struck, links) = self.aim(spec, &fault);
-        self.chosen.borrow_mut().extend(spec.name.clone().map(|name| (name, struck.clone())));
-        if fault.kind.cuts_links() && links.is_empty() {
-            return Vec::new();
-        }
-        for &machine in struck.iter().take(if links.is_empty() { usize::MAX } else { 1 }) {
-            let (nemesis, cluster) = (Rc::clone(self), Rc::clone(&self.operator.cluster));
-            let (target, healed) = ((!spec.affects_all()).then_some(machine), self.healed.borrow().clone());
-            let strike = Strike { nemesis, cluster, index, fault, machine, target, links: links.clone(), healed };
-            self.active.borrow_mut().insert((index, machine), (fault.kind, target.is_none()));
-            spawn(async move {
-                strike.run().await;
-                strike.nemesis.active.borrow_mut().remove(&(index, machine));
-            });
-        }
-        struck
-    }
-
-    fn aim(&self, spec: &FaultSpec, fault: &Episode) -> (Vec<MachineId>, Links) {
-        let (world, chosen) = (self.world(), &*self.chosen.borrow());
-        let (mut members, leader, reader) = (world.members(), world.leader(), world.tap.lock().serializable_at);
-        let is_unplaced = spec.place == Default::default() && spec.to.is_none();
-        members.retain(|machine| match fault.kind {
-            FaultKind::CertificateExpiry => world.settings.has_tls,
-            FaultKind::LeaderChange => Some(*machine) != leader && world.lock().machines[*machine].is_ready,
-            FaultKind::StaleMember if is_unplaced => reader.is_none_or(|reader| reader == *machine),
-            _ => true,
-        });
-        Targets { members, leader, racks: &world.plan.racks, chosen }.resolve(spec, fault, world.plan.nodes.count())
     }
 }

@@ -19,7 +19,7 @@ use super::operations::written_revision;
 use crate::event::Event;
 use crate::world::World;
 
-/// The index of a fault, and its machine unless it affects all.
+/// The number of a strike, and its machine unless it affects all.
 pub(crate) type FaultKey = (usize, Option<MachineId>);
 
 #[derive(Default)]

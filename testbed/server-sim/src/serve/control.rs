@@ -56,13 +56,13 @@ async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Val
 }
 
 fn status(nemesis: &Nemesis) -> Value {
-    let (world, active) = (nemesis.world(), nemesis.active.borrow());
+    let (world, schedule) = (nemesis.world(), nemesis.schedule());
     let member = |machine: MachineId| {
         let endpoint = format!("http://{}", world.settings.real_addresses[machine.place()]);
         json!({ "name": machine.to_string(), "endpoint": endpoint, "ready": world.lock().machines[machine].is_ready })
     };
-    let faults = active.iter().map(|((_, machine), (kind, affects_all))| {
-        json!({ "kind": kind.name(), "member": (!affects_all).then(|| machine.to_string()) })
+    let faults = schedule.active().map(|strike| {
+        json!({ "kind": strike.fault.kind.name(), "member": strike.target().map(|machine| machine.to_string()) })
     });
     json!({
         "time_ms": world.now() / MS,
