@@ -4,6 +4,8 @@
 //! document instead of comparing. This module only works in a source checkout; no program uses it.
 
 #[cfg(test)]
+mod levels;
+#[cfg(test)]
 mod tests;
 
 use std::path::{Path, PathBuf};

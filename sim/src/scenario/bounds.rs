@@ -3,7 +3,8 @@
 
 use super::section::check;
 use super::{
-    ClockSpec, DiskSpec, Group, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, Scenario, Span, UserSpec,
+    ClockSpec, DiskSpec, Group, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, ReleaseSpec, Scenario, Span,
+    UserSpec,
 };
 
 /// A validation error: the name of the offending field, and the message.
@@ -61,7 +62,8 @@ impl Scenario {
         }
         self.check_links()?;
         self.check_level()?;
-        self.check_releases()?;
+        self.check_server()?;
+        check(self.releases.iter().flat_map(ReleaseSpec::fields))?;
         self.check_names()
     }
 

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::levels::Level;
 use super::{After, Count, Cue, FaultTarget, Group, Span};
 use crate::disk::Damage;
 
@@ -156,22 +157,22 @@ kinds! {
 impl FaultKind {
     /// Returns whether the core level can inject this kind. It has no connections, names or certificates.
     pub fn is_of_core_level(self) -> bool {
-        self < FaultKind::ConnectionReset
+        Level::Core.supports(self)
     }
 
     /// Returns whether the server level can inject this kind without a user's program.
     pub fn is_of_server_level(self) -> bool {
-        self.damage().is_none() && self != FaultKind::LateWakeups && !self.is_for_programs()
+        Level::Server.supports(self)
     }
 
     /// Returns whether this kind can strike a cluster that serves a user's program, whose members have ordinary flags.
     pub fn is_allowed_with_programs(self) -> bool {
-        self.is_for_programs() || self.is_of_server_level() && !matches!(self, Self::LowMemory | Self::KeyChange)
+        Level::Program.supports(self)
     }
 
     /// Returns whether this kind requires a `[program]` section.
     pub fn is_for_programs(self) -> bool {
-        self >= FaultKind::LeaderChange
+        !self.is_of_core_level() && !self.is_of_server_level()
     }
 
     /// Returns how this kind corrupts the disk, beyond the loss of unsynced writes, or `None` if it does not.

@@ -5,6 +5,8 @@ mod bounds;
 mod error;
 mod fault;
 mod knobs;
+#[doc(hidden)]
+pub mod levels;
 mod links;
 mod only;
 mod place;

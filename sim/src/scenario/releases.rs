@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bounds::Broken;
-use super::section::{check, section};
-use super::{Field, Scenario, Span};
+use super::section::section;
+use super::{Field, Span};
 
 section! {
     /// The `[releases]` section. With it, members also run the core of the previous release, and `testbed/mixed/run`
@@ -23,22 +22,5 @@ section! {
         held_permille: u32 = 600, 0..=1_000;
         /// Out of 1,000 requests of the kind `admin`, how many finalize the upgrade.
         finalize_permille: Span = Span::new(0, 100), 0..=1_000;
-    }
-}
-
-impl Scenario {
-    /// Rejects what cannot be combined with `[releases]`.
-    pub(super) fn check_releases(&self) -> Result<(), Broken> {
-        let Some(releases) = &self.releases else { return Ok(()) };
-        if let Some(section) = self.server_level_section() {
-            return Err(("releases", format!("`[releases]` is not supported with a `[{section}]` section")));
-        }
-        if self.members.as_ref().is_some_and(|members| members.old_members.max > 0) {
-            return Err(("old_members", "`old_members` is not supported with a `[releases]` section".into()));
-        }
-        if self.faults.iter().flatten().any(|fault| fault.kind == super::FaultKind::KeyChange) {
-            return Err(("releases", "`key-change` is not supported with a `[releases]` section".into()));
-        }
-        check(releases.fields())
     }
 }

@@ -1,4 +1,4 @@
-//! The `[server]` and `[program]` sections, which select the server level, and what each level cannot do.
+//! The `[server]` and `[program]` sections, which select the server level.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{check, section};
-use super::{Field, LockSpec, MemberSpec, Scenario, Span, UserSpec};
+use super::{Field, Scenario, Span};
 
 section! {
     /// The `[server]` section. With it, whole servers run instead of cores, and `detcd-server-sim` runs the scenario.
@@ -83,78 +83,15 @@ impl Scenario {
         }
     }
 
-    /// Rejects what the scenario's level cannot do.
-    pub(super) fn check_level(&self) -> Result<(), Broken> {
-        for kind in self.faults.iter().flatten().map(|fault| fault.kind) {
-            let needed = match self.server_level_section() {
-                _ if kind.is_for_programs() && self.program.is_none() => "program",
-                None if !kind.is_of_core_level() => "server",
-                _ => continue,
-            };
-            return Err(("kind", format!("fault `{}` requires a `[{needed}]` section", kind.name())));
-        }
-        let Some(section) = self.server_level_section() else { return Ok(()) };
-        check(self.server.iter().flat_map(ServerSpec::fields))?;
-        let unsupported =
-            |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
-        let sections = [("members", self.members.is_some()), ("users", self.users.is_some()), ("swarm", self.swarm)];
-        let mut sections = sections.into_iter().chain([("program", self.server.is_some())]);
-        if let Some((field, _)) = sections.find(|(_, is_set)| *is_set && self.program.is_some()) {
-            return unsupported(field, &format!("`{field}`"));
-        }
-        for fault in self.faults.iter().flatten() {
-            let is_supported = match self.program {
-                Some(_) => fault.kind.is_allowed_with_programs(),
-                None => fault.kind.is_of_server_level(),
-            };
-            if !is_supported {
-                return unsupported("kind", &format!("fault `{}`", fault.kind.name()));
-            }
-            if let Some((field, what)) = fault.waits_for() {
-                return unsupported(field, what);
-            }
-        }
+    /// Validates the `[server]` section.
+    pub(super) fn check_server(&self) -> Result<(), Broken> {
+        let Some(server) = &self.server else { return Ok(()) };
+        check(server.fields())?;
         let needed = self.memory_budget_bytes_min();
-        if self.server.as_ref().is_some_and(|server| server.memory_budget_bytes.max < needed) {
+        if server.memory_budget_bytes.max < needed {
             let what = format!("`memory_budget_bytes` must be at least {needed} for this `value_bytes`");
             return Err(("memory_budget_bytes", what));
         }
-        let workload = self.workload.clone().unwrap_or_default();
-        if workload.regions.len() > 1 {
-            return unsupported("regions", "more than one region of clients");
-        }
-        let sections = [
-            self.phases.fields(),
-            self.members.clone().unwrap_or_default().fields(),
-            self.users.clone().unwrap_or_default().fields(),
-            self.network.clone().unwrap_or_default().fields(),
-            self.disk.clone().unwrap_or_default().fields(),
-            workload.fields(),
-            workload.locks.unwrap_or_default().fields(),
-        ];
-        let defaults = [MemberSpec::default().fields(), UserSpec::default().fields(), LockSpec::default().fields()];
-        let is_unset = |field: &Field| field.span.is_none_or(|span| span.max == 0) || defaults.concat().contains(field);
-        match sections.concat().iter().find(|field| CORE_ONLY.contains(&field.name) && !is_unset(field)) {
-            Some(field) => unsupported(field.name, &format!("`{}`", field.name)),
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
-
-/// The fields that only the core level implements.
-const CORE_ONLY: [&str; 14] = [
-    "minority_left_behind_permille",
-    "late_start_ms",
-    "old_members",
-    "old_version",
-    "upgrade_after_ms",
-    "hold_permille",
-    "guests_permille",
-    "duplicate_permille",
-    "snapshot_scale",
-    "damaged_members_max",
-    "short_deadlines_permille",
-    "startup_probes_permille",
-    "pause_permille",
-    "service_permille",
-];

@@ -1,14 +1,14 @@
 //! Validates a fault that a user asks for during a run.
 
+use detcd_sim::scenario::levels::Level;
 use detcd_sim::scenario::{Count, FaultKind, FaultSpec, Span};
 
-use super::scenario::is_supported;
 use crate::nemesis::is_healable;
 
 /// Checks that `fault` can start now. Without a duration, most kinds last until the cluster is healed.
-pub(crate) fn check(fault: &FaultSpec, is_rust_test: bool) -> Result<(), String> {
+pub(crate) fn check(fault: &FaultSpec, level: Level) -> Result<(), String> {
     let kind = fault.kind;
-    if !is_supported(kind, is_rust_test) {
+    if !level.supports(kind) {
         return Err(format!("fault `{}` is not available here", kind.name()));
     }
     if fault.at_ms.is_some() || fault.per_minute.is_some() || fault.after.is_some() || fault.waits_for().is_some() {

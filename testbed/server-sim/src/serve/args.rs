@@ -9,9 +9,9 @@ use clap::{Args, Parser};
 use detcd_scenarios::campaign::seeds::{SeedRange, parse_seed, parse_seeds};
 use detcd_scenarios::cli::args::{DEFAULT_OUT, parse_duration};
 use detcd_sim::scenario::FaultKind;
+use detcd_sim::scenario::levels::Level;
 
 use crate::program::DEFAULT_SCENARIO;
-use crate::program::scenario::is_supported;
 
 /// Tests your program against a simulated, faulty cluster.
 #[derive(Debug, Parser)]
@@ -84,6 +84,6 @@ fn kinds() -> PossibleValuesParser {
         ("heal", "Ends all faults, cancels the scenario's remaining ones, and waits until all members are ready."),
         ("status", "Prints the members and the active faults."),
     ];
-    let kinds = FaultKind::ALL.iter().filter(|kind| is_supported(**kind, false)).map(|it| (it.name(), it.means()));
+    let kinds = FaultKind::ALL.iter().filter(|kind| Level::Serve.supports(**kind)).map(|it| (it.name(), it.means()));
     PossibleValuesParser::new(others.into_iter().chain(kinds).map(|(name, help)| PossibleValue::new(name).help(help)))
 }

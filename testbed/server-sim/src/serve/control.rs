@@ -8,6 +8,7 @@ use bytes::Bytes;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::FaultSpec;
+use detcd_sim::scenario::levels::Level;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -47,7 +48,7 @@ async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Val
             let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await;
             let body = body.map_err(|error| invalid(error.to_string()))?.to_bytes();
             let fault: FaultSpec = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
-            demand::check(&fault, false).map_err(invalid)?;
+            demand::check(&fault, Level::Serve).map_err(invalid)?;
             let struck = nemesis.inject(&fault).await.map_err(conflict)?;
             Ok(json!({ "members": struck.iter().map(ToString::to_string).collect::<Value>() }))
         }

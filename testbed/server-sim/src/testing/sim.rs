@@ -8,6 +8,7 @@ use std::time::Duration;
 use detcd_core::time::nanos;
 use detcd_sim::history::Nanos;
 use detcd_sim::scenario::FaultSpec;
+use detcd_sim::scenario::levels::Level;
 use etcd_client::{Client, ConnectOptions};
 use tokio::sync::oneshot;
 
@@ -93,7 +94,7 @@ impl Sim {
     /// Fails if the fault is invalid or has no target.
     pub async fn fault(self, fields: &str) -> Outcome {
         let fault: FaultSpec = format!("{{ {fields} }}").parse::<toml::Value>()?.try_into()?;
-        demand::check(&fault, true)?;
+        demand::check(&fault, Level::RustTest)?;
         on_cluster(async move |nemesis| nemesis.inject(&fault).await.map(drop)).await
     }
 

@@ -1,0 +1,150 @@
+//! The one table of what each level supports. `enforce` rejects or leaves out the rest, and `docs/reference/levels.md`
+//! is generated from it.
+
+mod enforce;
+
+pub use enforce::LeftOut;
+
+use super::FaultKind::{self, *};
+use Features::{Faults, KnobsWithFlags, OtherKnobs, Settings, WaitingFaults};
+use Support::{Ignored as IGN, LeftOut as OUT, Rejected as NO, Supported as YES};
+
+/// A way to run a scenario. The levels are the columns of [`TABLE`], in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    /// Simulated cores. This is the level of a scenario without `[server]`, `[program]` and `[releases]`.
+    Core,
+    /// Simulated cores of two releases: `[releases]`.
+    Mixed,
+    /// Whole servers in simulation: `[server]`.
+    Server,
+    /// What a scenario with `[program]` may contain. It then runs under [`Level::Serve`] or [`Level::RustTest`].
+    Program,
+    /// A user's program under `detcd-sim serve`, with any scenario.
+    Serve,
+    /// A user's program in a Rust test, with any scenario.
+    RustTest,
+    /// Real processes of any etcd: `detcd-sim real`.
+    Real,
+}
+
+/// What a level does with a feature of a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Support {
+    /// The feature works.
+    Supported,
+    /// A scenario that uses the feature is an error.
+    Rejected,
+    /// The scenario runs without the feature, and the run says so.
+    LeftOut,
+    /// The feature has no effect, because its whole section is left out or replaced.
+    Ignored,
+}
+
+/// The features of one row of [`TABLE`].
+#[derive(Clone, Copy, Debug)]
+pub enum Features {
+    /// These kinds of faults.
+    Faults(&'static [FaultKind]),
+    /// Faults that wait for an event in the cluster: those with `when`, `is back` or `each`.
+    WaitingFaults,
+    /// These sections, in brackets, and fields. A field counts unless it is 0 or a default of an optional section.
+    Settings(&'static [&'static str]),
+    /// The knobs in [`KNOB_FLAGS`].
+    KnobsWithFlags,
+    /// All other knobs.
+    OtherKnobs,
+}
+
+/// The setting of a workload whose clients are in more than one region.
+pub const SEVERAL_REGIONS: &str = "workload.regions";
+/// The setting of a scenario without `[program]` that has upper bounds, which are meant for its own workload.
+pub const EXPECT_BOUNDS: &str = "[expect] bounds";
+
+/// What each [`Level`] supports. A section or field that is not listed is supported wherever its section is.
+#[rustfmt::skip]
+pub const TABLE: &[(Features, [Support; 7])] = &[
+    //                                                                           Core Mix  Srv  Prog Serve Test Real
+    (Faults(&[Isolate, Split, Bridge, Ring, OneWayCut, Loss, Delay, ClientCut]), [YES, YES, YES, YES, YES, YES, YES]),
+    (Faults(&[Crash, PowerLoss, Restart, Pause]),                                [YES, YES, YES, YES, YES, YES, YES]),
+    (Faults(&[SlowDisk, DiskStall, SyncStall, NoSpace, WriteError, SyncError]),  [YES, YES, YES, YES, YES, YES, OUT]),
+    (Faults(&[ClockSkew, ClockStep]),                                            [YES, YES, YES, YES, YES, YES, OUT]),
+    (Faults(&[LateWakeups, RotTail, Rot, MisdirectedWrite, Wipe]),               [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Faults(&[LowMemory]),                                                       [YES, YES, YES, NO,  OUT, OUT, OUT]),
+    (Faults(&[KeyChange]),                                                       [YES, NO,  YES, NO,  OUT, OUT, OUT]),
+    (Faults(&[ConnectionReset, ConnectionStall, HalfClose, ConnectionVanish]),   [NO,  NO,  YES, YES, YES, YES, NO ]),
+    (Faults(&[SlowDns, WrongDns, NewAddress]),                                   [NO,  NO,  YES, YES, YES, YES, NO ]),
+    (Faults(&[CertificateExpiry]),                                               [NO,  NO,  YES, YES, OUT, OUT, NO ]),
+    (Faults(&[LeaderChange, LostReply, WatchCut, WatchCompact]),                 [NO,  NO,  NO,  YES, YES, YES, NO ]),
+    (Faults(&[WithheldKeepalives, StaleMember, FastForward]),                    [NO,  NO,  NO,  YES, YES, YES, NO ]),
+    (Faults(&[ProgramPause, ProgramCrash]),                                      [NO,  NO,  NO,  YES, OUT, YES, NO ]),
+    (WaitingFaults,                                                              [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+
+    (Settings(&["[releases]"]),                                                  [NO,  YES, NO,  NO,  NO,  NO,  NO ]),
+    (Settings(&["[server]"]),                                                    [NO,  NO,  YES, NO,  NO,  NO,  NO ]),
+    (Settings(&["[program]"]),                                                   [NO,  NO,  NO,  YES, YES, YES, NO ]),
+    (Settings(&["swarm"]),                                                       [YES, YES, YES, NO,  YES, YES, YES]),
+    (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
+    (Settings(&["members.late_start_ms", "users.guests_permille"]),              [YES, YES, NO,  NO,  IGN, IGN, IGN]),
+    (Settings(&["members.old_members"]),                                         [YES, NO,  NO,  NO,  IGN, IGN, IGN]),
+    (Settings(&["members.old_version", "members.upgrade_after_ms",
+                "members.hold_permille"]),                                       [YES, IGN, NO,  NO,  IGN, IGN, IGN]),
+    (Settings(&["network.duplicate_permille", "network.snapshot_scale"]),        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Settings(&["[disk]", "[clock]"]),                                           [YES, YES, YES, YES, YES, YES, OUT]),
+    (Settings(&["disk.damaged_members_max"]),                                    [YES, YES, NO,  NO,  OUT, OUT, IGN]),
+    (KnobsWithFlags,                                                             [YES, YES, YES, YES, YES, YES, YES]),
+    (OtherKnobs,                                                                 [YES, YES, YES, YES, YES, YES, OUT]),
+    (Settings(&["[workload]"]),                                                  [YES, YES, YES, IGN, IGN, IGN, YES]),
+    (Settings(&[SEVERAL_REGIONS]),                                               [YES, YES, NO,  NO,  OUT, OUT, YES]),
+    (Settings(&["workload.short_deadlines_permille",
+                "workload.startup_probes_permille"]),                            [YES, YES, NO,  NO,  IGN, IGN, OUT]),
+    (Settings(&["workload.mix.hash", "workload.mix.alarm", "workload.mix.admin",
+                "[workload.locks]"]),                                            [YES, YES, YES, IGN, IGN, IGN, OUT]),
+    (Settings(&["workload.locks.pause_permille",
+                "workload.locks.service_permille"]),                             [YES, YES, NO,  NO,  IGN, IGN, IGN]),
+    (Settings(&[EXPECT_BOUNDS]),                                                 [YES, YES, YES, YES, OUT, OUT, YES]),
+    (Settings(&["expect.marks"]),                                                [YES, YES, YES, YES, IGN, IGN, OUT]),
+];
+
+/// The knobs that real servers get, each with etcd's flag and the unit of its value. Quotas and auto-compaction have
+/// flags, too. But nobody disarms an alarm there, and a compaction must not overtake the reference watcher.
+pub const KNOB_FLAGS: [(&str, &str, &str); 7] = [
+    ("heartbeat_interval_ms", "heartbeat-interval", ""),
+    ("election_timeout_ms", "election-timeout", ""),
+    ("checkpoint_entries", "snapshot-count", ""),
+    ("catchup_entries", "snapshot-catchup-entries", ""),
+    ("sweep_records", "compaction-batch-limit", ""),
+    ("sweep_interval_ms", "compaction-sleep-interval", "ms"),
+    ("watch_progress_interval_ms", "watch-progress-notify-interval", "ms"),
+];
+
+impl Level {
+    /// Returns whether this level can inject faults of this kind.
+    pub fn supports(self, kind: FaultKind) -> bool {
+        self.look_up(|features| matches!(features, Faults(kinds) if kinds.contains(&kind))) == YES
+    }
+
+    fn supports_waiting(self) -> bool {
+        self.look_up(|features| matches!(features, WaitingFaults)) == YES
+    }
+
+    /// Returns what this level does with a section or field, which is named as in [`TABLE`].
+    fn support_of(self, setting: &str) -> Support {
+        let knob = setting.strip_prefix("knobs.");
+        let has_flag = KNOB_FLAGS.iter().any(|(name, ..)| knob == Some(*name));
+        self.look_up(|features| match features {
+            Settings(names) => names.contains(&setting),
+            KnobsWithFlags => has_flag,
+            OtherKnobs => knob.is_some() && !has_flag,
+            Faults(_) | WaitingFaults => false,
+        })
+    }
+
+    fn look_up(self, is_row: impl Fn(Features) -> bool) -> Support {
+        TABLE.iter().find(|(features, _)| is_row(*features)).map_or(YES, |(_, cells)| cells[self as usize])
+    }
+}
+
+#[cfg(test)]
+mod tests;

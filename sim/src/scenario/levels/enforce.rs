@@ -1,0 +1,209 @@
+//! Applies the table of levels to a scenario: rejects it, or leaves out what a level cannot do and names that.
+
+use std::collections::BTreeSet;
+
+use super::{EXPECT_BOUNDS, Level, SEVERAL_REGIONS, Support};
+use crate::scenario::bounds::Broken;
+use crate::scenario::{
+    Expect, FaultSpec, FaultTarget, Field, Group, KnobSpec, LockSpec, MemberSpec, ProgramSpec, Scenario, Span,
+    UserSpec, WorkloadSpec,
+};
+
+/// What a level leaves out of a scenario.
+#[derive(Debug, Default)]
+pub struct LeftOut {
+    /// The faults, sections and fields, worded for the user.
+    pub names: BTreeSet<String>,
+    /// The indexes of the fault templates.
+    pub templates: BTreeSet<usize>,
+    /// The sections and fields, as the table names them.
+    settings: Vec<String>,
+    /// The `name` of each of those templates that has one.
+    fault_names: Vec<String>,
+}
+
+impl Scenario {
+    /// Returns the level that the scenario selects, and the section with which it does.
+    fn level(&self) -> (Level, &'static str) {
+        match self.server_level_section() {
+            Some(section) if self.server.is_some() => (Level::Server, section),
+            Some(section) => (Level::Program, section),
+            None if self.releases.is_some() => (Level::Mixed, "releases"),
+            None => (Level::Core, ""),
+        }
+    }
+
+    /// Rejects what the scenario's level does not support.
+    pub(in crate::scenario) fn check_level(&self) -> Result<(), Broken> {
+        let (level, section) = self.level();
+        let unsupported =
+            |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
+        for fault in self.faults.iter().flatten() {
+            let (kind, name) = (fault.kind, fault.kind.name());
+            match fault.waits_for() {
+                _ if !level.supports(kind) && !Level::Core.supports(kind) => {
+                    let needed = if Level::Server.supports(kind) { "server" } else { "program" };
+                    return Err(("kind", format!("fault `{name}` requires a `[{needed}]` section")));
+                }
+                _ if !level.supports(kind) => return unsupported("kind", &format!("fault `{name}`")),
+                Some((field, what)) if !level.supports_waiting() => return unsupported(field, what),
+                _ => {}
+            }
+        }
+        match self.settings().into_iter().find(|(setting, _)| level.support_of(setting) == Support::Rejected) {
+            Some((setting, field)) if setting == SEVERAL_REGIONS => {
+                unsupported(field, "more than one region of clients")
+            }
+            Some((_, field)) => unsupported(field, &format!("`{field}`")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the sections and fields that the scenario uses, each with its name in the table and its key in the file.
+    pub(super) fn settings(&self) -> Vec<(String, &'static str)> {
+        let workload = self.workload.clone().unwrap_or_default();
+        let has_bounds = self.program.is_none() && self.expect.upper_bounds() != Expect::default();
+        let whole = [
+            ("[releases]", "releases", self.releases.is_some()),
+            ("[server]", "server", self.server.is_some()),
+            ("[program]", "program", self.program.is_some()),
+            ("[members]", "members", self.members.is_some()),
+            ("[users]", "users", self.users.is_some()),
+            ("[disk]", "disk", self.disk.is_some()),
+            ("[clock]", "clock", self.clock.is_some()),
+            ("[workload]", "workload", self.workload.is_some()),
+            ("[workload.locks]", "locks", workload.locks.is_some()),
+            ("swarm", "swarm", self.swarm),
+            (SEVERAL_REGIONS, "regions", workload.regions.len() > 1),
+            (EXPECT_BOUNDS, "expect", has_bounds),
+            ("expect.marks", "marks", !self.expect.marks.is_empty()),
+        ];
+        let mut settings = Vec::from_iter(whole.iter().filter(|it| it.2).map(|it| (it.0.to_string(), it.1)));
+        let defaults = [MemberSpec::default().fields(), UserSpec::default().fields(), LockSpec::default().fields()];
+        let defaults = defaults.concat();
+        let is_used = |field: &Field| field.span.is_some_and(|span| span.max > 0) && !defaults.contains(field);
+        for (section, fields) in [
+            ("phases", self.phases.fields()),
+            ("members", self.members.clone().unwrap_or_default().fields()),
+            ("users", self.users.clone().unwrap_or_default().fields()),
+            ("network", self.network.clone().unwrap_or_default().fields()),
+            ("disk", self.disk.clone().unwrap_or_default().fields()),
+            ("workload", workload.fields()),
+            ("workload.mix", workload.mix.fields()),
+            ("workload.locks", workload.locks.unwrap_or_default().fields()),
+        ] {
+            settings.extend(fields.into_iter().filter(is_used).map(|it| (format!("{section}.{}", it.name), it.name)));
+        }
+        let knobs = self.knobs.iter().flat_map(KnobSpec::fields).filter(|knob| knob.span.is_some());
+        settings.extend(knobs.map(|knob| (format!("knobs.{}", knob.name), knob.name)));
+        settings
+    }
+}
+
+impl Level {
+    /// Returns what this level leaves out of `scenario`, whose swarm sections must have been drawn.
+    ///
+    /// A fault is also left out if it cannot happen without one that is: if that one is its trigger, or its only target.
+    pub fn left_out(self, scenario: &Scenario) -> LeftOut {
+        let mut left_out = LeftOut::default();
+        for (setting, field) in scenario.settings() {
+            if self.support_of(&setting) == Support::LeftOut {
+                left_out.names.insert(self.word_setting(&setting, field));
+                left_out.settings.push(setting);
+            }
+        }
+        for (index, fault) in scenario.faults.iter().flatten().enumerate() {
+            let reason = match fault.waits_for() {
+                _ if !self.supports(fault.kind) => Some(String::new()),
+                Some((_, what)) if !self.supports_waiting() => Some(format!(" with {what}")),
+                _ => missing_dependency(fault, &left_out.fault_names),
+            };
+            if let Some(reason) = reason {
+                left_out.names.insert(self.word_fault(fault, &reason));
+                left_out.templates.insert(index);
+                left_out.fault_names.extend(fault.name.clone());
+            }
+        }
+        left_out
+    }
+
+    // Both wordings are released: that of `real` in its JSON, and that of programs in their output.
+    fn word_setting(self, setting: &str, field: &str) -> String {
+        match setting {
+            _ if self == Level::Real || setting.starts_with('[') => setting.into(),
+            SEVERAL_REGIONS => "all but the first region of clients".into(),
+            _ => field.into(),
+        }
+    }
+
+    fn word_fault(self, fault: &FaultSpec, reason: &str) -> String {
+        match fault.waits_for() {
+            _ if self == Level::Real => format!("fault {}{reason}", fault.kind.name()),
+            Some((_, what)) => format!("fault `{}` with {what}", fault.kind.name()),
+            None => format!("fault `{}`", fault.kind.name()),
+        }
+    }
+}
+
+/// Says why `fault` cannot happen without the faults named `missing`, if it cannot.
+fn missing_dependency(fault: &FaultSpec, missing: &[String]) -> Option<String> {
+    if let Some(after) = fault.after.as_ref().filter(|after| missing.contains(&after.fault)) {
+        return Some(format!(" after `{}`", after.fault));
+    }
+    let is_empty = |side: &&FaultTarget| side.of.iter().all(|group| is_named(group, missing));
+    let side = [&fault.place].into_iter().chain(&fault.to).find(is_empty)?;
+    Some(format!(" on `{}`", String::from(side.clone())))
+}
+
+fn is_named(group: &Group, names: &[String]) -> bool {
+    matches!(group, Group::Named(name) if names.contains(name))
+}
+
+/// Removes the names of `missing` faults, which select nobody, from the targets of `fault`.
+fn forget_names(fault: &mut FaultSpec, missing: &[String]) {
+    for target in [&mut fault.place].into_iter().chain(&mut fault.to).chain(&mut fault.via) {
+        target.of.retain(|group| !is_named(group, missing));
+        target.but.retain(|group| !is_named(group, missing));
+    }
+    // A bridge through nobody still has explicit sides.
+    if fault.via.take_if(|via| via.of.is_empty()).is_some() {
+        fault.to.get_or_insert(FaultTarget::all_of(Group::Any));
+    }
+}
+
+impl Scenario {
+    /// Returns what a user's program gets of this scenario, whose swarm sections must have been drawn, and the names of
+    /// what is left out. `test` is the name of the Rust test, or empty for `serve`. The program replaces the workload.
+    #[doc(hidden)]
+    pub fn for_program(mut self, test: &str) -> (Scenario, BTreeSet<String>) {
+        let left_out = if test.is_empty() { Level::Serve } else { Level::RustTest }.left_out(&self);
+        left_out.settings.iter().for_each(|setting| self.remove(setting));
+        let faults = self.faults.take().into_iter().flatten().enumerate();
+        let mut faults = Vec::from_iter(faults.filter(|it| !left_out.templates.contains(&it.0)).map(|it| it.1));
+        faults.iter_mut().for_each(|fault| forget_names(fault, &left_out.fault_names));
+        let regions = self.workload.take().unwrap_or_default().regions;
+        let scenario = Scenario {
+            program: Some(ProgramSpec { test: test.into() }),
+            workload: Some(WorkloadSpec { ops_per_second: Span::fixed(0), regions, ..WorkloadSpec::default() }),
+            faults: Some(faults),
+            expect: if self.program.is_some() { self.expect } else { Expect::default() },
+            ..self
+        };
+        (scenario, left_out.names)
+    }
+
+    /// Removes a section or field that the table leaves out for programs.
+    fn remove(&mut self, setting: &str) {
+        match setting {
+            "[members]" => self.members = None,
+            "[users]" => self.users = None,
+            "phases.minority_left_behind_permille" => self.phases.minority_left_behind_permille = 0,
+            "network.duplicate_permille" => self.network.get_or_insert_default().duplicate_permille = Span::fixed(0),
+            "network.snapshot_scale" => self.network.get_or_insert_default().snapshot_scale = None,
+            "disk.damaged_members_max" => self.disk.get_or_insert_default().damaged_members_max = None,
+            SEVERAL_REGIONS => self.workload.get_or_insert_default().regions.truncate(1),
+            EXPECT_BOUNDS => self.expect = Expect::default(),
+            _ => unreachable!("the table does not leave out `{setting}` for programs"),
+        }
+    }
+}
