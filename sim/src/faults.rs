@@ -1,12 +1,12 @@
-//! The way of a fault from the scenario file to the cluster:
+//! The path of a fault from the scenario file to the cluster:
 //!
 //! 1. Each `[[faults]]` entry is a template, a [`FaultSpec`]. For a swarm run, `swarm` draws the templates.
 //! 2. Before the run, [`draw`] turns each template into [`Episode`]s: faults with a start, an end and a strength.
 //! 3. During the run, the [`Schedule`] starts each episode and resolves its `place`, which gives [`Strike`]s: faults
 //!    with a machine and, for a partition, the links to cut.
 //! 4. A runner applies and reverts the strikes; for a partition, with
-//!    [`Network::set_cut`](crate::network::Network::set_cut). The runner of the core level is `world/faults/nemesis.rs`.
-//!    The others use the schedule through a [`Driver`].
+//!    [`Network::set_cut`](crate::network::Network::set_cut). The runner of the core level is
+//!    `world/faults/nemesis.rs`. The others use the schedule through a [`Driver`].
 
 mod driver;
 mod partition;

@@ -172,7 +172,7 @@ impl Plan {
             clock_ppm,
             core: match rollout.late_start {
                 Some((late, at)) if at == heal_at => PerMachine::new(configs.count(), |machine| machine != late),
-                _ => core(prng, nodes, joins, scenario.phases.minority_left_behind_permille),
+                _ => connected_quorum(prng, nodes, joins, scenario.phases.minority_left_behind_permille),
             },
             founders,
             rollout,
@@ -203,7 +203,7 @@ fn small_quota_bytes(configs: &PerMachine<NodeConfig>) -> Option<u64> {
     configs.iter().map(small).try_fold(0, |largest, bytes| Some(bytes?.max(largest)))
 }
 
-/// Leaves what is to stay, at its new time; when faults end then.
+/// Keeps the operations and faults that `only` selects, and moves them into its time window. Returns the new `heal_at`.
 fn narrow(only: &Only, ops: &mut Vec<PlannedOp>, faults: &mut Vec<Episode>, heal_at: u64) -> u64 {
     let end = heal_at.min(only.until_ms * MS);
     let moved = |at: u64| if at == u64::MAX { at } else { at.min(end).saturating_sub(only.from_ms * MS) };
@@ -247,23 +247,25 @@ fn clock_rate(prng: Prng, spec: &ClockSpec, node: u64) -> u64 {
     if permille(nth(draw, 2), 500) { 1_000_000 + skew } else { 1_000_000 - skew }
 }
 
-/// All members, or a quorum of them.
-fn core(prng: Prng, nodes: u64, joins: u64, left_behind_permille: u32) -> PerMachine<bool> {
+/// Draws the members that stay connected after the faults: all of them, or at least a quorum.
+fn connected_quorum(prng: Prng, nodes: u64, joins: u64, left_behind_permille: u32) -> PerMachine<bool> {
     let draw = prng.choose(Choice::LeftBehind, []);
     let machines = usize::try_from(nodes).expect("few nodes");
-    let mut core: PerMachine<bool> = (0..nodes + joins).map(|_| true).collect();
+    let mut is_connected: PerMachine<bool> = (0..nodes + joins).map(|_| true).collect();
     if permille(draw, u64::from(left_behind_permille)) {
         let spare = nodes - (nodes / 2 + 1);
         for n in 0..spare {
-            core[MachineId::drawn(nth(draw, n), machines)] = false;
+            is_connected[MachineId::drawn(nth(draw, n), machines)] = false;
         }
     }
-    core
+    is_connected
 }
 
+/// Draws the configurations. The nodes' own seeds come from `run_prng`, which differs from the plan's `prng` if the
+/// scenario has an `[only]` section.
 fn node_configs(
     prng: Prng,
-    luck: Prng,
+    run_prng: Prng,
     nodes: u64,
     knobs: &KnobSpec,
     spec: Option<&MemberSpec>,
@@ -276,16 +278,16 @@ fn node_configs(
     let healthy_after = spec.map(|spec| spec.healthy_after_ms.pick(prng.choose(Choice::Changes, [3])));
     (1..=nodes + joins)
         .map(|n| {
-            let seed = luck.draw(Domain::Node, &[n]);
+            let seed = run_prng.draw(Domain::Node, &[n]);
             let mut config = NodeConfig::with_etcd_defaults(cluster, NodeId(n), members.clone(), seed);
             config.client_urls = vec![format!("http://m{n}.sim:2379")];
-            knobs.turn(prng, n, &mut config);
+            knobs.apply(prng, n, &mut config);
             if let Some((spec, healthy_after_ms)) = spec.zip(healthy_after) {
                 config.healthy_after = Duration::from_millis(healthy_after_ms);
                 let draw = prng.choose(Choice::Changes, [4, n]);
                 config.seeks_promotion = permille(draw, spec.seeking_permille.into());
             }
-            // Whom it joins it is told when it does.
+            // A member that joins gets its real member list when it is added.
             (config.joins, config.may_found) = (n > nodes, n <= nodes);
             config
         })

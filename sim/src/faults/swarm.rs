@@ -2,6 +2,7 @@
 
 use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
+use crate::scenario::levels::Level;
 use crate::scenario::{After, Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, Span, When};
 
 /// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
@@ -11,10 +12,8 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
         return held_partition(nth(draw, 3), nodes);
     }
     let kinds = 3 + below(nth(draw, 0), 5);
-    let mut specs = vec![certain_fault(nth(draw, 1), nodes)];
-    let mut pool: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_core_level()).collect();
-    // These come from `low_memory` and `key_changes`.
-    pool.retain(|kind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange));
+    let mut specs = vec![leader_fault(nth(draw, 1), nodes)];
+    let mut pool = kinds_of(Level::Core);
     for n in 0..kinds {
         let pick = nth(draw, 10 + n);
         let kind = pool.swap_remove(usize::try_from(below(pick, pool.len() as u64)).expect("a short list"));
@@ -28,17 +27,22 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     specs
 }
 
+/// Returns the kinds from which a swarm of this level draws. [`low_memory`] and [`key_changes`] have odds of their own.
+fn kinds_of(level: Level) -> Vec<FaultKind> {
+    let is_drawn = |kind: &FaultKind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange);
+    FaultKind::ALL.iter().copied().filter(|kind| level.supports(*kind)).filter(is_drawn).collect()
+}
+
 /// Draws the fault templates of a server-level run: some of any kind, and some that only this level has.
 pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
-    let mut all: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
-    all.retain(|kind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange));
+    let all = kinds_of(Level::Server);
     let mut own: Vec<FaultKind> = all.iter().copied().filter(|kind| !kind.is_of_core_level()).collect();
     own.extend([FaultKind::Restart, FaultKind::Restart, FaultKind::Crash]);
     let drawn = (0..3 + below(nth(draw, 0), 4)).map(|n| {
         let pick = nth(draw, 10 + n);
         template(one_of(pick, if n % 2 == 0 { &own } else { &all }), nth(pick, 0))
     });
-    let mut specs: Vec<FaultSpec> = drawn.chain([certain_fault(nth(draw, 1), nodes)]).collect();
+    let mut specs: Vec<FaultSpec> = drawn.chain([leader_fault(nth(draw, 1), nodes)]).collect();
     specs.extend(permille(nth(draw, 2), 150).then(|| low_memory(nth(draw, 3))));
     specs.extend(permille(nth(draw, 4), 300).then(|| key_changes(nth(draw, 5))));
     specs
@@ -47,7 +51,7 @@ pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 /// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.
 pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
-    let mut specs = vec![certain_fault(nth(draw, 1), 1)];
+    let mut specs = vec![leader_fault(nth(draw, 1), 1)];
     let aimed = |kind, n: u64| {
         let when = [None, Some(When::MembershipChange), Some(When::MembershipChange), Some(When::Join)];
         FaultSpec { when: one_of(nth(draw, 10 + n), &when), ..template(kind, nth(draw, 20 + n)) }
@@ -67,7 +71,7 @@ pub(crate) fn flips_at_changes(draw: u64) -> Vec<FaultSpec> {
 /// Draws the fault templates of a run in which several disks stay full for longer than the timeout of the `progress`
 /// checker. The leader crashes before and after that.
 pub(crate) fn held_full_disks(draw: u64) -> Vec<FaultSpec> {
-    let all = |of| FaultTarget { count: Count::All, ..FaultTarget::one_of(of) };
+    let all = FaultTarget::all_of;
     let all_but_one = FaultTarget { but: vec![Group::Machine(MachineId::at(0))], ..all(Group::Any) };
     let place = one_of(draw, &[all(Group::Follower), all(Group::Any), all_but_one]);
     vec![
@@ -165,9 +169,9 @@ fn timed(kind: FaultKind, place: FaultTarget, at_ms: &[u64], duration_ms: Span) 
 /// checker. The leader crashes before and after it.
 fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let shapes = [FaultKind::Isolate, FaultKind::Split, FaultKind::OneWayCut, FaultKind::Bridge, FaultKind::Ring];
-    // Three members are a ring anyhow, and who stands between two others may be all that a bridge is.
+    // Among three members, a ring cuts no link, and a bridge often cuts none.
     let choice = if nodes < 4 { 3 } else { 5 };
-    let shape = shapes[usize::try_from(below(draw, choice)).expect("a short list")];
+    let shape = one_of(draw, &shapes[..choice]);
     let place = if below(nth(draw, 0), 4) == 0 { Group::Any } else { Group::Leader };
     vec![
         timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &[200, 28_500], Span::new(100, 1_500)),
@@ -175,10 +179,10 @@ fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     ]
 }
 
-/// At least one leader goes, and at least three faults of two kinds strike.
-fn certain_fault(draw: u64, nodes: u64) -> FaultSpec {
+/// Draws the template that every swarm run has: it strikes the leader twice, for long enough to force an election.
+fn leader_fault(draw: u64, nodes: u64) -> FaultSpec {
     let kinds = [FaultKind::Crash, FaultKind::Pause, FaultKind::Isolate, FaultKind::DiskStall, FaultKind::Restart];
-    // Where nobody else can win, a leader has to die to be another one's predecessor, or its own.
+    // Below three members, the others cannot elect a leader, so only a crash is certain to start a new term.
     let kind = one_of(draw, if nodes < 3 { &kinds[..1] } else { &kinds });
     FaultSpec {
         at_ms: Some(vec![1_000 + below(nth(draw, 0), 4_000), 12_000 + below(nth(draw, 1), 4_000)]),
@@ -187,6 +191,7 @@ fn certain_fault(draw: u64, nodes: u64) -> FaultSpec {
     }
 }
 
+/// Draws a template of this kind, with a rate, a target and the usual ranges of duration and strength.
 pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
     let (duration_ms, strength) = match kind {
         FaultKind::LateWakeups => (Span::new(500, 8_000), Some(Span::new(10, 2_000))),
@@ -210,8 +215,7 @@ pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         (true, 1) => (Span::new(2_000, 12_000), Some(Span::new(30, 1_500))),
         _ => (duration_ms, None),
     };
-    let places = [Group::Any, Group::Leader, Group::Follower];
-    let place = places[usize::try_from(below(nth(draw, 0), 3)).expect("below three")].clone();
+    let place = one_of(nth(draw, 0), &[Group::Any, Group::Leader, Group::Follower]);
     let is_of_all = matches!(kind, FaultKind::Loss | FaultKind::Delay | FaultKind::Ring);
     let place = if is_of_all { Group::Any } else { place };
     FaultSpec {

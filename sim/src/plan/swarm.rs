@@ -230,7 +230,7 @@ fn swarm_members(prng: Prng) -> Option<MemberSpec> {
     let spec = MemberSpec {
         changes_per_minute: Span::fixed(4 + below(nth(draw, 1), 60)),
         joins: Span::new(2, 10),
-        learners_permille: [0, 500, 1_000][usize::try_from(below(nth(draw, 2), 3)).expect("below three")],
+        learners_permille: one_of(nth(draw, 2), &[0, 500, 1_000]),
         ..MemberSpec::default()
     };
     permille(nth(draw, 0), 333).then_some(spec)
@@ -266,7 +266,7 @@ fn swarm_disk(prng: Prng) -> DiskSpec {
         crash_keeps_permille: Span::new(0, 900),
         crash_tears_permille: Span::new(0, 900),
         pages_permille: 400,
-        // Beyond what a quorum can spare a cluster may be entitled to be stuck, and is judged by whether it was.
+        // With more than a minority corrupted, a cluster may rightly get stuck. The checkers decide whether it may.
         damaged_members_max: permille(nth(draw, 1), 200).then(|| Span::new(0, NODES_MAX)),
     }
 }
@@ -306,7 +306,7 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
         &mut mix.watch,
     ];
     for (n, weight) in (0u64..).zip(weights) {
-        // Each kind from absent to three times as often as usual; puts are never absent.
+        // Each weight is 0 to 3 times its default. Puts get a minimum below.
         let factor = below(nth(draw, n), 4);
         *weight *= u32::try_from(factor).expect("below four");
     }
@@ -317,7 +317,7 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
     spec.mix.extreme = u32::from(permille(nth(draw, 53), if has_alarms(prng) { 700 } else { 100 }));
     if has_alarms(prng) {
         spec.mix.alarm = 2;
-        // A quota that is reached is of no use if nothing is ever freed.
+        // Without compactions, a store that has reached its quota would stay there.
         spec.mix.compact = spec.mix.compact.max(2);
     } else if permille(nth(draw, 100), 400) {
         spec.locks = Some(LockSpec {
@@ -325,8 +325,8 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
             locks: Span::new(1, 2),
             session_ms: Span::new(1_000, 9_000),
             hold_ms: Span::new(50, 3_000),
-            pause_permille: [150, 400][usize::try_from(below(nth(draw, 102), 2)).expect("below two")],
-            service_permille: [0, 300, 600, 1_000][usize::try_from(below(nth(draw, 101), 4)).expect("below four")],
+            pause_permille: one_of(nth(draw, 102), &[150, 400]),
+            service_permille: one_of(nth(draw, 101), &[0, 300, 600, 1_000]),
         });
     }
     spec

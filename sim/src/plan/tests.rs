@@ -56,7 +56,7 @@ fn what_a_scenario_fixes_is_as_it_says() {
 
 #[test]
 fn no_member_writes_chunks_so_small_that_a_snapshot_outlasts_the_run() {
-    // Seed 113 once had chunks of 221 bytes: 325 kB of state, a lost chunk every tenth of a second, and 60 s over.
+    // In chunks of 221 bytes, of which ten are lost each second, a snapshot of 325 kB takes more than 60 s.
     let scenario = scenario("nodes = { min = 1, max = 7 }\nswarm = true");
     for seed in 0..300 {
         let plan = Plan::draw(&scenario, seed, &RunOptions::default());

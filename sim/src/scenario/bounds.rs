@@ -16,7 +16,7 @@ pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 pub(super) const MINUTE_US: u64 = 1_000 * MINUTE_MS;
 pub(super) const GIB: u64 = 1 << 30;
 
-/// A run has room for so many operations.
+/// The maximum number of operations in a run.
 const OPS_MAX: u64 = 10_000_000;
 
 impl Scenario {
@@ -72,7 +72,7 @@ impl Scenario {
         self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max)
     }
 
-    /// A name stands for one thing, and is given before it is used.
+    /// Checks that the names of racks and faults are unique, and defined before they are used.
     fn check_names(&self) -> Result<(), Broken> {
         let machines = self.machines_max();
         let is_name = |name: &str| matches!(Group::parse(name), Some(Group::Named(_)));
@@ -120,7 +120,7 @@ impl Scenario {
 impl KnobSpec {
     fn check(&self) -> Result<(), Broken> {
         check(self.fields())?;
-        // Left out, they are etcd's.
+        // Omitted knobs have etcd's defaults.
         let heartbeat = self.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
         if self.election_timeout_ms.unwrap_or(Span::fixed(1_000)).min <= heartbeat.max {
             let (field, what) = match self.election_timeout_ms {

@@ -42,7 +42,7 @@ impl ScenarioError {
             Some((name, alias)) => (alias, what.replace(name, alias)),
             None => (field, what),
         };
-        // Each fault may have the field: it is rather the one with the word that is quoted.
+        // Several faults may have the field. Prefer the line with the word that the message quotes.
         let quoted = what.split('`').nth(1).unwrap_or_default();
         let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line, field));
         let best = lines.min_by_key(|(line, _)| (!line.contains(quoted), !starts_with_field(line, field)));

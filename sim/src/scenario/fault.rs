@@ -8,13 +8,13 @@ use super::levels::Level;
 use super::{After, Count, Cue, FaultTarget, Group, Span};
 use crate::disk::Damage;
 
-/// One in a hundredth of a second.
+/// One fault every 10 ms.
 const PER_MINUTE_MAX: u64 = 6_000;
 /// A day.
 const DURATION_MS_MAX: u64 = 86_400_000;
 
-/// Makes [`FaultKind`] from the table of what can go wrong: its name in scenarios and reports, and the strengths that
-/// it takes, if it has one.
+/// Defines [`FaultKind`] from a table. A line has the kind's name in scenarios and reports, and its range of
+/// `strength`, if it has one.
 macro_rules! kinds {
     ($($(#[doc = $means:literal])+ $Kind:ident = $name:literal $(, strength $strengths:expr)?;)+) => {
         /// A kind of fault that the simulator can inject.

@@ -12,8 +12,8 @@ use super::bounds::{DAY_MS, GIB, HOUR_MS, MINUTE_MS};
 use super::section::{Field, section};
 use crate::prng::{Choice, Prng, below, nth, permille};
 
-/// Makes [`KnobSpec`] from the table of knobs. A line has its name in scenarios, its field of `NodeConfig` if that is
-/// called otherwise, what it takes, who draws and by which number, and the swarm's draw with its number.
+/// Defines [`KnobSpec`] from the table of knobs. A line has the knob's name in scenarios, its field in `NodeConfig` if
+/// that has another name, its valid range, its [`Scope`], and its distribution in swarm runs.
 macro_rules! knobs {
     ($(
         $(#[doc = $means:literal])+
@@ -38,16 +38,16 @@ macro_rules! knobs {
             }
 
             /// Applies the knobs to the configuration of `member`, which is counted from 1.
-            pub(crate) fn turn(&self, prng: Prng, member: u64, config: &mut NodeConfig) {
+            pub(crate) fn apply(&self, prng: Prng, member: u64, config: &mut NodeConfig) {
                 $(if let Some(span) = self.$knob {
                     let number = span.pick(Scope::$Scope($number).draw(prng, member));
-                    knobs!(@setting config $knob $($field $($Part)?)?).turn_to(number);
+                    knobs!(@setting config $knob $($field $($Part)?)?).set(number);
                 })+
             }
 
             /// Returns the knob values of `config`. Features that are disabled are `None`.
             pub fn of(mut config: NodeConfig) -> KnobSpec {
-                KnobSpec { $($knob: knobs!(@setting config $knob $($field $($Part)?)?).stands_at().map(Span::fixed),)+ }
+                KnobSpec { $($knob: knobs!(@setting config $knob $($field $($Part)?)?).get().map(Span::fixed),)+ }
             }
         }
     };
@@ -106,7 +106,7 @@ knobs! {
     /// How many keys one step deletes or compares. An entry that costs more is applied in slices of this size.
     apply_slice_keys: 1..=u64::MAX, Member(50), Small(50, [1, 3], [1, 32]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
-    // Leases of the workload are short: what is usual would be never.
+    // The workload's leases are too short for etcd's default interval.
     lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24), By(32, lease_checkpoints);
     /// How many MVCC records a leader proposes to delete in one batch after a compaction.
     sweep_records: 1..=u32::MAX as u64, Member(14), Small(12, [1, 4], [1, 64]);
@@ -135,15 +135,15 @@ knobs! {
     watch_progress_interval_ms in watch_progress_interval: 1..=DAY_MS, Member(11), Small(10, [100, 500], [100, 5_000]);
 }
 
-/// A snapshot is fetched a chunk a round trip. With smaller chunks than this, the state of a long run takes about as
-/// long over a slow and lossy network as a cluster has to converge, and nothing is wrong.
+/// The smallest snapshot chunk of a swarm run. Each chunk takes a round trip, so with smaller ones, a transfer over a
+/// slow and lossy network could outlast the time that a correct cluster has to converge.
 pub(crate) const CHUNK_BYTES_MIN: u64 = 512;
 
 /// Whether the cluster or each member draws a knob, and its PRNG key. Changing a key changes the run of every seed.
 enum Scope {
     /// One value for the whole cluster.
     Cluster(u64),
-    /// Each member its own.
+    /// One value for each member.
     Member(u64),
 }
 
@@ -159,24 +159,25 @@ impl Scope {
 /// A range of numbers, both ends included.
 type Range = [u64; 2];
 
-/// What the swarm makes of a knob. Most bugs hide behind big defaults.
+/// The distribution of a knob in swarm runs, which favours small values: large defaults hide most bugs. The first
+/// number of a variant is its PRNG key.
 enum Swarm {
-    /// In every run something of this range.
+    /// Every run draws from this range.
     Always(Range),
-    /// In a quarter of all runs something tiny, in another something small; else the default.
+    /// A quarter of the runs draw from the first range, a quarter from the second, and the others keep the default.
     Small(u64, Range, Range),
-    /// In so many of 1,000 runs something of this range; else the default.
+    /// This many of 1,000 runs draw from the range, and the others keep the default.
     Sometimes(u64, u64, Range),
     /// Like `Sometimes`, but with the PRNG key of another knob, so that these runs are a subset of that knob's runs.
     Among(u64, u64, Range),
-    /// Something else.
+    /// This function draws the range.
     By(u64, fn(Prng, u64) -> Option<Span>),
 }
 
 use Swarm::{Always, Among, By, Small, Sometimes};
 
 impl Swarm {
-    /// The number of its draw; none if there is no draw of its own.
+    /// Returns the PRNG key, or `None` if the knob has none of its own.
     const fn number(&self) -> Option<u64> {
         match self {
             Always(_) | Among(..) => None,
@@ -223,7 +224,7 @@ const fn all_differ(numbers: &[Option<u64>]) -> bool {
     true
 }
 
-/// The number of the swarm's draw for the time between heartbeats.
+/// The swarm's PRNG key for the heartbeat interval.
 const HEARTBEAT: u64 = 0;
 
 fn heartbeat(_: Prng, draw: u64) -> Option<Span> {
@@ -243,7 +244,7 @@ fn lease_checkpoints(_: Prng, draw: u64) -> Option<Span> {
     permille(draw, 500).then(|| Span::new(1_000, max))
 }
 
-/// Without a quota more is certain of what alarms forbid.
+/// Some runs with alarms have no quota, because the checkers can then say more exactly which writes must be rejected.
 fn quota(prng: Prng, draw: u64) -> Option<Span> {
     (has_alarms(prng) && permille(draw, 700)).then(|| Span::new(40_000, 400_000))
 }
@@ -254,22 +255,22 @@ pub(crate) fn has_alarms(prng: Prng) -> bool {
     permille(prng.choose(Choice::SwarmAlarms, []), 200)
 }
 
-/// What a knob turns.
+/// A field of `NodeConfig` that a knob sets.
 trait Setting {
-    fn turn_to(&mut self, number: u64);
-    /// None if it is off.
-    fn stands_at(&self) -> Option<u64>;
+    fn set(&mut self, number: u64);
+    /// Returns `None` if the feature is disabled.
+    fn get(&self) -> Option<u64>;
 }
 
-/// A number of any type; what does not fit is as good as its limit.
+/// Implements [`Setting`] for integers. A value that does not fit saturates.
 macro_rules! number {
     ($($Number:ty)+) => {
         $(impl Setting for $Number {
-            fn turn_to(&mut self, number: u64) {
+            fn set(&mut self, number: u64) {
                 *self = number.try_into().unwrap_or(<$Number>::MAX);
             }
 
-            fn stands_at(&self) -> Option<u64> {
+            fn get(&self) -> Option<u64> {
                 (*self).try_into().ok()
             }
         })+
@@ -279,60 +280,59 @@ macro_rules! number {
 number!(u32 u64 usize i64);
 
 impl Setting for Duration {
-    fn turn_to(&mut self, number: u64) {
+    fn set(&mut self, number: u64) {
         *self = Duration::from_millis(number);
     }
 
-    fn stands_at(&self) -> Option<u64> {
+    fn get(&self) -> Option<u64> {
         self.as_millis().try_into().ok()
     }
 }
 
-/// It is on or off.
 impl Setting for bool {
-    fn turn_to(&mut self, number: u64) {
+    fn set(&mut self, number: u64) {
         *self = number > 0;
     }
 
-    fn stands_at(&self) -> Option<u64> {
+    fn get(&self) -> Option<u64> {
         Some(u64::from(*self))
     }
 }
 
-/// It happens so often, or never.
+/// An interval, or `None` for never.
 impl Setting for Option<Duration> {
-    fn turn_to(&mut self, number: u64) {
+    fn set(&mut self, number: u64) {
         *self = Some(Duration::from_millis(number));
     }
 
-    fn stands_at(&self) -> Option<u64> {
-        self.as_ref()?.stands_at()
+    fn get(&self) -> Option<u64> {
+        self.as_ref()?.get()
     }
 }
 
 impl Setting for AutoCompaction {
-    fn turn_to(&mut self, number: u64) {
+    fn set(&mut self, number: u64) {
         *self = AutoCompaction::Periodic(Duration::from_millis(number));
     }
 
-    fn stands_at(&self) -> Option<u64> {
+    fn get(&self) -> Option<u64> {
         match self {
             AutoCompaction::Off => None,
-            AutoCompaction::Periodic(every) | AutoCompaction::Revisions { every, .. } => every.stands_at(),
+            AutoCompaction::Periodic(every) | AutoCompaction::Revisions { every, .. } => every.get(),
         }
     }
 }
 
-/// How many revisions a compaction leaves, as often as was said before.
+/// The number of revisions that auto-compaction keeps. Its interval is the one that `auto_compaction_ms` has set.
 struct Kept<'a>(&'a mut AutoCompaction);
 
 impl Setting for Kept<'_> {
-    fn turn_to(&mut self, number: u64) {
-        let every = self.0.stands_at().map_or(REVISIONS_EVERY, Duration::from_millis);
+    fn set(&mut self, number: u64) {
+        let every = self.0.get().map_or(REVISIONS_EVERY, Duration::from_millis);
         *self.0 = AutoCompaction::Revisions { kept: number.try_into().unwrap_or(i64::MAX), every };
     }
 
-    fn stands_at(&self) -> Option<u64> {
+    fn get(&self) -> Option<u64> {
         match *self.0 {
             AutoCompaction::Revisions { kept, .. } => u64::try_from(kept).ok(),
             AutoCompaction::Off | AutoCompaction::Periodic(_) => None,

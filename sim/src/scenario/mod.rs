@@ -44,7 +44,7 @@ pub type Place = FaultTarget;
 /// The maximum number of members of a simulated cluster.
 pub const NODES_MAX: u64 = 7;
 
-/// How many members may join in a run.
+/// The maximum number of members that join in a run.
 const JOINS_MAX: u64 = 12;
 
 /// A parsed scenario file.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, run};
 
-const BEGUN_ANEW: &str = "repair: a member began anew";
+const REPAIR_STARTED: &str = "repair: a member began anew";
 const REPAIRED: &str = "repair: over";
 const ENTITLED: &str = "run: entitled to be stuck";
 
-/// Runs some seeds of three members whose disks rot; all of them have to end well. What they reached.
+/// Runs three members with disk corruption, and asserts that all seeds pass. Returns their coverage marks and reports.
 fn rotten(seeds: std::ops::Range<u64>, disk: &str) -> (BTreeMap<&'static str, u64>, Vec<RunReport>) {
     let fault = |kind: &str| format!("[[faults]]\nkind = \"{kind}\"\nper_minute = 10\nduration_ms = 500\n");
     let faults: String = ["rot-tail", "rot", "misdirected-write"].map(fault).concat();
@@ -28,7 +28,7 @@ fn rotten(seeds: std::ops::Range<u64>, disk: &str) -> (BTreeMap<&'static str, u6
 #[test]
 fn members_with_rotten_disks_are_repaired_and_a_quorum_goes_on() {
     let (marks, reports) = rotten(0..12, "");
-    assert!(marks.contains_key(BEGUN_ANEW), "{marks:?}");
+    assert!(marks.contains_key(REPAIR_STARTED), "{marks:?}");
     assert!(marks.contains_key(REPAIRED), "{marks:?}");
     assert!(!marks.contains_key(ENTITLED), "one of three members is damaged, and two go on");
     assert!(reports.iter().all(|report| report.entitled.is_none() && report.sim_ms > 14_000));

@@ -3,7 +3,7 @@
 use detcd_sim::machine::MachineId;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, run_traced};
 
-/// A line of a trace: when, in milliseconds, at which machine, and what.
+/// A line of a trace: its time in milliseconds, its machine and its text.
 type Line = (u64, Option<MachineId>, String);
 
 fn traced(text: &str, seed: u64) -> (RunReport, Vec<Line>) {
@@ -17,7 +17,7 @@ fn traced(text: &str, seed: u64) -> (RunReport, Vec<Line>) {
     (report, lines)
 }
 
-/// Three members and one fault of this kind, from the second 3 on.
+/// Runs three members with one fault that starts at 3 s.
 fn one_fault(fault: &str) -> (RunReport, Vec<Line>) {
     traced(&format!("nodes = 3\n[phases]\nfaults_ms = 8_000\n[[faults]]\nat_ms = [1_000]\n{fault}"), 5)
 }
@@ -81,7 +81,7 @@ fn a_clock_that_jumps_wakes_its_member_for_everything_that_it_jumped_over() {
 
 #[test]
 fn a_sync_that_stalls_holds_back_what_waits_for_it_and_no_other_disk_operation() {
-    // With one write of the log under way at a time, a sync that stalls would be the last one for that long.
+    // With only one WAL write in flight, no other operation would start behind the stalled fsync.
     let fault = "kind = \"sync-stall\"\nplace = \"leader\"\nduration_ms = 4_000";
     let (_, lines) = one_fault(&format!("{fault}\n[knobs]\nwal_writes_in_flight_max = 8"));
     let victim = struck(&lines);
@@ -95,7 +95,7 @@ fn a_sync_that_stalls_holds_back_what_waits_for_it_and_no_other_disk_operation()
     assert!(done(6_900, 7_100).iter().any(|op| *op < *newest && *op < oldest + 10), "the one that waited");
 }
 
-/// The number of the disk operation whose completion this is.
+/// Returns the number of the disk operation whose completion this trace line reports.
 fn disk_op(text: &str) -> Option<u64> {
     let rest = text.strip_prefix("disk ")?;
     rest.split(|c: char| !c.is_ascii_digit()).find_map(|op| op.parse().ok())

@@ -21,7 +21,7 @@ fn with_pauses(pause_permille: u32, text: &str) -> Scenario {
     Scenario::parse("test.toml", &text).expect("a good scenario")
 }
 
-/// Notes who owned which lock, when and by which revision.
+/// Records the time, the key and the revision of each acquisition of a lock.
 #[derive(Default)]
 struct Owners<'a>(Option<&'a mut Vec<(Nanos, Vec<u8>, i64)>>);
 
@@ -78,7 +78,7 @@ fn leaving_out_a_session_moves_no_other() {
     let less = Plan::draw(&scenario, 3, &options);
     let rest: Vec<_> = full.ops.iter().filter(|op| !options.removed_ops.contains(&op.id)).cloned().collect();
     assert_eq!(less.ops, rest);
-    // The others have the same leases, and so the same keys; the run is as good without that one.
+    // The other sessions keep their lease IDs, and so their keys.
     let keys = |options: &RunOptions| -> BTreeSet<Vec<u8>> {
         owners(&scenario, 3, options).into_iter().map(|(_, key, _)| key).collect()
     };
@@ -87,7 +87,7 @@ fn leaving_out_a_session_moves_no_other() {
 }
 
 #[test]
-fn with_members_that_pause_and_are_cut_off_all_is_well_and_a_run_repeats() {
+fn runs_with_pauses_and_partitions_pass_and_are_deterministic() {
     let faults = "[[faults]]\nkind = \"isolate\"\nplace = \"leader\"\nper_minute = 12\nduration_ms = 2_000\n\
                   [[faults]]\nkind = \"pause\"\nplace = \"any\"\nper_minute = 8\nduration_ms = 3_000\n";
     let scenario = scenario(faults);

@@ -22,7 +22,7 @@ fn partition(nodes: u64, kind: &str) -> String {
 }
 
 #[test]
-fn a_core_that_commits_nothing_is_a_liveness_violation() {
+fn a_connected_quorum_that_commits_nothing_is_a_liveness_violation() {
     let report = judged("nodes = 3\n[phases]\nfaults_ms = 12_000\n[network]\nloss_permille = 1_000\n", 1);
     let violation = report.verdict.violation().expect("nothing was committed");
     assert_eq!((report.verdict.name(), violation.checker), ("liveness", "progress"));
@@ -30,7 +30,7 @@ fn a_core_that_commits_nothing_is_a_liveness_violation() {
 }
 
 #[test]
-fn a_core_goes_on_through_partitions_that_stay() {
+fn a_connected_quorum_keeps_committing_during_a_long_partition() {
     for (nodes, kind) in [(5, "isolate"), (5, "bridge"), (5, "ring"), (4, "ring"), (5, "one-way-cut")] {
         for seed in 0..4 {
             let (options, mut is_cut) = (RunOptions { worded: Some(0..0), ..RunOptions::default() }, false);
@@ -38,8 +38,8 @@ fn a_core_goes_on_through_partitions_that_stay() {
                 is_cut |= line.facts.fault.is_some() && !line.facts.cut.is_empty();
             });
             assert_eq!(report.verdict, Verdict::Ok, "{kind} of {nodes}, seed {seed}");
-            // A bridge may stand where one side would have been, and then nothing is cut; or only links between
-            // followers, which no message takes.
+            // A bridge cuts nothing if its member is the whole of one side. A fault may also cut only links between
+            // followers, which carry no messages.
             let counts = report.faults.contains_key(kind);
             assert!(is_cut || !counts);
             assert!(counts || kind == "bridge" || kind == "one-way-cut");
@@ -49,7 +49,7 @@ fn a_core_goes_on_through_partitions_that_stay() {
 }
 
 #[test]
-fn without_a_core_nothing_has_to_be_committed() {
+fn without_a_connected_quorum_nothing_has_to_be_committed() {
     for seed in 0..3 {
         let report = judged(&partition(7, "ring"), seed);
         assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
@@ -58,7 +58,7 @@ fn without_a_core_nothing_has_to_be_committed() {
 }
 
 #[test]
-fn who_is_left_behind_reaches_nobody_who_joins_later() {
+fn a_member_that_is_left_behind_is_also_cut_off_from_those_that_join_later() {
     let text = "name = 'late'\nwhy = 'test'\nnodes = 3\nworkload.ops_per_second = 1\n\
                 phases = { faults_ms = 1000, minority_left_behind_permille = 1000 }\n\
                 members = { changes_per_minute = 120, size = 5, healthy_after_ms = 0, learners_permille = 1000 }";

@@ -37,7 +37,7 @@ fn another_seed_gives_other_digests() {
 }
 
 #[test]
-fn watching_a_run_does_not_change_it() {
+fn tracing_a_run_does_not_change_it() {
     let scenario = swarm();
     let mut lines = 0;
     let traced = run_traced(&scenario, 4, &RunOptions::default(), &mut |line| {
@@ -66,7 +66,7 @@ fn a_message_is_caused_by_the_event_that_sent_it() {
 }
 
 #[test]
-fn a_run_that_leaves_its_trail_is_told_where() {
+fn a_run_that_diverges_from_its_recorded_digests_reports_where() {
     let scenario = swarm();
     let first = plain(&scenario, 2);
     let options = RunOptions { expected: Some(first.trail.clone()), ..RunOptions::default() };
@@ -92,7 +92,7 @@ fn without_faults_every_cluster_size_converges_and_answers_nearly_everything() {
 }
 
 #[test]
-fn a_minority_that_is_left_behind_does_not_keep_the_core_from_converging() {
+fn the_connected_quorum_converges_without_a_minority_that_is_left_behind() {
     let text = "nodes = 5\n[phases]\nfaults_ms = 4_000\nminority_left_behind_permille = 1_000";
     for seed in 0..4 {
         let report = plain(&scenario(text), seed);
@@ -102,7 +102,7 @@ fn a_minority_that_is_left_behind_does_not_keep_the_core_from_converging() {
 
 #[test]
 fn a_cluster_that_cannot_converge_is_a_liveness_violation() {
-    // Every message is lost for good: nobody can be elected.
+    // All messages are lost, so no leader can be elected.
     let text = "nodes = 3\n[phases]\nfaults_ms = 2_000\nconverge_within_ms = 5_000\n\
                 [network]\nloss_permille = 1_000\n[workload]\nops_per_second = 5";
     let report = plain(&scenario(text), 1);
@@ -148,7 +148,7 @@ fn leaving_out_one_of_two_thousand_operations_leaves_the_later_fates_as_they_wer
         let less = run(&scenario, 11, &options);
         assert_eq!(less.ops_planned, full.ops_planned - 1);
         assert_ne!(less.digest, full.digest, "the operation did something");
-        // It was planned for this time; a millisecond or two may pass until it starts.
+        // An operation may start a millisecond or two after its planned time.
         let planned_ms = 1_000 + removed * 34_000 / full.ops_planned;
         let total = later(&full.fates, planned_ms).count();
         let same = later(&full.fates, planned_ms).filter(|(key, fate)| less.fates.get(key) == Some(fate)).count();

@@ -24,16 +24,16 @@ fn faults(list: &str, seed: u64) -> (RunReport, Vec<TraceLine>) {
     traced(&format!("workload.ops_per_second = 10\nfaults = [{list}]"), seed, RunOptions::default())
 }
 
-fn blows(lines: &[TraceLine]) -> Vec<&TraceLine> {
+fn strikes(lines: &[TraceLine]) -> Vec<&TraceLine> {
     lines.iter().filter(|line| matches!(line.facts.fault, Some((.., true)))).collect()
 }
 
 #[test]
 fn each_member_is_struck_once_when_the_last_is_back() {
     let (_, lines) = faults("{ kind = 'crash', place = 'each member', at_ms = [0], duration_ms = 500 }", 1);
-    let blows = blows(&lines);
-    assert_eq!((blows.len(), blows.iter().map(|line| line.machine).collect::<BTreeSet<_>>().len()), (5, 5));
-    for pair in blows.windows(2) {
+    let strikes = strikes(&lines);
+    assert_eq!((strikes.len(), strikes.iter().map(|line| line.machine).collect::<BTreeSet<_>>().len()), (5, 5));
+    for pair in strikes.windows(2) {
         let mut between = lines[pair[0].event as usize..pair[1].event as usize].iter();
         assert!(between.any(|it| it.machine == pair[0].machine && it.facts.status.is_some_and(|it| it.leader.0 != 0)));
     }
@@ -62,7 +62,7 @@ fn a_fault_comes_after_another_one_and_knows_whom_that_struck() {
                 { kind = 'crash', after = 'a is back', place = 'a', duration_ms = 1 }";
     for seed in 0..4 {
         let (report, lines) = faults(list, seed);
-        let [first, other, third, same] = blows(&lines)[..] else { panic!("{:?}", report.faults) };
+        let [first, other, third, same] = strikes(&lines)[..] else { panic!("{:?}", report.faults) };
         assert_eq!([other.at - first.at, third.at - first.at], [7_000_000, 900_000_000]);
         assert_eq!(first.node.zip(other.node).map(|(one, other)| one + other), Some(1));
         assert!(same.at > third.at && same.facts.died == first.facts.died);
@@ -70,7 +70,7 @@ fn a_fault_comes_after_another_one_and_knows_whom_that_struck() {
 }
 
 #[test]
-fn a_fault_that_meets_nothing_does_not_count() {
+fn a_fault_without_an_effect_is_not_counted() {
     let down = "{ kind = 'crash', place = 'm1', at_ms = [0], duration_ms = 3000 }";
     let kinds = ["crash", "pause", "disk-stall", "sync-error", "no-space"];
     let others = kinds.map(|kind| format!("{{ kind = '{kind}', place = 'm1', at_ms = [500], duration_ms = 1500 }}"));
@@ -79,7 +79,7 @@ fn a_fault_that_meets_nothing_does_not_count() {
 }
 
 #[test]
-fn what_nobody_can_mean_is_refused_with_its_line() {
+fn an_invalid_target_or_name_is_rejected_with_its_line() {
     for (field, what) in [
         ("place = 'west'", "there is no `west`; there are any, leader, follower, east, and m1 to m5"),
         ("place = 'any but m6'", "there is no `m6`"),
@@ -121,7 +121,7 @@ fn leases_transactions_and_readers_are_as_the_workload_says() {
 }
 
 #[test]
-fn another_future_has_the_same_past() {
+fn a_reseeded_run_is_the_same_until_it_is_reseeded() {
     let at = 9_000_000_000;
     let run = |turn| traced("workload.ops_per_second = 10", 1, RunOptions { turn, ..RunOptions::default() });
     let [plain, one, again, other] = [None, Some(1), Some(1), Some(2)].map(|n| run(n.map(|n| Turn { at, weather: n })));
@@ -131,7 +131,7 @@ fn another_future_has_the_same_past() {
 }
 
 #[test]
-fn a_run_without_one_message_parts_where_that_arrived() {
+fn a_run_without_one_message_diverges_where_that_arrived() {
     let run =
         |lost_message| traced("workload.ops_per_second = 1", 1, RunOptions { lost_message, ..Default::default() }).1;
     let plain = run(None);

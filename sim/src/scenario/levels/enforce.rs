@@ -103,7 +103,7 @@ impl Scenario {
 impl Level {
     /// Returns what this level leaves out of `scenario`, whose swarm sections must have been drawn.
     ///
-    /// A fault is also left out if it cannot happen without one that is: if that one is its trigger, or its only target.
+    /// A fault is also left out if its trigger is, or if its target names only faults that are.
     pub fn left_out(self, scenario: &Scenario) -> LeftOut {
         let mut left_out = LeftOut::default();
         for (setting, field) in scenario.settings() {

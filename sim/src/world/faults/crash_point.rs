@@ -22,32 +22,32 @@ const DOWN_NS: u64 = 150_000_000;
 pub(in crate::world) struct Sweep {
     machine: MachineId,
     number: u64,
-    what: What,
+    mode: Mode,
 }
 
 #[derive(Debug)]
-enum What {
-    /// Notes the moments from here to there.
+enum Mode {
+    /// Lists the crash points in this window of virtual time.
     Scout { from: u64, to: u64, moments: Vec<Moment> },
-    /// Crashes at a moment, and tells which one that was.
+    /// Crashes at the point with the number `moment`, and records that point in `struck`.
     Strike { moment: u64, image: Image, struck: Option<Moment> },
 }
 
 impl Sweep {
     pub fn scout(machine: MachineId, from: u64, to: u64) -> Sweep {
-        Sweep { machine, number: 0, what: What::Scout { from, to, moments: Vec::new() } }
+        Sweep { machine, number: 0, mode: Mode::Scout { from, to, moments: Vec::new() } }
     }
 
     pub fn strike(point: &CrashPoint) -> Sweep {
-        let what = What::Strike { moment: point.moment, image: point.image.clone(), struck: None };
-        Sweep { machine: point.machine, number: 0, what }
+        let mode = Mode::Strike { moment: point.moment, image: point.image.clone(), struck: None };
+        Sweep { machine: point.machine, number: 0, mode }
     }
 
-    /// The moments that were noted; that at which the crash came.
+    /// Returns the crash points that were listed, or the one at which the member crashed.
     pub fn into_moments(self) -> Vec<Moment> {
-        match self.what {
-            What::Scout { moments, .. } => moments,
-            What::Strike { struck, .. } => struck.into_iter().collect(),
+        match self.mode {
+            Mode::Scout { moments, .. } => moments,
+            Mode::Strike { struck, .. } => struck.into_iter().collect(),
         }
     }
 }
@@ -57,40 +57,40 @@ impl World<'_> {
     pub(in crate::world) fn perform_all(&mut self, machine: MachineId, out: &mut Outputs) {
         self.inspect_notes(machine, &out.notes);
         let swept = self.sweep.as_ref().is_some_and(|sweep| sweep.machine == machine);
-        // A step without effects leaves nothing that a crash could cut.
-        if swept && !out.effects.is_empty() && self.moment_comes(machine) {
+        // A step without effects has no crash point.
+        if swept && !out.effects.is_empty() && self.pass_crash_point(machine) {
             return;
         }
         for effect in &mut out.effects {
             self.run.record.effect(effect, &self.cluster.members);
             let ends = matches!(effect, Effect::Stopped | Effect::Halt(_));
-            // Whatever stays in its place is dropped with the list. It is large, and so is moved but once.
+            // Effects are large, so each is moved only once. Its placeholder is dropped with the list.
             self.perform(machine, std::mem::replace(effect, Effect::Stopped));
-            if swept && !ends && self.moment_comes(machine) {
+            if swept && !ends && self.pass_crash_point(machine) {
                 break;
             }
         }
         out.effects.clear();
     }
 
-    /// A moment of a member that is swept; tells whether the member is dead now.
-    fn moment_comes(&mut self, machine: MachineId) -> bool {
+    /// Passes a crash point of the swept member, and returns whether the member has crashed there.
+    fn pass_crash_point(&mut self, machine: MachineId) -> bool {
         let Some(mut sweep) = self.sweep.take() else { return false };
         sweep.number += 1;
-        let died = self.look(machine, &mut sweep);
+        let died = self.list_or_crash(machine, &mut sweep);
         self.sweep = Some(sweep);
         died
     }
 
-    fn look(&mut self, machine: MachineId, sweep: &mut Sweep) -> bool {
-        match &mut sweep.what {
-            What::Scout { from, to, moments } => {
+    fn list_or_crash(&mut self, machine: MachineId, sweep: &mut Sweep) -> bool {
+        match &mut sweep.mode {
+            Mode::Scout { from, to, moments } => {
                 if (*from..*to).contains(&self.run.now()) && self.cluster[machine].is_up() {
                     moments.push(self.moment(machine, sweep.number));
                 }
                 false
             }
-            What::Strike { moment, image, struck } => {
+            Mode::Strike { moment, image, struck } => {
                 if *moment != sweep.number || !self.cluster[machine].is_up() {
                     return false;
                 }
@@ -121,7 +121,7 @@ impl World<'_> {
         self.run.after(DOWN_NS, Event::PowerReturns { machine });
     }
 
-    /// The member that lost power has it again.
+    /// Restarts the member after the crash.
     pub(in crate::world) fn power_returns(&mut self, machine: MachineId) {
         self.bring_up(machine);
     }

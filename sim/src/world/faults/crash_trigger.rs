@@ -4,6 +4,7 @@
 use detcd_core::DiskAction;
 
 use crate::faults::Strike;
+use crate::faults::swarm::one_of;
 use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
 use crate::scenario::FaultKind;
@@ -62,8 +63,7 @@ impl World<'_> {
         if !is_crash || fault.is_timed || !permille(nth(fault.draw, 2), 600) || !self.cluster[machine].is_up() {
             return false;
         }
-        let moments = [Moment::Log, Moment::Name, Moment::Snapshot];
-        let moment = moments[usize::try_from(below(nth(fault.draw, 3), 3)).expect("below three")];
+        let moment = one_of(nth(fault.draw, 3), &[Moment::Log, Moment::Name, Moment::Snapshot]);
         let skips = below(nth(fault.draw, 5), if moment == Moment::Snapshot { 20 } else { 4 });
         self.cluster[machine].faults.trigger = Some(CrashTrigger { number, moment, skips, draw: nth(fault.draw, 4) });
         self.nemesis.delayed.insert(number, strike.clone());
