@@ -8,31 +8,19 @@
 //! A put passes through `accept`, `authorization`, `clients/propose`, `log`, `store/apply` and `clients/respond`, in
 //! that order. ARCHITECTURE.md describes each stage under "The path of a put".
 
-mod abstention;
-mod accept;
-mod authorization;
 mod clients;
 mod context;
-mod corruption_check;
-mod deferred;
 mod directory_id;
 mod directory_owner;
 mod dry_run;
-mod leadership_transfer;
 mod log;
+mod maintenance;
 mod member;
 mod opening;
 mod peers;
-mod reconfiguration;
-mod rekeying;
-mod removal;
 mod replay;
 mod snapshots;
-mod status;
-mod stopping;
 mod store;
-mod upgrade;
-mod watch_streams;
 
 use crate::config::NodeConfig;
 use crate::contract::Status;

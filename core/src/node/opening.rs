@@ -21,14 +21,14 @@ use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::wal::{CutTail, Membership, Rebuild, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
 
-use super::abstention::AbstentionMarker;
-use super::deferred::ReadBarrier;
-use super::directory_id::{self, DirectoryId};
-use super::directory_owner;
-use super::member::MemberStart;
-use super::rekeying::{Rekeying, check_hold};
-use super::replay::{Loaded, Replay};
-use super::snapshots::checkpoint::Checkpoints;
+use crate::node::clients::deferred::ReadBarrier;
+use crate::node::directory_id::{self, DirectoryId};
+use crate::node::directory_owner;
+use crate::node::member::MemberStart;
+use crate::node::member::abstention::AbstentionMarker;
+use crate::node::member::rekeying::{Rekeying, check_hold};
+use crate::node::replay::{Loaded, Replay};
+use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
 
 /// A node that is recovering from its data directory.

@@ -13,7 +13,7 @@ use crate::state_machine::{Asker, Command, Compressor, StateMachine};
 use crate::types::{LogIndex, NodeId};
 use crate::wal::{Recovered, Recovery, WAL_DIR};
 
-use super::snapshots::checkpoint::Checkpoints;
+use crate::node::snapshots::checkpoint::Checkpoints;
 
 /// A recovered state, and where it came from.
 pub(super) struct Loaded {

@@ -4,9 +4,11 @@
 //! when its entry is applied.
 
 pub(crate) mod calls;
+pub(crate) mod deferred;
 pub(crate) mod forward;
 pub(crate) mod forward_proposals;
 pub(crate) mod lease_ops;
+pub(crate) mod member_changes;
 pub(crate) mod proposals;
 pub(crate) mod propose;
 pub(crate) mod read_index;

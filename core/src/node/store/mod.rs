@@ -4,18 +4,9 @@
 //! compacted records and publishing the member's attributes.
 
 pub(crate) mod apply;
-pub(crate) mod attributes;
-pub(crate) mod auto_compaction;
 pub(crate) mod compression;
-pub(crate) mod corruption_check;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
-pub(crate) mod leases;
-pub(crate) mod memory;
-pub(crate) mod quota;
-pub(crate) mod sweep;
-pub(crate) mod tokens;
-pub(crate) mod version;
 pub(crate) mod watch_auth;
 
 use std::collections::VecDeque;
@@ -27,16 +18,16 @@ use crate::lease_clock::LeaseClock;
 use crate::log::{Entry, SnapshotMeta};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::store::attributes::Attributes;
-use crate::node::store::auto_compaction::Compactor;
+use crate::node::maintenance::attributes::Attributes;
+use crate::node::maintenance::auto_compaction::Compactor;
+use crate::node::maintenance::corruption_check::Comparison;
+use crate::node::maintenance::memory::MemoryAlarm;
+use crate::node::maintenance::quota::Quota;
+use crate::node::maintenance::sweep::Sweep;
+use crate::node::maintenance::tokens::TokenClock;
 use crate::node::store::compression::Compression;
-use crate::node::store::corruption_check::Comparison;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
-use crate::node::store::memory::MemoryAlarm;
-use crate::node::store::quota::Quota;
-use crate::node::store::sweep::Sweep;
-use crate::node::store::tokens::TokenClock;
 use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -62,12 +53,12 @@ pub(crate) struct Store {
     is_wakeup: bool,
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
-    attributes: Attributes,
+    pub(crate) attributes: Attributes,
     pub(crate) quota: Quota,
     pub(crate) memory: MemoryAlarm,
-    sweep: Sweep,
+    pub(crate) sweep: Sweep,
     /// The earliest time at which to propose a newer cluster version.
-    next_raise: Instant,
+    pub(crate) next_raise: Instant,
     pub(crate) compactor: Compactor,
     pub(crate) compression: Compression,
     pub(crate) hashes: Hashes,

@@ -11,7 +11,7 @@ use crate::types::DiskOp;
 use crate::wal::{ABSTENTION_FILE, WAL_DIR};
 
 /// Creates and removes the marker file.
-pub(super) struct AbstentionMarker {
+pub(crate) struct AbstentionMarker {
     /// Whether the file existed after the last completed change.
     exists: bool,
     stage: Stage,
@@ -26,7 +26,7 @@ enum Stage {
 
 impl AbstentionMarker {
     /// Looks for the marker in the listing of a data directory.
-    pub(super) fn find(listing: &Listing) -> AbstentionMarker {
+    pub(crate) fn find(listing: &Listing) -> AbstentionMarker {
         AbstentionMarker { exists: listing.files.iter().any(|(name, _)| name == ABSTENTION_FILE), stage: Stage::Idle }
     }
 

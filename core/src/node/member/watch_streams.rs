@@ -1,10 +1,10 @@
 //! Passes operations on watch streams to the watch hub, after deferring and authorizing them as necessary.
 
-use super::deferred::Deferred;
-use super::member::Member;
 use crate::contract::{Caller, Status};
 use crate::effect::{Effect, Outputs};
 use crate::input::StreamOp;
+use crate::node::clients::deferred::Deferred;
+use crate::node::member::Member;
 use crate::proto::etcdserverpb::WatchRequest;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::types::StreamId;

@@ -1,6 +1,6 @@
 //! The corruption check: compares the members' MVCC hashes at one revision (contract, section 1.5 CORRUPT).
 //!
-//! The leader runs it when a member reports a different state digest ([`super::divergence`]). It also runs it at the
+//! The leader runs it when a member reports a different state digest (`store/divergence.rs`). It also runs it at the
 //! configured intervals, for the current revision and for the last compaction. A member whose hash differs from a
 //! quorum's gets a CORRUPT alarm. If no quorum agrees on a hash, the alarm is raised for member 0, as in etcd. A member
 //! can also check itself against its peers at startup, before it serves clients. Members that do not reply, or have

@@ -1,8 +1,8 @@
 //! Selects the corruption check to run: the initial check before a member serves clients, or the leader's periodic
 //! check.
 
-use super::member::Member;
 use crate::effect::Outputs;
+use crate::node::member::Member;
 
 impl Member {
     /// Advances the initial corruption check if it is pending, and the periodic one otherwise. Halts the member if the

@@ -100,7 +100,7 @@ impl Pressure {
 pub(crate) struct MemoryAlarm {
     pressure: Pressure,
     /// Whether the last measurement reached the warning level. Compactions then run at full speed.
-    pub(super) is_scarce: bool,
+    pub(crate) is_scarce: bool,
     proposal: InternalProposal,
 }
 

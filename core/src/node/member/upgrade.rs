@@ -6,7 +6,7 @@
 use crate::contract::{ReadRequest, Status};
 use crate::effect::{HaltReason, Outputs};
 use crate::node::member::Member;
-use crate::node::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
+use crate::node::member::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
 use crate::peer::{Body, Hold};
 use crate::proto::detcdpeer as pb;
 use crate::types::{CallId, NodeId};

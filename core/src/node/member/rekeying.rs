@@ -15,7 +15,7 @@ use crate::wal::{Recovered, WAL_DIR};
 
 /// The progress towards the active key. The default is for a member without a keyring.
 #[derive(Default)]
-pub(super) struct Rekeying {
+pub(crate) struct Rekeying {
     key: Option<MasterKey>,
     state: EncryptionState,
     /// The outstanding directory fsyncs, once they have been issued.
@@ -24,7 +24,7 @@ pub(super) struct Rekeying {
 
 impl Rekeying {
     /// Starts a change to `key`, which [`Member::activate_key`] unblocks.
-    pub(super) fn to(key: Option<MasterKey>) -> Rekeying {
+    pub(crate) fn to(key: Option<MasterKey>) -> Rekeying {
         Rekeying { key, state: EncryptionState::Blocked, syncs: None }
     }
 
@@ -39,7 +39,7 @@ impl Rekeying {
 }
 
 /// Refuses to encrypt the data of a member that holds a cluster version whose release could not read it.
-pub(super) fn check_hold(config: &NodeConfig, recovered: &Recovered, state: &StateMachine) -> Result<(), HaltReason> {
+pub(crate) fn check_hold(config: &NodeConfig, recovered: &Recovered, state: &StateMachine) -> Result<(), HaltReason> {
     let version = state.as_view().version();
     // The commit index on disk may lag. If the entry is not committed, the running member stays blocked.
     let mut raised = recovered.entries.iter().filter_map(|entry| {

@@ -10,7 +10,7 @@ use crate::types::NodeId;
 
 impl Member {
     /// Returns the member's current phase, Raft state, log positions and health.
-    pub(super) fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         let SoftState { role, term, leader } = self.log.consensus.soft_state();
         NodeStatus {
             phase: self.phase(),

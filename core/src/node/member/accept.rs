@@ -4,15 +4,15 @@
 //! A request passes `validate_and_accept`, `check_learner_restriction`, `authorize_and_dispatch` and `dispatch`. The
 //! macros at the end of this file generate `dispatch`, which sends a write such as `Request::Put` to `queue_proposal`.
 
-use super::clients::calls::Kind;
-use super::clients::reads::{LeaseOp, Waiter};
-use super::deferred::Deferred;
-use super::member::Member;
-use super::store::hashes::HashRequester;
 use crate::api::read::{self, Reading};
 use crate::contract::validate::Limits;
 use crate::contract::{Caller, ReadRequest, Request, Response, Status, requests};
 use crate::effect::{Effect, Outputs};
+use crate::node::clients::calls::Kind;
+use crate::node::clients::deferred::Deferred;
+use crate::node::clients::reads::{LeaseOp, Waiter};
+use crate::node::member::Member;
+use crate::node::store::hashes::HashRequester;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;

@@ -5,12 +5,12 @@
 //! member may not yet have applied a login or a grant that another member has acknowledged. So before it denies a
 //! request, it runs a ReadIndex round and repeats the check, which makes denials linearizable, too.
 
-use super::clients::reads::Waiter;
-use super::member::Member;
-use super::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
 use crate::contract::{Caller, Request, Status, validate};
 use crate::effect::Outputs;
 use crate::mark::Mark;
+use crate::node::clients::reads::Waiter;
+use crate::node::member::Member;
+use crate::node::member::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::time::Instant;
 use crate::types::{CallId, NodeId};

@@ -1,0 +1,350 @@
+//! A serving member: its parts, and the order in which each step runs them.
+
+pub(super) mod abstention;
+mod accept;
+mod authorization;
+mod corruption_check;
+mod frames;
+mod leadership_transfer;
+mod reconfiguration;
+pub(super) mod rekeying;
+mod removal;
+mod settle;
+mod status;
+mod stopping;
+mod timers;
+mod upgrade;
+mod watch_streams;
+
+use crate::activity::Event;
+use crate::config::NodeConfig;
+use crate::consensus::{Consensus, SoftState, Start};
+use crate::contract::{Caller, Status};
+use crate::disk_queue::DiskQueue;
+use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
+use crate::input::{DiskError, DiskReply, Input};
+use crate::log::SnapshotMeta;
+use crate::mark::Mark;
+use crate::node::clients::Clients;
+use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
+use crate::node::clients::propose::InternalProposal;
+use crate::node::context::{NodeContext, initial_sequence};
+use crate::node::log::Log;
+use crate::node::member::abstention::AbstentionMarker;
+use crate::node::member::authorization::DeferredAuthChange;
+use crate::node::member::leadership_transfer::LeadershipTransfer;
+use crate::node::member::reconfiguration::DeferredMemberChange;
+use crate::node::member::rekeying::Rekeying;
+use crate::node::member::removal::Leaving;
+use crate::node::member::stopping::Stopping;
+use crate::node::peers::Peers;
+use crate::node::snapshots::Snapshots;
+use crate::node::snapshots::checkpoint::Checkpoints;
+use crate::node::store::Store;
+use crate::node_status::Role;
+use crate::peer::Speaker;
+use crate::state_machine::{StateMachine, StoreView};
+use crate::time::Instant;
+use crate::types::{CallId, DiskOp, NodeId, Term, WriteId};
+use crate::wal;
+
+/// The result of recovery, from which a [`Member`] is built.
+pub(super) struct MemberStart {
+    pub(super) config: NodeConfig,
+    pub(super) consensus: Start,
+    pub(super) state: StateMachine,
+    pub(super) writer: wal::Writer,
+    pub(super) disk: DiskQueue,
+    pub(super) checkpoints: Checkpoints,
+    /// The ID of the data directory.
+    pub(super) directory: u64,
+    pub(super) abstention_marker: AbstentionMarker,
+    /// Whether the directory ID was found in the member's own log or state.
+    pub(super) is_directory_published: bool,
+    /// How far the member must apply the log before it serves reads.
+    pub(super) read_barrier: ReadBarrier,
+    /// Whether this is an initial member that has never served.
+    pub(super) is_founding: bool,
+    /// Damaged files, which are kept until the member has been rebuilt from its peers.
+    pub(super) damaged_files: Vec<FileName>,
+    pub(super) rekeying: Rekeying,
+}
+
+/// The reason why a member has terminated.
+pub(super) enum Exit {
+    /// It shut down cleanly.
+    Stopped,
+    /// It halted on a fatal error.
+    Halted(HaltReason),
+}
+
+/// A member that has finished recovery and participates in the cluster.
+pub(super) struct Member {
+    pub(super) ctx: NodeContext,
+    pub(super) clients: Clients,
+    pub(super) log: Log,
+    pub(super) store: Store,
+    pub(super) snapshots: Snapshots,
+    peers: Peers,
+    deferred: DeferredQueue,
+    transfers: Vec<LeadershipTransfer>,
+    deferred_member_changes: Vec<DeferredMemberChange>,
+    deferred_auth_changes: Vec<DeferredAuthChange>,
+    /// The pending requests to finalize an upgrade, with their timeouts.
+    finalizing: Vec<(CallId, Instant)>,
+    rekeying: Rekeying,
+    /// The proposal by which this member, as a learner, requests its own promotion.
+    promotion: InternalProposal,
+    abstention_marker: AbstentionMarker,
+    /// The soft state that `observe_soft_state` last saw.
+    soft_state: SoftState,
+    next_tick: Instant,
+    stopping: Option<Stopping>,
+    leaving: Option<Leaving>,
+    exit: Option<Exit>,
+}
+
+impl Member {
+    /// Builds a member from the recovered state. A sole voter campaigns immediately.
+    pub(super) fn new(start: MemberStart, now: Instant, out: &mut Outputs) -> Member {
+        let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, .. } = start;
+        assert_eq!(state.as_view().applied(), consensus.applied.index, "log and state begin at one place");
+        let boot = consensus.boot;
+        // Members of the first version know nothing of what comes after their ids.
+        let (version, directory) = if config.version > 1 { (config.version, directory) } else { (0, 0) };
+        let (cluster, member) = (config.cluster_id, config.node_id);
+        let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
+        let mut member = Member {
+            clients: Clients::default(),
+            log: Log::new(Consensus::open(&config, consensus), writer, disk),
+            store: Store::new(&config, state, now),
+            snapshots: Snapshots::new(checkpoints, start.damaged_files),
+            soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
+            next_tick: now + config.heartbeat_interval,
+            stopping: None,
+            leaving: None,
+            exit: None,
+            deferred: DeferredQueue::new(start.read_barrier, config.compares_itself),
+            ctx: NodeContext { config, boot, now, speaker, is_stopping: false, is_founding: start.is_founding },
+            peers: Peers::default(),
+            transfers: Vec::new(),
+            deferred_member_changes: Vec::new(),
+            deferred_auth_changes: Vec::new(),
+            finalizing: Vec::new(),
+            rekeying: start.rekeying,
+            promotion: InternalProposal::default(),
+            abstention_marker: start.abstention_marker,
+        };
+        member.resume_abstention(start.is_directory_published, out);
+        member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
+        member.log.consensus.set_identity(speaker);
+        member.advance_upgrade(out);
+        member.log.consensus.campaign_if_alone();
+        member.refresh_incarnation_id();
+        out.notes.push(Note::Phase(member.phase()));
+        let SnapshotMeta { index, conf_state: conf, .. } = member.log.consensus.applied().clone();
+        out.notes.push(Note::Configured { index, conf });
+        member.settle(out);
+        member
+    }
+
+    /// Processes one input. Returns `Some` if the member has terminated and must not be stepped again.
+    ///
+    /// The order of the phases matters:
+    ///
+    /// 1. The time is set first, because all other code reads it from `ctx`. A slice of compression may follow.
+    /// 2. The input is handled. This mostly queues work: proposals, reads and Raft messages. If it halts the member,
+    ///    the step ends here, so that no queued message is sent and nothing more is written.
+    /// 3. `run_timers` runs on every input, not only on a wakeup, so that a busy member still ticks. It follows the
+    ///    input, so that a heartbeat or a completion that has already arrived counts before a timeout does.
+    /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
+    pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
+        self.ctx.now = now;
+        self.store.begin_step(matches!(input, Input::Wakeup));
+        self.log.in_flight.step_keys = 0;
+        self.clients.counted_keys = 0;
+        if self.log_is_stopped() {
+            return self.step_stopped(input, out);
+        }
+        self.store.compress_some(&self.ctx, out);
+        match input {
+            Input::Wakeup => {}
+            Input::Peer { from, frame } => self.on_frame(from, frame, out),
+            Input::Link { peer, up } => self.on_link(peer, up, out),
+            Input::Removed { by } => self.on_removal_reported(by, out),
+            Input::Call { call, deadline, request } => {
+                self.validate_and_accept(call, Caller::Nobody, deadline, request, out)
+            }
+            Input::CallBy { caller, call, deadline, request } => {
+                self.validate_and_accept(call, caller, deadline, request, out)
+            }
+            Input::Cancel { call } => {
+                self.clients.calls.finish(call);
+            }
+            Input::Stream { stream, op } => self.on_stream_op(stream, op, out),
+            Input::DiskDone { op, result } => self.disk_done(op, &result, out),
+            Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
+            Input::Memory(memory) => {
+                self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.deferred.readiness(), out)
+            }
+            Input::ActiveKey(key) => self.change_key(key, out),
+            Input::HandOn => self.transfer_to_successor(),
+            Input::Stop => self.begin_stop(out),
+        }
+        if let Some(exit) = self.exit.take() {
+            // Nothing may follow, and nothing that is still withheld may leave.
+            return Some(exit);
+        }
+        // Before the tick, whose quorum check would forget a response that has just arrived.
+        self.retry_shutdown_transfer();
+        self.run_timers(out);
+        self.settle(out);
+        self.exit.take()
+    }
+
+    /// Processes an input during the last phase of shutdown, when the WAL only finishes its outstanding writes.
+    fn step_stopped(&mut self, input: Input, out: &mut Outputs) -> Option<Exit> {
+        match input {
+            Input::DiskDone { op, result } => self.disk_done(op, &result, out),
+            Input::Call { call, .. } | Input::CallBy { call, .. } => {
+                out.effects.push(Effect::Reply { call, result: Err(Status::Stopped) })
+            }
+            Input::Wakeup
+            | Input::Peer { .. }
+            | Input::Link { .. }
+            | Input::Removed { .. }
+            | Input::Cancel { .. }
+            | Input::Stream { .. }
+            | Input::Hashed { .. }
+            | Input::Memory(_)
+            | Input::ActiveKey(_)
+            | Input::HandOn
+            | Input::Stop => {}
+        }
+        if let Some(exit) = self.exit.take() {
+            return Some(exit);
+        }
+        self.log.writer.flush(&mut self.log.disk);
+        self.log.disk.drain(out);
+        self.finish_stop(out);
+        self.exit.take()
+    }
+
+    /// Returns an immutable view of the applied state.
+    pub(super) fn view(&self) -> StoreView {
+        self.store.state.view()
+    }
+
+    /// Continues an abstention from before the restart. The marker is stale if the log has reached this directory's own
+    /// publication, which follows everything from before a wipe, or if the member was forced into a new cluster.
+    fn resume_abstention(&mut self, is_directory_published: bool, out: &mut Outputs) {
+        let is_stale = is_directory_published || self.log.consensus.applied().conf_state.is_alone();
+        if self.abstention_marker.is_set() && !is_stale {
+            self.abstain(out);
+        }
+    }
+
+    fn abstain(&mut self, out: &mut Outputs) {
+        if !self.log.consensus.is_newcomer() {
+            self.log.consensus.abstain_as_newcomer();
+            out.activity.events.push(Event::Abstaining);
+        }
+    }
+
+    fn update_abstention_marker(&mut self) {
+        self.abstention_marker.update(self.log.consensus.is_newcomer(), &mut self.log.disk);
+    }
+
+    /// Copies the cluster incarnation ID from the applied state into the identity that outgoing frames carry.
+    fn refresh_incarnation_id(&mut self) {
+        let founding = self.store.state.as_view().founding();
+        if self.ctx.speaker.founding != founding {
+            self.ctx.speaker.founding = founding;
+            self.log.consensus.set_identity(self.ctx.speaker);
+        }
+    }
+
+    /// Passes the applied membership to the WAL, which keeps it where recovery finds it even if the log is corrupt.
+    fn record_membership(&mut self) {
+        let applied = self.log.consensus.applied();
+        self.log.writer.record_membership(wal::Membership {
+            index: applied.index,
+            is_repairable: applied.conf_state.elects_without(self.ctx.config.node_id),
+            founding: self.ctx.speaker.founding,
+        });
+    }
+
+    fn on_link(&mut self, peer: NodeId, up: bool, out: &mut Outputs) {
+        self.clients.timeout_causes.link(peer, up, self.ctx.now);
+        if up {
+            self.store.send_state_digest(&self.ctx, &self.log, Some(peer), out);
+        } else {
+            self.log.consensus.unreachable(peer);
+        }
+    }
+
+    fn disk_done(&mut self, op: DiskOp, result: &Result<DiskReply, DiskError>, out: &mut Outputs) {
+        match self.log.writer.on_disk_done(op, result, &mut self.log.disk) {
+            Err(reason) => self.halt(reason),
+            Ok(progress) if progress.ours => {
+                if progress.rotated {
+                    out.mark(Mark::SegmentRotated);
+                }
+                if progress.regained_space && std::mem::take(&mut self.log.has_refused_for_space) {
+                    out.mark(Mark::RoomCameBack);
+                }
+                if let Some(write) = progress.durable {
+                    self.on_wal_durable(write, out);
+                }
+            }
+            Ok(_) => {
+                if result.is_ok() {
+                    self.rekeying.succeeded(op);
+                }
+                let done = self.abstention_marker.disk_done(op, result, &mut self.log.disk).and_then(|is_marker| {
+                    if is_marker { Ok(()) } else { self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) }
+                });
+                if let Err(reason) = done {
+                    self.halt(reason);
+                }
+            }
+        }
+    }
+
+    fn on_wal_durable(&mut self, write: WriteId, out: &mut Outputs) {
+        let (_, term, vote) = self.log.consensus.durable();
+        let was_repairing = self.log.consensus.is_repairing();
+        self.log.on_durable(write);
+        self.snapshots.on_snapshot_record_durable(&mut self.log, write, out);
+        if !self.snapshots.install_durable(&self.ctx, &mut self.log, &mut self.store, write, out) {
+            self.log.consensus.persisted(write);
+        }
+        let (index, durable_term, durable_vote) = self.log.consensus.durable();
+        out.notes.push(Note::Durable { index, term: durable_term, vote: durable_vote });
+        self.update_abstention_marker();
+        if was_repairing && !self.log.consensus.is_repairing() {
+            out.mark(Mark::RepairOver);
+            self.remove_damaged_files();
+            out.notes.push(Note::Phase(self.phase()));
+        }
+        if (durable_term, durable_vote) != (term, vote) && durable_vote != NodeId(0) {
+            out.notes.push(Note::Voted { term: durable_term, candidate: durable_vote });
+        }
+    }
+
+    /// Removes the damaged files after a repair. One that has the name of a checkpoint in progress stays listed until
+    /// that has replaced it, or has been abandoned.
+    fn remove_damaged_files(&mut self) {
+        let mut files = std::mem::take(&mut self.snapshots.damaged_files);
+        files.retain(|file| !self.snapshots.checkpoints.is_newest(file));
+        for file in files.extract_if(.., |file| !self.snapshots.uses(file)) {
+            self.log.disk.issue(DiskAction::Remove { file });
+        }
+        self.snapshots.damaged_files = files;
+    }
+
+    /// Ends the member with a fatal error when the current step returns. Only the first reason is kept.
+    pub(super) fn halt(&mut self, reason: HaltReason) {
+        self.exit.get_or_insert(Exit::Halted(reason));
+    }
+}

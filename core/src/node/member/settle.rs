@@ -1,0 +1,200 @@
+//! The last phase of a step, which carries out the work that the input and the timers have queued.
+
+use crate::consensus::{Outgoing, SoftState};
+use crate::effect::{Effect, HaltReason, Note, Outputs};
+use crate::mark::Mark;
+use crate::node::member::Member;
+use crate::node_status::Role;
+use crate::peer::{self, Body};
+use crate::proto::detcdpeer as pb;
+
+impl Member {
+    /// Carries out all work that the input and the timers have queued, as far as possible without waiting for I/O.
+    ///
+    /// `settle_round` repeats until Raft has no `Ready` left, because a round can propose entries or commit them. The
+    /// rest runs once, in this order:
+    ///
+    /// 1. The lease clock and the watchers catch up, the in-memory log is trimmed and a checkpoint may begin. They
+    ///    follow the rounds, so that they see everything that this step applied.
+    /// 2. `flush` turns all WAL appends of this step into disk actions. It follows every append, so that they share a
+    ///    write and an fsync.
+    /// 3. Messages are emitted before the disk actions, so that replication overlaps the leader's own write. Messages
+    ///    that need an fsync first are still held back by `Consensus`.
+    /// 4. `finish_stop` and `leave_if_removed` come last, so that a member terminates only after it has emitted this
+    ///    step's messages and writes.
+    pub(super) fn settle(&mut self, out: &mut Outputs) {
+        loop {
+            self.settle_round(out);
+            if self.exit.is_some() {
+                return;
+            }
+            if !self.clients.to_reauthorize.is_empty() {
+                self.reauthorize(out);
+            } else if !self.log.consensus.has_work() && !self.store.quota.is_confirmed {
+                break;
+            }
+        }
+        self.store.leases.adopt_some(self.ctx.now, |after| self.store.state.as_view().leases_after(after));
+        self.store.leases.release_some();
+        let header = self.store.header(&self.ctx, &self.log);
+        self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
+        self.activate_key();
+        self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
+        self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);
+        if self.store.state.as_view().needs_version_5() || self.snapshots.receiving.is_compressed() {
+            self.log.writer.fence_older_releases();
+        }
+        self.record_membership();
+        self.log.writer.flush(&mut self.log.disk);
+        if !self.snapshots.damaged_files.is_empty() && !self.log.consensus.is_repairing() {
+            self.remove_damaged_files();
+        }
+        self.finish_rewrite(out);
+        self.log.report_disk_space(&self.ctx, false, out);
+        self.send_outgoing(out);
+        self.log.disk.drain(out);
+        self.finish_stop(out);
+        self.leave_if_removed(out);
+    }
+
+    /// Runs one pass over Raft's output, the state machine and the pending requests. The order is:
+    ///
+    /// 1. `drain_consensus` comes first: it supplies the committed entries and ReadIndex results that the rest uses.
+    /// 2. `apply_some` precedes everything that reads the applied state: the divergence report, the incarnation ID,
+    ///    deferred requests, the quota, the sweep, hashes and reads. It also requeues proposals that an old leader
+    ///    lost.
+    /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
+    ///    precedes proposals and lease operations, which must not use the state of a former leadership.
+    /// 4. `release_deferred`, `queue_uncounted`, `enforce_quota` and `advance_sweep` queue proposals, so they precede
+    ///    `propose_all` and `forward_waiting`.
+    /// 5. `append_proposed` follows `propose_all`, so that its proposals form one batch.
+    /// 6. `reply_keep_alives` follows `advance_reads`, which produces the leader's keepalive results.
+    ///
+    /// This function is not inlined. Inside the loop of `settle`, the compiler would hoist the address computations of
+    /// all these calls in front of the first round, although most of them have nothing to do in most steps.
+    #[inline(never)]
+    fn settle_round(&mut self, out: &mut Outputs) {
+        self.drain_consensus(out);
+        let Member { ctx, clients, log, store, snapshots, .. } = self;
+        match store.apply_some(ctx, clients, log, out) {
+            Ok(applied) => snapshots.checkpoints.applied(applied),
+            Err(index) => self.halt(HaltReason::Unknown { index }),
+        }
+        self.halt_if_too_old(self.store.state.as_view().version());
+        if let Some(leader) = self.store.divergence.take_diverged() {
+            out.mark(Mark::OtherState);
+            self.ctx.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);
+        }
+        self.refresh_incarnation_id();
+        self.observe_soft_state(out);
+        if !self.deferred.is_done() {
+            self.release_deferred(out);
+        }
+        if !self.transfers.is_empty() {
+            self.advance_transfers(false, out);
+        }
+        let Member { ctx, clients, log, store, peers, .. } = self;
+        clients.queue_uncounted(ctx, store, out);
+        store.enforce_quota(ctx, clients, out);
+        store.advance_sweep(ctx, clients, log, out);
+        store.advance_hashes(ctx, clients, log, out);
+        clients.answer_swept(store, out);
+        clients.propose_all(ctx, log, store, peers, out);
+        log.append_proposed(ctx);
+        clients.forward_waiting(ctx, log, store, peers, out);
+        clients.advance_reads(ctx, log, store, out);
+        clients.reply_keep_alives(ctx, log, store, out);
+    }
+
+    fn drain_consensus(&mut self, out: &mut Outputs) {
+        if let Some((from, offered)) = self.snapshots.receiving.loaded()
+            && !self.store.state.as_view().may_lead_to(offered.as_view())
+        {
+            self.reject_diverged_leader(from, out);
+            self.snapshots.receiving_abandon(&mut self.log, out);
+        }
+        let offered = self.snapshots.install_when_quiet(&mut self.log);
+        // Checked before the call, which is not inlined: most steps have no `Ready`.
+        let installs = self.log.consensus.has_work() && self.process_readies(out);
+        if offered && !installs {
+            self.snapshots.install_refused(&self.ctx, &mut self.log, out);
+        }
+    }
+
+    /// Processes every pending Raft `Ready`. Returns true if it stopped at one that contains a snapshot, which must be
+    /// installed before Raft can continue.
+    #[inline(never)]
+    fn process_readies(&mut self, out: &mut Outputs) -> bool {
+        while let Some(mut ready) = self.log.consensus.next_ready() {
+            // The `Ready` was produced in the member's current role, so observers must learn of the role first.
+            self.observe_soft_state(out);
+            if let Some(meta) = ready.snapshot.clone() {
+                self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);
+                self.clients.proposals.set_snapshot_barrier();
+                return true;
+            }
+            self.log.write(&self.ctx, &mut ready, out);
+            self.take_outgoing(out);
+            for (round, index) in std::mem::take(&mut ready.reads) {
+                self.clients.on_read_index(round, index, out);
+            }
+            self.store.unapplied_bytes += ready.committed.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+            self.store.unapplied.extend(std::mem::take(&mut ready.committed));
+        }
+        false
+    }
+
+    /// Reacts to a change of role, term or leader: reports it, and drops or resets the state that only a leader has.
+    fn observe_soft_state(&mut self, out: &mut Outputs) {
+        let soft_state = self.log.consensus.soft_state();
+        if soft_state == self.soft_state {
+            return;
+        }
+        let SoftState { role: before, term: led_term, .. } = self.soft_state;
+        let SoftState { role, term, leader } = soft_state;
+        self.soft_state = soft_state;
+        self.clients.timeout_causes.leader(leader, self.ctx.now);
+        out.notes.push(Note::Role { role, term, leader });
+        self.clients.reads.unpark();
+        let is_new_leader = role == Role::Leader && (before != Role::Leader || term != led_term);
+        if before == Role::Leader && (role != Role::Leader || is_new_leader) {
+            self.store.leases.step_down();
+            self.store.leads_in = None;
+            self.clients.reads.step_down();
+            self.snapshots.sending.forget_all(out);
+        }
+        if is_new_leader {
+            self.clients.dedup.begin(term);
+            self.clients.timeout_causes.begin_leading(self.ctx.now);
+            self.store.leads_in = Some(term);
+        }
+    }
+
+    /// Collects the Raft messages that may be sent now. A snapshot message starts a snapshot transfer, or is dropped if
+    /// the state has moved past its index.
+    fn take_outgoing(&mut self, out: &mut Outputs) {
+        let mut position = self.log.outgoing.len();
+        self.log.consensus.take_outgoing(&mut self.log.outgoing);
+        while let Some(message) = self.log.outgoing.get_mut(position) {
+            let to = message.to;
+            match message.snapshot.take() {
+                Some(meta) if !self.snapshots.begin_sending(&self.ctx, &mut self.log, &self.store, to, &meta, out) => {
+                    drop(self.log.outgoing.remove(position))
+                }
+                Some(_) | None => position += 1,
+            }
+        }
+    }
+
+    fn send_outgoing(&mut self, out: &mut Outputs) {
+        self.take_outgoing(out);
+        let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
+        let is_heard = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
+        for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
+            if matches!(kind, "vote" | "pre-vote") {
+                frame = peer::with_recipient_directory(&frame, self.store.state.as_view().directory_of(to));
+            }
+            out.effects.push(Effect::Send { to, kind, frame });
+        }
+    }
+}
