@@ -1,11 +1,12 @@
-//! The context that all parts of a member share (identity, configuration, current time), with functions that send
-//! messages to peers.
+//! The context that all parts of a member share (identity, configuration, the step's time and budget), with functions
+//! that send messages to peers.
 
 use std::time::Duration;
 
 use crate::config::NodeConfig;
 use crate::contract::Caller;
 use crate::effect::{Effect, Outputs};
+use crate::node::budget::StepBudget;
 use crate::peer;
 use crate::peer::{Body, Speaker};
 use crate::proto::detcdpeer as pb;
@@ -51,13 +52,15 @@ pub(crate) struct PeerCall {
     pub(crate) caller: Caller,
 }
 
-/// A member's identity, configuration and current time. The member's parts read it, and only `Member` changes it.
+/// A member's identity and configuration, and the current step's time and budget. A part of the member that takes it
+/// mutably spends the budget. Only `Member` changes the rest.
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
     /// The number of this incarnation. It increases with every restart.
     pub(super) boot: u64,
     /// The time of the current step.
     pub(super) now: Instant,
+    pub(super) budget: StepBudget,
     /// The identity that this member puts into every frame that it sends.
     pub(super) speaker: Speaker,
     /// Whether the member is shutting down or has been removed. It then starts no new work.

@@ -8,6 +8,7 @@
 //! A put passes through `accept`, `authorization`, `clients/propose`, `log`, `store/apply` and `clients/respond`, in
 //! that order. ARCHITECTURE.md describes each stage under "The path of a put".
 
+mod budget;
 mod clients;
 mod context;
 mod directory_id;

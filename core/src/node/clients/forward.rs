@@ -45,7 +45,7 @@ impl Clients {
     /// Handles a request that `peer` forwarded to this member as the leader of the request's term.
     pub(crate) fn on_forward_request(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,

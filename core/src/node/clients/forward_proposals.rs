@@ -10,6 +10,7 @@ use crate::config::MEMBERS_CHANGE_SINCE;
 use crate::contract::Status;
 use crate::effect::Outputs;
 use crate::mark::Mark;
+use crate::node::budget::Scan;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::{DedupResult, ProposalState, Proposals};
 use crate::node::context::NodeContext;
@@ -165,7 +166,7 @@ impl Clients {
     /// otherwise proposes or rejects them.
     pub(crate) fn on_forwarded_proposals(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -196,7 +197,7 @@ impl Clients {
     /// Proposes a forwarded proposal, rejects it, or holds it if it has to wait.
     fn take_forwarded(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -204,7 +205,7 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Forwarded { peer, asked, proposal, delay, .. } = &forwarded;
-        let step_keys = log.in_flight.step_keys;
+        let spent_keys = ctx.budget.spent(Scan::Propose);
         let taken = if !log.leads_in(ctx, Term(asked.term)) {
             Err(ProposeError::NotLeader)
         } else if log.consensus.is_transferring_leadership() {
@@ -217,7 +218,7 @@ impl Clients {
         } else {
             log.try_propose(ctx, store.state.as_view(), proposal.data.clone())
         };
-        self.has_own_turn |= log.in_flight.step_keys > step_keys;
+        self.has_own_turn |= ctx.budget.spent(Scan::Propose) > spent_keys;
         match taken {
             Ok(()) => {}
             Err(ProposeError::Later) => {
@@ -235,7 +236,7 @@ impl Clients {
     /// A proposal whose call has timed out is dropped, like a local one. Nothing else bounds their number.
     pub(super) fn propose_held(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -244,7 +245,8 @@ impl Clients {
         if self.held.is_empty() || (log.consensus.is_leader() && log.consensus.is_transferring_leadership()) {
             return;
         }
-        for proposal in std::mem::take(&mut self.held).into_iter().filter(|held| ctx.now < held.until) {
+        let now = ctx.now;
+        for proposal in std::mem::take(&mut self.held).into_iter().filter(|held| now < held.until) {
             self.take_forwarded(ctx, log, store, peers, proposal, out);
         }
     }

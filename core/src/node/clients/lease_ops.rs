@@ -49,7 +49,7 @@ impl Clients {
     /// Executes a local client's lease operation, after ReadIndex has confirmed this member's leadership.
     pub(crate) fn lease_op(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &mut Store,
         call: CallId,
@@ -91,7 +91,7 @@ impl Clients {
     /// follower.
     pub(crate) fn forwarded_lease_op(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &mut Store,
         requester: PeerCall,

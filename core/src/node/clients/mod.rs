@@ -51,8 +51,6 @@ pub(crate) struct Clients {
     compacting: Vec<Compacting>,
     /// Denied requests whose ReadIndex round has completed, and whose permissions can now be checked again.
     pub(crate) to_reauthorize: Vec<(CallId, Request)>,
-    /// The number of keys that `queue_proposal` has visited in the current step to check the scan limit.
-    pub(crate) counted_keys: u64,
     /// Transactions that wait for a later step to have their keys counted.
     pub(crate) uncounted: VecDeque<(CallId, Request)>,
 }

@@ -7,6 +7,7 @@
 use crate::config::MEMORY_ALARM_SINCE;
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
+use crate::node::budget::Scan;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::ProposalState;
 use crate::node::clients::reads::Waiter;
@@ -42,7 +43,7 @@ impl Clients {
     /// entry.
     pub(crate) fn queue_proposal(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         store: &mut Store,
         call: CallId,
         request: Request,
@@ -63,12 +64,10 @@ impl Clients {
             _ => Footprint::default(),
         };
         // An alarm, a ReadIndex round or the initial corruption check may release many transactions in one step.
-        if footprint.scans.len() > 1 && !self.may_count(ctx) {
+        if footprint.scans.len() > 1 && ctx.budget.is_spent(Scan::Admit) {
             return self.uncounted.push_back((call, request));
         }
-        let counted_keys = footprint.check_scans(store.state.as_view(), ctx.config.scan_keys_max, Growth::default());
-        self.counted_keys = self.counted_keys.saturating_add(counted_keys.unwrap_or(ctx.config.scan_keys_max));
-        if counted_keys.is_none() {
+        if ctx.budget.check_scans(Scan::Admit, &footprint, store.state.as_view(), Growth::default()).is_none() {
             return self.reply(call, Err(Status::TooManyOps), out);
         }
         let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));
@@ -90,18 +89,14 @@ impl Clients {
     }
 
     /// Queues the transactions whose keys an earlier step left uncounted, as far as this step may count.
-    pub(crate) fn queue_uncounted(&mut self, ctx: &NodeContext, store: &mut Store, out: &mut Outputs) {
-        while self.may_count(ctx)
+    pub(crate) fn queue_uncounted(&mut self, ctx: &mut NodeContext, store: &mut Store, out: &mut Outputs) {
+        while !ctx.budget.is_spent(Scan::Admit)
             && let Some((call, request)) = self.uncounted.pop_front()
         {
             if self.calls.is_pending(call) {
                 self.queue_proposal(ctx, store, call, request, out);
             }
         }
-    }
-
-    fn may_count(&self, ctx: &NodeContext) -> bool {
-        self.counted_keys < ctx.config.scan_keys_max.max(1)
     }
 
     /// Encodes an entry and queues it under an unused sequence number. Fails the call if the entry is too large.
@@ -127,7 +122,7 @@ impl Clients {
     /// turns, because whichever goes first may use up the limit every time.
     pub(crate) fn propose_all(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
@@ -143,11 +138,18 @@ impl Clients {
     }
 
     /// Proposes all queued proposals to Raft, if this member is the leader and is not transferring leadership.
-    fn propose_waiting(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, peers: &Peers, out: &mut Outputs) {
+    fn propose_waiting(
+        &mut self,
+        ctx: &mut NodeContext,
+        log: &mut Log,
+        store: &Store,
+        peers: &Peers,
+        out: &mut Outputs,
+    ) {
         if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
             return;
         }
-        let (term, step_keys) = (log.consensus.soft_state().term, log.in_flight.step_keys);
+        let (term, spent_keys) = (log.consensus.soft_state().term, ctx.budget.spent(Scan::Propose));
         for sequence in self.proposals.all_waiting() {
             let proposal = self.proposals.get(sequence).expect("listed");
             if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
@@ -172,7 +174,7 @@ impl Clients {
                 Err(ProposeError::Busy) => self.refuse_proposal(sequence, Status::TooManyRequests, out),
             }
         }
-        self.has_own_turn &= log.in_flight.step_keys == step_keys;
+        self.has_own_turn &= ctx.budget.spent(Scan::Propose) == spent_keys;
     }
 
     /// Drops a proposal that was definitely not appended, and fails its call with `status`.

@@ -16,7 +16,7 @@ use crate::types::LogIndex;
 impl Clients {
     /// Starts a ReadIndex round if reads are waiting and this member is the leader, and serves the reads whose read
     /// index has been applied.
-    pub(crate) fn advance_reads(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
+    pub(crate) fn advance_reads(&mut self, ctx: &mut NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
         self.reads.unpark_if_wanted();
         if self.reads.is_empty() {
             return;
@@ -34,14 +34,14 @@ impl Clients {
         for (index, waiter) in self.reads.take_confirmed_for_followers() {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
-        if store.is_slice_spent(ctx) || store.compression.is_behind || store.is_apply_behind() {
+        if store.is_apply_behind(&ctx.budget) {
             self.renew_before_apply(ctx, log, store, out);
         }
     }
 
     /// Serves the confirmed keepalives whose outcome no unapplied entry can change. Otherwise, a large deletion would
     /// let leases expire while their renewals wait for it.
-    fn renew_before_apply(&mut self, ctx: &NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
+    fn renew_before_apply(&mut self, ctx: &mut NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
         let term = log.consensus.soft_state().term;
         // The leader knows only what the entries of its own term do.
         if !log.consensus.is_leader() || log.consensus.applied().term != term {
@@ -78,7 +78,7 @@ impl Clients {
     /// Serves a request whose read index, `index`, has been applied or cannot affect it.
     pub(crate) fn serve_waiter(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         log: &mut Log,
         store: &mut Store,
         index: LogIndex,

@@ -8,8 +8,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::config::NodeConfig;
 use crate::log::EntryKind;
+use crate::node::budget::Scan;
+use crate::node::context::NodeContext;
 use crate::node::log::ProposeError;
 use crate::proto::etcdserverpb::AuthChange;
 use crate::state_machine::footprint::{Footprint, Growth, for_each_attached_lease};
@@ -22,8 +23,6 @@ pub(crate) struct InFlight {
     term: Term,
     entries: VecDeque<(LogIndex, Admitted)>,
     totals: Totals,
-    /// The number of keys that were visited in the current step, also for proposals that were then rejected.
-    pub(crate) step_keys: u64,
     /// How often a proposal was decoded to be checked.
     #[cfg(test)]
     pub(crate) checks: u64,
@@ -165,12 +164,12 @@ impl InFlight {
     }
 
     /// Returns why a transaction with several scans would have to wait now, if it would.
-    pub(crate) fn delay(&self, config: &NodeConfig, is_view_current: bool) -> Option<Delay> {
+    pub(crate) fn delay(&self, ctx: &NodeContext, is_view_current: bool) -> Option<Delay> {
         if !is_view_current {
             return Some(Delay::EarlierTerm);
         }
-        // Counting keys is itself a scan, so it is limited like the work of one step.
-        (self.totals.counted_keys.max(self.step_keys) >= config.scan_keys_max).then_some(Delay::Counting)
+        let is_at_limit = self.totals.counted_keys >= ctx.config.scan_keys_max || ctx.budget.is_spent(Scan::Propose);
+        is_at_limit.then_some(Delay::Counting)
     }
 
     /// Checks a proposal against the applied state and the entries in flight. `is_view_current` says whether `view`
@@ -181,7 +180,7 @@ impl InFlight {
     /// `Later` if that cannot be known yet.
     pub(crate) fn admit(
         &mut self,
-        config: &NodeConfig,
+        ctx: &mut NodeContext,
         (view, is_view_current): (&StoreView, bool),
         data: &Bytes,
     ) -> Result<Admitted, ProposeError> {
@@ -203,15 +202,14 @@ impl InFlight {
         if footprint.kept.is_empty() && footprint.scans.len() <= 1 {
             return Ok(admitted);
         }
-        let delay = self.delay(config, is_view_current);
+        let delay = self.delay(ctx, is_view_current);
         if delay.is_some_and(|delay| delay == Delay::EarlierTerm || footprint.scans.len() > 1) {
             return Err(ProposeError::Later);
         }
-        let counted_keys = footprint.check_scans(view, config.scan_keys_max, self.totals.growth());
-        self.step_keys = self.step_keys.saturating_add(counted_keys.unwrap_or(config.scan_keys_max));
+        let counted_keys = ctx.budget.check_scans(Scan::Propose, &footprint, view, self.totals.growth());
         let counted_keys = counted_keys.ok_or(ProposeError::Busy)?;
         let kept_bytes = footprint.kept_bytes(view, self.totals.largest.bytes());
-        if kept_bytes > 0 && !self.may_keep(config.quota_bytes, view, kept_bytes) {
+        if kept_bytes > 0 && !self.may_keep(ctx.config.quota_bytes, view, kept_bytes) {
             return Err(ProposeError::Busy);
         }
         Ok(Admitted { kept_bytes, counted_keys, ..admitted })

@@ -115,7 +115,7 @@ impl Log {
     /// index, if too much is in flight, or if this member is not the leader.
     pub(crate) fn try_propose(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         view: &StoreView,
         data: bytes::Bytes,
     ) -> Result<(), ProposeError> {
@@ -126,7 +126,7 @@ impl Log {
         }
         let term = self.consensus.soft_state().term;
         self.in_flight.prune(term, view.applied());
-        let admitted = self.in_flight.admit(&ctx.config, (view, self.consensus.applied().term == term), &data)?;
+        let admitted = self.in_flight.admit(ctx, (view, self.consensus.applied().term == term), &data)?;
         self.consensus.propose(data).map_err(|refusal| match refusal {
             Refusal::NotLeader => ProposeError::NotLeader,
             Refusal::Busy => ProposeError::Busy,
@@ -141,7 +141,7 @@ impl Log {
     pub(crate) fn admission_delay(&mut self, ctx: &NodeContext, view: &StoreView) -> Option<Delay> {
         let term = self.consensus.soft_state().term;
         self.in_flight.prune(term, view.applied());
-        self.in_flight.delay(&ctx.config, self.consensus.applied().term == term)
+        self.in_flight.delay(ctx, self.consensus.applied().term == term)
     }
 
     /// Returns the leases whose revocation this leader has proposed after the index `applied`.

@@ -28,7 +28,7 @@ impl Store {
     /// On the leader, proposes the lease checkpoints that are due.
     pub(crate) fn checkpoint_leases(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         out: &mut Outputs,
@@ -49,7 +49,7 @@ impl Store {
     /// clear it. The request must then wait: see [`Reads::park`](crate::node::clients::reads::Reads::park).
     pub(crate) fn renew_lease(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         (lease, caller): (LeaseId, &Caller),
@@ -90,7 +90,7 @@ impl Store {
     /// leadership lasts.
     fn propose_lease_checkpoint(
         &self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         remaining: &[(LeaseId, i64)],
@@ -128,7 +128,13 @@ impl Store {
 
     /// On the leader, proposes to revoke the leases whose deadlines have passed. A stopping leader leaves that to its
     /// successor, because it rejects keepalives.
-    pub(crate) fn expire_leases(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn expire_leases(
+        &mut self,
+        ctx: &mut NodeContext,
+        clients: &mut Clients,
+        log: &mut Log,
+        out: &mut Outputs,
+    ) {
         if !log.is_active_leader(ctx) {
             return;
         }

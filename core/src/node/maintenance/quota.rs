@@ -102,7 +102,7 @@ impl Store {
 
     /// Proposes the alarm if the applied data has reached the quota. Retries the held writes once the alarm is applied
     /// or presumed lost, since the store may have shrunk.
-    pub(crate) fn enforce_quota(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
+    pub(crate) fn enforce_quota(&mut self, ctx: &mut NodeContext, clients: &mut Clients, out: &mut Outputs) {
         if std::mem::take(&mut self.quota.is_confirmed)
             && let Some(cost_bytes) = self.quota.confirming.take()
             && !ctx.is_stopping

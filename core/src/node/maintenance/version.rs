@@ -19,7 +19,7 @@ impl Store {
     ///
     /// The incarnation ID is chosen only when all members are reachable, which may be later. An empty member that sees
     /// one must assume that its disk was wiped, and an initial member that starts late could then not vote.
-    pub(crate) fn raise_version(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &mut Log, peers: &Peers) {
+    pub(crate) fn raise_version(&mut self, ctx: &mut NodeContext, clients: &mut Clients, log: &mut Log, peers: &Peers) {
         let view = self.state.as_view();
         let before = view.version();
         let lacks_id = before > 1 && view.founding() == 0;
@@ -33,8 +33,9 @@ impl Store {
         let hears_all = silent().next().is_none();
         let agrees =
             hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, peers, member));
-        let known = others().filter_map(|member| peers.last_identity(NodeId(member.id))).chain([&ctx.speaker]);
-        let version = if agrees { agreed_version(&known.collect::<Vec<_>>()).max(before) } else { before };
+        let known: Vec<_> =
+            others().filter_map(|member| peers.last_identity(NodeId(member.id))).chain([&ctx.speaker]).collect();
+        let version = if agrees { agreed_version(&known).max(before) } else { before };
         if version == before && !(lacks_id && hears_all) {
             return;
         }

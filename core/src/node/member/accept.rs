@@ -114,7 +114,7 @@ impl Member {
             // With a full disk, the member may be unable to catch up and confirm its alarm.
             return self.clients.reply(call, Err(Status::DiskFull), out);
         }
-        self.clients.queue_proposal(&self.ctx, &mut self.store, call, request, out);
+        self.clients.queue_proposal(&mut self.ctx, &mut self.store, call, request, out);
     }
 
     fn keep_lease_alive(&mut self, call: CallId, request: pb::LeaseKeepAliveRequest, _: &mut Outputs) {

@@ -120,7 +120,7 @@ impl Member {
 
     fn try_auth_change(&mut self, edit: DeferredAuthChange, out: &mut Outputs) {
         if self.store.state.as_view().knows_users() {
-            self.clients.queue_proposal(&self.ctx, &mut self.store, edit.call, edit.request, out);
+            self.clients.queue_proposal(&mut self.ctx, &mut self.store, edit.call, edit.request, out);
         } else if edit.until <= self.ctx.now {
             self.clients.reply(edit.call, Err(Status::NotCapable), out);
         } else {

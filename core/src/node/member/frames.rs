@@ -39,7 +39,7 @@ impl Member {
         match body {
             Body::Raft(bytes) => self.on_raft_message(from, bytes, out),
             Body::Forward(request) => self.clients.on_forward_request(
-                &self.ctx,
+                &mut self.ctx,
                 &mut self.log,
                 &self.store,
                 &self.peers,

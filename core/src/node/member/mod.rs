@@ -25,6 +25,7 @@ use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Input};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
+use crate::node::budget::StepBudget;
 use crate::node::clients::Clients;
 use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
 use crate::node::clients::propose::InternalProposal;
@@ -125,7 +126,15 @@ impl Member {
             leaving: None,
             exit: None,
             deferred: DeferredQueue::new(start.read_barrier, config.compares_itself),
-            ctx: NodeContext { config, boot, now, speaker, is_stopping: false, is_founding: start.is_founding },
+            ctx: NodeContext {
+                budget: StepBudget::new(&config),
+                config,
+                boot,
+                now,
+                speaker,
+                is_stopping: false,
+                is_founding: start.is_founding,
+            },
             peers: Peers::default(),
             transfers: Vec::new(),
             deferred_member_changes: Vec::new(),
@@ -152,7 +161,7 @@ impl Member {
     ///
     /// The order of the phases matters:
     ///
-    /// 1. The time is set first, because all other code reads it from `ctx`. A slice of compression may follow.
+    /// 1. The time and the budget are set first, because all other code uses them. A slice of compression may follow.
     /// 2. The input is handled. This mostly queues work: proposals, reads and Raft messages. If it halts the member,
     ///    the step ends here, so that no queued message is sent and nothing more is written.
     /// 3. `run_timers` runs on every input, not only on a wakeup, so that a busy member still ticks. It follows the
@@ -160,9 +169,7 @@ impl Member {
     /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
     pub(super) fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) -> Option<Exit> {
         self.ctx.now = now;
-        self.store.begin_step(matches!(input, Input::Wakeup));
-        self.log.in_flight.step_keys = 0;
-        self.clients.counted_keys = 0;
+        self.ctx.budget.begin_step(matches!(input, Input::Wakeup));
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }

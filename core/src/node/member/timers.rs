@@ -1,10 +1,10 @@
 //! A member's timers: when each is due, and what it does.
 
 use crate::effect::Outputs;
+use crate::node::budget::Scan;
 use crate::node::clients::deferred::Deferred;
 use crate::node::member::Member;
 use crate::node_status::Wakeup;
-use crate::peer;
 use crate::time::Instant;
 
 /// The interval, in ticks, at which a leader sends its state digest to the other members.
@@ -56,7 +56,7 @@ impl Member {
             self.store.clear_abandoned_memory_alarm(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
             self.request_own_promotion();
             self.advance_upgrade(out);
-            self.store.raise_version(&self.ctx, &mut self.clients, &mut self.log, &self.peers);
+            self.store.raise_version(&mut self.ctx, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
         }
         self.clients.end_overdue(&self.ctx, &self.log, &self.store, &self.deferred, out);
@@ -64,8 +64,8 @@ impl Member {
         if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
             out.activity.events.push(event);
         }
-        self.store.expire_leases(&self.ctx, &mut self.clients, &mut self.log, out);
-        self.store.checkpoint_leases(&self.ctx, &mut self.clients, &mut self.log, out);
+        self.store.expire_leases(&mut self.ctx, &mut self.clients, &mut self.log, out);
+        self.store.checkpoint_leases(&mut self.ctx, &mut self.clients, &mut self.log, out);
         self.store.compact_automatically(&self.ctx, &mut self.clients, &self.log, out);
         let header = self.store.header(&self.ctx, &self.log);
         self.store.watches.wake(self.ctx.now, self.store.state.as_view(), &header, out);
@@ -89,7 +89,7 @@ impl Member {
         if self.deferred.has_work() {
             return Wakeup { at: now, why: "clients who came early" };
         }
-        if self.log.in_flight.step_keys >= self.ctx.config.scan_keys_max || !self.clients.uncounted.is_empty() {
+        if self.ctx.budget.is_spent(Scan::Propose) || !self.clients.uncounted.is_empty() {
             return Wakeup { at: now, why: "proposals to admit" };
         }
         let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);

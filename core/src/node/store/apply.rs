@@ -3,6 +3,7 @@
 use crate::effect::{Effect, Garbage, Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
+use crate::node::budget::{Scan, StepBudget};
 use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
@@ -38,20 +39,10 @@ impl Store {
         unreachable!("there are more ids than leases")
     }
 
-    /// Resets the budgets of a step.
-    pub(crate) fn begin_step(&mut self, is_wakeup: bool) {
-        (self.scanned_keys, self.cost_keys, self.is_wakeup) = (0, 0, is_wakeup);
-    }
-
-    /// Returns whether the current step has done a full slice of costly work, and so applies no further entries.
-    pub(crate) fn is_slice_spent(&self, ctx: &NodeContext) -> bool {
-        self.cost_keys >= ctx.config.apply_slice_keys.max(1)
-    }
-
-    /// Returns whether a wakeup has left committed entries unapplied, for whatever reason. A compaction may wait for
-    /// watchers, and a membership change for an fsync.
-    pub(crate) fn is_apply_behind(&self) -> bool {
-        self.is_wakeup && !self.unapplied.is_empty()
+    /// Returns whether apply does not keep up: it has used up the step's slice, it waits for compression, or a wakeup
+    /// has left entries unapplied. A compaction may wait for watchers, and a membership change for an fsync.
+    pub(crate) fn is_apply_behind(&self, budget: &StepBudget) -> bool {
+        budget.is_slice_spent() || self.compression.is_behind || budget.is_wakeup() && !self.unapplied.is_empty()
     }
 
     /// Drops the committed entries that a snapshot supersedes, including one that is partly applied.
@@ -71,7 +62,7 @@ impl Store {
     /// Returns the index of an entry that this version cannot interpret. Neither it nor any later entry is applied.
     pub(crate) fn apply_some(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         out: &mut Outputs,
@@ -79,9 +70,8 @@ impl Store {
         let (mut entries, mut payload_bytes) = (0, 0);
         let mut budget = APPLY_BYTES_PER_STEP;
         let mut last = None;
-        // Only wakeups continue a sliced entry. With a slice for every input, heartbeats would queue behind requests.
-        while (self.is_wakeup || !self.state.is_applying())
-            && !self.is_slice_spent(ctx)
+        while (ctx.budget.is_wakeup() || !self.state.is_applying())
+            && !ctx.budget.is_slice_spent()
             && (self.state.is_applying() || !self.compression.is_behind)
             && let Some(entry) = self.unapplied.pop_front()
         {
@@ -93,7 +83,7 @@ impl Store {
                 return Err(index);
             };
             let cost = entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
-            if cost > budget && last.is_some() || self.scanned_keys >= ctx.config.scan_keys_max {
+            if cost > budget && last.is_some() || ctx.budget.is_spent(Scan::Apply) {
                 self.unapplied.push_front(entry);
                 break;
             }
@@ -119,7 +109,7 @@ impl Store {
             self.apply(ctx, clients, log, &entry, &command, out);
             // Any entry may sweep compacted records, which hashes their plain values.
             let swept_bytes = self.state.as_view().swept_bytes() - swept_before;
-            self.cost_keys = self.cost_keys.saturating_add(swept_bytes / SCAN_BYTES_PER_KEY);
+            ctx.budget.spend_slice(swept_bytes / SCAN_BYTES_PER_KEY);
             self.unapplied_bytes -= entry.data.len() as u64;
             entries += 1;
             payload_bytes += entry.data.len() as u64;
@@ -130,25 +120,15 @@ impl Store {
     }
 
     /// Does the next slice of an entry's work, and returns whether the entry can be applied now.
-    fn prepare(&mut self, ctx: &NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
+    fn prepare(&mut self, ctx: &mut NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
         let is_first = !self.state.is_applying();
         let slice = self.state.prepare(command, ctx.config.apply_slice_keys);
-        self.cost_keys = self.cost_keys.saturating_add(slice.cost_keys);
-        self.report_work(slice.scanned_keys, slice.deleted_keys, out);
+        ctx.budget.spend_slice(slice.cost_keys);
+        report_work(&mut ctx.budget, slice.scanned_keys, slice.deleted_keys, out);
         if is_first && !slice.is_last {
             out.mark(Mark::EntryInSlices);
         }
         slice.is_last
-    }
-
-    fn report_work(&mut self, scanned_keys: u64, deleted_keys: u64, out: &mut Outputs) {
-        if scanned_keys > 0 {
-            self.scanned_keys += scanned_keys;
-            out.notes.push(Note::Scanned { keys: scanned_keys });
-        }
-        if deleted_keys > 0 {
-            out.notes.push(Note::Deleted { keys: deleted_keys });
-        }
     }
 
     /// Applies one committed entry, of which `command` is the decoded data.
@@ -166,7 +146,7 @@ impl Store {
     /// The caller must then call `publish_applied`, which informs Raft and the watchers.
     pub(crate) fn apply(
         &mut self,
-        ctx: &NodeContext,
+        ctx: &mut NodeContext,
         clients: &mut Clients,
         log: &mut Log,
         entry: &Entry,
@@ -209,7 +189,7 @@ impl Store {
         self.quota.applied(command);
         self.token_clock.applied(command, proposal);
         let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
-        self.report_work(applied.scanned_keys, if is_sliced { 0 } else { deleted_keys }, out);
+        report_work(&mut ctx.budget, applied.scanned_keys, if is_sliced { 0 } else { deleted_keys }, out);
         out.activity.count_applied(entry, command, &applied.result, applied.scanned_keys + deleted_keys);
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
@@ -228,7 +208,7 @@ impl Store {
                 out.effects.push(Effect::Read { call, request, view, header: self.header(ctx, log) });
             }
             _ => {
-                self.cost_keys = self.cost_keys.saturating_add(applied.result.as_ref().map_or(0, response_cost));
+                ctx.budget.spend_slice(applied.result.as_ref().map_or(0, response_cost));
                 let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
                 clients.answer_applied(self, call, command, stamped, out);
             }
@@ -282,5 +262,16 @@ impl Store {
         let agree = listed(false).eq(conf.voters.iter().copied()) && listed(true).eq(conf.learners.iter().copied());
         assert!(agree, "the members of the list are those of Raft");
         out.notes.push(Note::Configured { index: entry.index, conf: conf.clone() });
+    }
+}
+
+/// Charges the scans of an entry to the step, and reports its work to observers.
+fn report_work(budget: &mut StepBudget, scanned_keys: u64, deleted_keys: u64, out: &mut Outputs) {
+    if scanned_keys > 0 {
+        budget.spend(Scan::Apply, scanned_keys);
+        out.notes.push(Note::Scanned { keys: scanned_keys });
+    }
+    if deleted_keys > 0 {
+        out.notes.push(Note::Deleted { keys: deleted_keys });
     }
 }

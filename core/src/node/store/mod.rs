@@ -43,14 +43,8 @@ pub(crate) struct Store {
     pub(crate) unapplied: VecDeque<Entry>,
     /// The size of their data.
     pub(crate) unapplied_bytes: u64,
-    /// The number of keys that applied entries have scanned in the current step.
-    pub(crate) scanned_keys: u64,
     pub(crate) watches: WatchHub,
     pub(crate) leases: LeaseClock,
-    /// The cost of what the current step has applied, in the unit of [`NodeConfig::apply_slice_keys`].
-    cost_keys: u64,
-    /// Whether the input of the current step is a wakeup.
-    is_wakeup: bool,
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     pub(crate) attributes: Attributes,
@@ -75,13 +69,10 @@ impl Store {
             state,
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,
-            scanned_keys: 0,
             watches: WatchHub::new(config.watch_batch_bytes, config.watch_progress_interval)
                 .with_fragment_bytes(config.watch_fragment_bytes)
                 .with_slice_events(config.watch_slice_events),
             leases: LeaseClock::new(config.election_timeout, config.lease_checkpoint_interval),
-            cost_keys: 0,
-            is_wakeup: false,
             leads_in: None,
             attributes: Attributes::default(),
             quota: Quota::default(),
