@@ -60,7 +60,7 @@ macro_rules! requests {
             member_promote: MemberPromote(MemberPromoteRequest => MemberPromoteResponse)
                 writes, for root, checked by anything, costs nothing, answered by member promote_member;
             status: Status(StatusRequest => StatusResponse)
-                reads, for users, checked by anything, costs nothing, answered by member tell_status;
+                reads, for users, checked by anything, costs nothing, answered by member report_status;
             alarm: Alarm(AlarmRequest => AlarmResponse)
                 writes, for root_unless_listing, checked by anything, costs nothing,
                 answered by view alarms or log alarm;

@@ -1,28 +1,59 @@
-//! The table of pending calls and their deadlines. All other code checks here whether a call is still pending, so each
-//! call is answered at most once.
+//! The table of pending calls, with the deadline and the state of each. All other code checks here whether a call is
+//! still pending, so each call is answered at most once.
 
 use std::collections::BTreeSet;
 
-use crate::contract::Caller;
+use crate::contract::{Caller, Request, validate};
 use crate::in_order::InOrder;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::time::Instant;
 use crate::types::CallId;
 
 /// The calls that have not been answered yet.
 #[derive(Default)]
 pub(crate) struct Calls {
-    waiting: InOrder<Waiting, CallId>,
+    pending: InOrder<Call, CallId>,
     /// The calls by deadline. This is a tree because clients choose deadlines in any order.
     deadlines: BTreeSet<(Instant, CallId)>,
 }
 
 /// A pending call.
-struct Waiting {
+struct Call {
     caller: Caller,
     deadline: Instant,
     kind: Kind,
+    state: CallState,
     /// Whether the call has been sent through a ReadIndex round to confirm NOSPACE or its cost.
     confirms_alarm: bool,
+}
+
+/// Where a pending call is. Only a call that is `Sent` can have taken effect.
+pub(crate) enum CallState {
+    /// A check of `Member::admit` holds the request back. It is admitted again when the reason ends.
+    Waiting(Reason, Box<Request>),
+    /// The write's proposal, which has this sequence number, waits for a leader to take it. A write that a leader has
+    /// rejected or lost returns to this state.
+    Queued(u64),
+    /// The write is appended to the log or forwarded to the leader. Any other request is being served.
+    Sent,
+}
+
+/// What a call waits for before it can be admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// The member to be ready to serve the request after a restart.
+    Readiness,
+    /// A ReadIndex round, after which the member's permissions, tokens and alarms are known to be current.
+    ReadIndex,
+    /// The cluster version that supports the request.
+    ClusterVersion {
+        /// When to stop waiting.
+        until: Instant,
+    },
+    /// A later step, because this one may count no more keys.
+    ScanBudget,
+    /// This member's NOSPACE alarm to be applied.
+    QuotaAlarm,
 }
 
 /// The kind of a call, which determines the error that it gets on a timeout.
@@ -40,23 +71,49 @@ pub(crate) enum Kind {
 }
 
 impl Calls {
-    /// Registers a new pending call.
+    /// Registers a new pending call. It counts as `Sent`, unless `Member::admit` makes it wait or queues its proposal.
     pub(crate) fn begin(&mut self, call: CallId, caller: Caller, deadline: Instant, kind: Kind) {
-        let before = self.waiting.insert(call, Waiting { caller, deadline, kind, confirms_alarm: false });
+        let before =
+            self.pending.insert(call, Call { caller, deadline, kind, state: CallState::Sent, confirms_alarm: false });
         assert!(before.is_none(), "call {call} is used twice");
         self.deadlines.insert((deadline, call));
     }
 
     /// Removes a call. Returns whether it was still pending, in which case the caller may answer it.
     pub(crate) fn finish(&mut self, call: CallId) -> bool {
-        let Some(Waiting { deadline, .. }) = self.waiting.remove(call) else { return false };
+        let Some(Call { deadline, .. }) = self.pending.remove(call) else { return false };
         self.deadlines.remove(&(deadline, call));
         true
     }
 
+    /// Changes the state of a call, if it is still pending.
+    pub(crate) fn set_state(&mut self, call: CallId, state: CallState) {
+        if let Some(pending) = self.pending.get_mut(call) {
+            pending.state = state;
+        }
+    }
+
+    /// Marks a call as queued under `sequence`, and returns its client like [`Calls::caller`].
+    pub(crate) fn queue(&mut self, call: CallId, sequence: u64) -> Caller {
+        let Some(pending) = self.pending.get_mut(call) else { return Caller::Nobody };
+        pending.state = CallState::Queued(sequence);
+        pending.caller.clone()
+    }
+
+    /// Ends the wait of a call, and returns its reason and request. Returns `None` if the call has ended meanwhile.
+    ///
+    /// # Panics
+    /// Panics if the call is pending, but not waiting.
+    pub(crate) fn end_wait(&mut self, call: CallId) -> Option<(Reason, Request)> {
+        match std::mem::replace(&mut self.pending.get_mut(call)?.state, CallState::Sent) {
+            CallState::Waiting(reason, request) => Some((reason, *request)),
+            CallState::Queued(_) | CallState::Sent => panic!("call {call} is resumed, but does not wait"),
+        }
+    }
+
     /// Removes the deadline of a pending call, so that it never times out.
     pub(crate) fn clear_deadline(&mut self, call: CallId) {
-        if let Some(Waiting { deadline, .. }) = self.waiting.get_mut(call) {
+        if let Some(Call { deadline, .. }) = self.pending.get_mut(call) {
             self.deadlines.remove(&(*deadline, call));
             *deadline = Instant::NEVER;
             self.deadlines.insert((*deadline, call));
@@ -65,35 +122,32 @@ impl Calls {
 
     /// Returns whether the call is still waiting for its response.
     pub(crate) fn is_pending(&self, call: CallId) -> bool {
-        self.waiting.get(call).is_some()
+        self.pending.get(call).is_some()
     }
 
     /// Notes that a pending call goes through a ReadIndex round to confirm NOSPACE or its cost.
     pub(crate) fn confirm_alarm(&mut self, call: CallId) {
-        if let Some(waiting) = self.waiting.get_mut(call) {
-            waiting.confirms_alarm = true;
+        if let Some(pending) = self.pending.get_mut(call) {
+            pending.confirms_alarm = true;
         }
     }
 
     /// Returns whether [`Calls::confirm_alarm`] was called for a pending call.
     pub(crate) fn confirms_alarm(&self, call: CallId) -> bool {
-        self.waiting.get(call).is_some_and(|waiting| waiting.confirms_alarm)
+        self.pending.get(call).is_some_and(|pending| pending.confirms_alarm)
     }
 
     /// Returns the client that made the call, or `Caller::Nobody` if the call is no longer pending.
     pub(crate) fn caller(&self, call: CallId) -> Caller {
-        self.waiting.get(call).map(|waiting| waiting.caller.clone()).unwrap_or_default()
+        self.pending.get(call).map(|pending| pending.caller.clone()).unwrap_or_default()
     }
 
     /// Removes and returns one call whose deadline has passed.
-    pub(crate) fn pop_overdue(&mut self, now: Instant) -> Option<(CallId, Kind)> {
-        let (deadline, call) = self.deadlines.first().copied()?;
-        if deadline > now {
-            return None;
-        }
-        let kind = self.waiting.get(call)?.kind;
-        self.finish(call);
-        Some((call, kind))
+    pub(crate) fn pop_overdue(&mut self, now: Instant) -> Option<(CallId, Kind, CallState)> {
+        let (_, call) = self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now)?;
+        self.deadlines.pop_first();
+        let Call { kind, state, .. } = self.pending.remove(call).expect("only pending calls have deadlines");
+        Some((call, kind, state))
     }
 
     /// Returns the earliest deadline.
@@ -103,12 +157,22 @@ impl Calls {
 
     /// Returns the number of pending calls.
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
+        self.pending.len()
     }
 
     /// Removes all pending calls, and returns their IDs in ascending order.
     pub(crate) fn drain(&mut self) -> Vec<CallId> {
         self.deadlines.clear();
-        std::mem::take(&mut self.waiting).into_items().map(|(call, _)| call).collect()
+        std::mem::take(&mut self.pending).into_items().map(|(call, _)| call).collect()
+    }
+}
+
+/// Returns whether a request goes through the log. Unlike [`Request::is_write`], it excludes read-only transactions and
+/// requests to list alarms.
+pub(crate) fn needs_entry(request: &Request) -> bool {
+    match request {
+        Request::Txn(txn) => !validate::is_read_only(txn),
+        Request::Alarm(alarm) => alarm.action != i32::from(AlarmAction::Get),
+        _ => request.is_write(),
     }
 }

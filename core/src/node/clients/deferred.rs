@@ -35,10 +35,48 @@ pub(crate) struct ReadBarrier {
 
 /// A deferred client request.
 pub(crate) enum Deferred {
-    /// A unary call.
-    Call(CallId, Request),
+    /// A unary call, and what its request needs.
+    Call(CallId, Need),
     /// A request on a watch stream.
     Stream(StreamId, StreamOp),
+}
+
+impl Deferred {
+    /// Returns the entry for a unary call.
+    pub(crate) fn call(call: CallId, request: &Request) -> Deferred {
+        Deferred::Call(call, Need::of(request))
+    }
+
+    fn need(&self) -> Need {
+        match self {
+            Deferred::Call(_, need) => *need,
+            Deferred::Stream(..) => Need::CaughtUp,
+        }
+    }
+}
+
+/// How far a restarted member must have come to serve a request. Each level includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    Nothing,
+    /// The applied state has passed the read barrier.
+    PastBarrier,
+    /// The initial corruption check has passed, or is disabled.
+    CaughtUp,
+    /// This member's client URLs are published.
+    Listed,
+}
+
+impl Need {
+    fn of(request: &Request) -> Need {
+        match request {
+            Request::Status(_) | Request::Defragment(_) => Need::Nothing,
+            // The last two make up `Authenticate`, which etcd's Go client calls for each keepalive stream.
+            Request::LeaseKeepAlive(_) | Request::AuthStatus(_) | Request::Login(_) => Need::PastBarrier,
+            Request::MemberList(_) => Need::Listed,
+            _ => Need::CaughtUp,
+        }
+    }
 }
 
 /// The deferred requests in order of arrival, and the conditions that they wait for.
@@ -64,8 +102,14 @@ impl DeferredQueue {
         }
     }
 
-    fn is_caught_up(&self) -> bool {
-        self.is_past_barrier && self.is_compared
+    /// Returns the highest need that the member meets.
+    fn reached(&self) -> Need {
+        match (self.is_past_barrier, self.is_compared, self.is_listed) {
+            (false, _, _) => Need::Nothing,
+            (true, false, _) => Need::PastBarrier,
+            (true, true, false) => Need::CaughtUp,
+            (true, true, true) => Need::Listed,
+        }
     }
 
     /// Returns whether the initial corruption check should run now: the read barrier is passed, and the check is not.
@@ -85,10 +129,10 @@ impl DeferredQueue {
 
     /// Returns how ready the member is to serve clients.
     pub(crate) fn readiness(&self) -> Readiness {
-        match (self.is_caught_up(), self.is_listed) {
-            (false, _) => Readiness::CatchingUp,
-            (true, false) => Readiness::CaughtUp,
-            (true, true) => Readiness::Ready,
+        match self.reached() {
+            Need::Nothing | Need::PastBarrier => Readiness::CatchingUp,
+            Need::CaughtUp => Readiness::CaughtUp,
+            Need::Listed => Readiness::Ready,
         }
     }
 
@@ -97,35 +141,24 @@ impl DeferredQueue {
         self.readiness() == Readiness::Ready && self.waiting.is_empty()
     }
 
-    /// Returns whether `request` must be deferred. Status and Defragment never are. Writes do not wait for the
-    /// read barrier, because their response is sent when they are applied, which is after all earlier entries.
-    pub(crate) fn must_defer(&self, request: &Request) -> bool {
-        match request {
-            Request::Status(_) | Request::Defragment(_) => false,
-            Request::MemberList(_) => self.readiness() < Readiness::Ready,
-            _ if self.is_past_barrier && is_needed_for_renewal(request) => false,
-            _ if !self.is_compared => true,
-            Request::Txn(txn) => !self.is_caught_up() && validate::is_read_only(txn),
-            _ => !self.is_caught_up() && !request.is_write(),
-        }
+    /// Returns whether `request` must be deferred on a member that has applied the log up to `applied`.
+    ///
+    /// A write need not wait for the read barrier, because it is answered when it is applied, after all earlier
+    /// entries. It does wait on a member that is joining or being rebuilt, because only the first snapshot tells that
+    /// member whether it is a learner.
+    pub(crate) fn must_defer(&self, request: &Request, applied: LogIndex) -> bool {
+        let is_write = || request.is_write() && !matches!(request, Request::Txn(txn) if validate::is_read_only(txn));
+        Need::of(request) > self.reached() && !(self.is_compared && applied > LogIndex(0) && is_write())
     }
 
     /// Returns whether watch requests must be deferred: the member is not caught up, or earlier ones are still queued.
     pub(crate) fn holds_streams(&self) -> bool {
-        !self.is_caught_up() || self.waiting.iter().any(|deferred| matches!(deferred, Deferred::Stream(..)))
+        self.reached() < Need::CaughtUp || self.waiting.iter().any(|deferred| matches!(deferred, Deferred::Stream(..)))
     }
 
     /// Returns the number of deferred requests.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
-    }
-
-    /// Returns the deferred unary calls.
-    pub(crate) fn calls(&self) -> impl Iterator<Item = (CallId, &Request)> {
-        self.waiting.iter().filter_map(|deferred| match deferred {
-            Deferred::Call(call, request) => Some((*call, request)),
-            Deferred::Stream(..) => None,
-        })
     }
 
     /// Defers a request.
@@ -147,9 +180,9 @@ impl DeferredQueue {
 
     /// Removes and returns a bounded number of requests that can now be served, in order of arrival.
     pub(crate) fn take_ready(&mut self) -> Vec<Deferred> {
-        let (is_ready, mut released) = (self.is_ready(), 0);
+        let (reached, mut released) = (self.reached(), 0);
         let has_turn = |deferred: &mut Deferred| {
-            let has_turn = released < RELEASED_PER_STEP && is_ready(deferred);
+            let has_turn = released < RELEASED_PER_STEP && deferred.need() <= reached;
             released += usize::from(has_turn);
             has_turn
         };
@@ -158,23 +191,8 @@ impl DeferredQueue {
 
     /// Returns whether any deferred request can now be served.
     pub(crate) fn has_work(&self) -> bool {
-        self.is_past_barrier && self.waiting.iter().any(self.is_ready())
+        self.is_past_barrier && self.waiting.iter().any(|deferred| deferred.need() <= self.reached())
     }
-
-    /// Returns a test of whether a deferred request can now be served.
-    fn is_ready(&self) -> impl Fn(&Deferred) -> bool + use<> {
-        let (is_past_barrier, readiness) = (self.is_past_barrier, self.readiness());
-        move |deferred| match deferred {
-            Deferred::Call(_, request) if is_needed_for_renewal(request) => is_past_barrier,
-            Deferred::Call(_, Request::MemberList(_)) => readiness == Readiness::Ready,
-            Deferred::Call(..) | Deferred::Stream(..) => readiness >= Readiness::CaughtUp,
-        }
-    }
-}
-
-/// Returns whether `request` is a keepalive or a part of `Authenticate`, which etcd's Go client calls for each stream.
-fn is_needed_for_renewal(request: &Request) -> bool {
-    matches!(request, Request::LeaseKeepAlive(_) | Request::AuthStatus(_) | Request::Login(_))
 }
 
 #[cfg(test)]
@@ -202,19 +220,23 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_the_members_waits_for_this_one_to_be_listed_and_holds_up_nobody_else() {
+    fn member_list_waits_until_this_member_is_listed_and_blocks_no_other_request() {
         let mut deferred = DeferredQueue::new(ReadBarrier { last: Some(LogIndex(1)), term: Term(1) }, false);
         let range = || Request::Range(pb::RangeRequest::default());
         let members = || Request::MemberList(pb::MemberListRequest::default());
         let status = Request::Status(pb::StatusRequest::default());
-        assert!(deferred.must_defer(&range()) && deferred.must_defer(&members()) && !deferred.must_defer(&status));
-        deferred.push(Deferred::Call(CallId(1), members()));
+        assert!(
+            deferred.must_defer(&range(), LogIndex(1))
+                && deferred.must_defer(&members(), LogIndex(1))
+                && !deferred.must_defer(&status, LogIndex(1))
+        );
+        deferred.push(Deferred::call(CallId(1), &members()));
         for call in 2..=RELEASED_PER_STEP as u64 + 2 {
-            deferred.push(Deferred::Call(CallId(call), range()));
+            deferred.push(Deferred::call(CallId(call), &range()));
         }
         assert!(deferred.take_ready().is_empty() && !deferred.has_work());
         deferred.update_progress(&applied(1, 1), false);
-        assert!(!deferred.must_defer(&range()) && deferred.must_defer(&members()));
+        assert!(!deferred.must_defer(&range(), LogIndex(1)) && deferred.must_defer(&members(), LogIndex(1)));
         assert_eq!(deferred.take_ready().len(), RELEASED_PER_STEP);
         assert!(deferred.has_work());
         assert_eq!(deferred.take_ready().len(), 1);

@@ -18,7 +18,7 @@ use crate::proto::etcdserverpb as etcd;
 use crate::types::{LeaseId, LogIndex, NodeId, Term};
 
 impl Clients {
-    /// Forwards the waiting proposals, lease operations and reads to the leader, if another member is the leader.
+    /// Forwards the queued proposals, lease operations and reads to the leader, if another member is the leader.
     pub(crate) fn forward_waiting(
         &mut self,
         ctx: &NodeContext,
@@ -110,7 +110,7 @@ impl Clients {
         match reason {
             Reason::NotLeader => {
                 // The same leader would drop a second copy as a duplicate in its term.
-                self.proposals.set_state(sequence, ProposalState::Waiting { after: term });
+                self.proposals.set_state(sequence, ProposalState::Queued { after: term }, &mut self.calls);
                 out.mark(Mark::ForwardedProposalRefused);
             }
             Reason::Busy => self.refuse_proposal(sequence, Status::TooManyRequests, out),

@@ -89,7 +89,7 @@ impl ForwardsInFlight {
 }
 
 impl Clients {
-    /// Sends the waiting proposals to the leader of `term`, subject to flow control, and resends those that are
+    /// Sends the queued proposals to the leader of `term`, subject to flow control, and resends those that are
     /// overdue.
     pub(crate) fn forward_proposals(
         &mut self,
@@ -99,17 +99,17 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let mut sequences = self.proposals_to_repeat(ctx, term);
-        if sequences.is_empty() && self.proposals.none_waiting() {
+        if sequences.is_empty() && self.proposals.none_queued() {
             return;
         }
         let max = ctx.config.forwards_in_flight_max.max(1);
         if !self.forwards.prune_and_check_full(term, ctx.now, max, &self.proposals) {
-            let mut waiting = self.proposals.waiting(term);
+            let mut queued = self.proposals.queued(term);
             if peers.version_of(leader, ctx.now, ctx.config.election_timeout) < Some(MEMBERS_CHANGE_SINCE) {
                 // It would take a change of the members for something else.
-                waiting.retain(|sequence| !self.proposals.get(*sequence).expect("listed").changes_members);
+                queued.retain(|sequence| !self.proposals.get(*sequence).expect("listed").changes_members);
             }
-            sequences.append(&mut waiting);
+            sequences.append(&mut queued);
         }
         let mut rest = &sequences[..];
         while !rest.is_empty() {
@@ -127,7 +127,11 @@ impl Clients {
             let ProposalState::Forwarded { term: asked, .. } = state else { unreachable!("listed as forwarded") };
             if asked != term {
                 // Its leader is gone. What became of it is known when an entry of the next one is applied.
-                self.proposals.set_state(*sequence, ProposalState::Forwarded { term: asked, again_at: Instant::NEVER });
+                self.proposals.set_state(
+                    *sequence,
+                    ProposalState::Forwarded { term: asked, again_at: Instant::NEVER },
+                    &mut self.calls,
+                );
             }
             asked == term
         });
@@ -150,7 +154,7 @@ impl Clients {
         let again_at = ctx.now + answered_within(ctx, self.forwards.bytes(ctx.now, &self.proposals) + bytes);
         let mut proposals = Vec::with_capacity(batch.len());
         for sequence in batch.iter().copied() {
-            let proposal = self.proposals.forward(sequence, term, again_at);
+            let proposal = self.proposals.forward(sequence, term, again_at, &mut self.calls);
             let is_lenient = proposal.changes_members && !ctx.config.strict_reconfiguration;
             proposals.push(pb::Proposal { is_lenient, ..proposal });
         }

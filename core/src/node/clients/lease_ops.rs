@@ -7,6 +7,7 @@ use crate::contract::{ReadRequest, Request, Status};
 use crate::effect::Outputs;
 use crate::lease_clock::{Remaining, Renewal};
 use crate::node::clients::Clients;
+use crate::node::clients::calls::Reason;
 use crate::node::clients::reads::{LeaseOp, Waiter};
 use crate::node::clients::respond::LeaseReply;
 use crate::node::context::{NodeContext, PeerCall};
@@ -153,8 +154,8 @@ impl Clients {
     ) {
         for (call, op) in self.reads.take_lease_ops() {
             if matches!(op, LeaseOp::KeepAlive { .. }) && self.has_unknown_token(store, call) {
-                let request = Box::new(Request::LeaseKeepAlive(LeaseKeepAliveRequest { id: op.lease().0 }));
-                self.reads.enqueue(Waiter::Reauthorize { call, request });
+                let request = Request::LeaseKeepAlive(LeaseKeepAliveRequest { id: op.lease().0 });
+                self.wait(call, request, Reason::ReadIndex);
                 continue;
             }
             let sequence = retried.get(&call).copied().unwrap_or_else(|| self.proposals.next_sequence());

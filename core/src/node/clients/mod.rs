@@ -15,25 +15,27 @@ pub(crate) mod read_index;
 pub(crate) mod reads;
 pub(crate) mod respond;
 pub(crate) mod timeouts;
+pub(crate) mod waiting;
 
-use std::collections::VecDeque;
-
-use crate::contract::{Caller, Request};
+use crate::contract::Caller;
 use crate::node::clients::calls::Calls;
+use crate::node::clients::deferred::{Deferred, DeferredQueue};
 use crate::node::clients::forward_proposals::{Forwarded, ForwardsInFlight};
 use crate::node::clients::lease_ops::ForwardedLeaseOps;
 use crate::node::clients::proposals::{ForwardDedup, Proposals};
 use crate::node::clients::reads::Reads;
 use crate::node::clients::respond::{Compacting, LeaseReply};
 use crate::node::clients::timeouts::TimeoutCauses;
+use crate::node::clients::waiting::WaitQueues;
 use crate::node::context::NodeContext;
 use crate::node::store::Store;
 use crate::types::CallId;
 
 /// All pending requests, both from this member's clients and forwarded by followers.
-#[derive(Default)]
 pub(crate) struct Clients {
     pub(crate) calls: Calls,
+    pub(crate) waiting: WaitQueues,
+    pub(crate) deferred: DeferredQueue,
     pub(crate) timeout_causes: TimeoutCauses,
     pub(crate) reads: Reads,
     /// This member's unapplied proposals, both for clients and internal.
@@ -49,13 +51,28 @@ pub(crate) struct Clients {
     lease_replies: Vec<LeaseReply>,
     /// Physical compactions whose records are not deleted yet.
     compacting: Vec<Compacting>,
-    /// Denied requests whose ReadIndex round has completed, and whose permissions can now be checked again.
-    pub(crate) to_reauthorize: Vec<(CallId, Request)>,
-    /// Transactions that wait for a later step to have their keys counted.
-    pub(crate) uncounted: VecDeque<(CallId, Request)>,
 }
 
 impl Clients {
+    /// Creates the state of a member that has no requests yet, and whose readiness `deferred` tracks.
+    pub(crate) fn new(deferred: DeferredQueue) -> Clients {
+        Clients {
+            calls: Calls::default(),
+            waiting: WaitQueues::default(),
+            deferred,
+            timeout_causes: TimeoutCauses::default(),
+            reads: Reads::default(),
+            proposals: Proposals::default(),
+            forwards: ForwardsInFlight::default(),
+            dedup: ForwardDedup::default(),
+            held: Vec::new(),
+            has_own_turn: false,
+            forwarded_lease_ops: ForwardedLeaseOps::default(),
+            lease_replies: Vec::new(),
+            compacting: Vec::new(),
+        }
+    }
+
     /// Returns the identity of a call's client, in the form that is sent to other members.
     pub(crate) fn identify(&self, store: &Store, call: CallId) -> Caller {
         let view = store.state.as_view();
@@ -68,11 +85,12 @@ impl Clients {
         store.state.as_view().auth().is_enabled() && matches!(self.identify(store, call), Caller::Token(_))
     }
 
-    /// Drops the reads and proposals whose calls are no longer pending.
+    /// Drops what is still queued for calls that are no longer pending.
     pub(crate) fn forget_unwanted(&mut self, ctx: &NodeContext) {
         let calls = &self.calls;
         self.reads.retain(ctx.now, |call| calls.is_pending(call));
         self.proposals.retain(|call| calls.is_pending(call));
-        self.uncounted.retain(|(call, _)| calls.is_pending(*call));
+        self.waiting.retain_pending(calls);
+        self.deferred.retain(|deferred| !matches!(deferred, Deferred::Call(call, _) if !calls.is_pending(*call)));
     }
 }

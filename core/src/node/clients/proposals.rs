@@ -6,11 +6,12 @@
 //! have been appended, it is not proposed again until its outcome is known: either it was applied, or an entry of a
 //! later term was. Terms in a log never decrease, so in the second case the proposal is lost for certain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::in_order::InOrder;
+use crate::node::clients::calls::{CallState, Calls};
 use crate::node::log::admission::Delay;
 use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
@@ -20,7 +21,7 @@ use crate::types::{CallId, NodeId, Term};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalState {
     /// Waiting for a leader: it was not sent yet, or the leader of the term `after` rejected or lost it.
-    Waiting {
+    Queued {
         /// It may be forwarded only in a later term than this. This member may still append it if it becomes leader.
         after: Term,
     },
@@ -63,8 +64,8 @@ pub(crate) struct Proposal {
 pub(crate) struct Proposals {
     last_sequence: u64,
     open: InOrder<Proposal>,
-    /// The proposals in [`ProposalState::Waiting`], ordered by its `after` term.
-    waiting: InOrder<(), (Term, u64)>,
+    /// The proposals in [`ProposalState::Queued`], ordered by its `after` term.
+    queued: InOrder<(), (Term, u64)>,
     /// The proposals in [`ProposalState::Forwarded`], ordered by resend time.
     again: InOrder<(), (Instant, u64)>,
     /// The term of the last applied entry.
@@ -88,21 +89,21 @@ impl Proposals {
         self.last_sequence
     }
 
-    /// Adds a proposal in the waiting state. It stays until it is applied or rejected.
+    /// Adds a proposal in the queued state. It stays until it is applied or rejected.
     pub(crate) fn insert(&mut self, sequence: u64, call: Option<CallId>, data: Bytes) {
         self.insert_one(sequence, call, data, false);
     }
 
-    /// Adds a membership change in the waiting state. It stays until it is applied or rejected.
+    /// Adds a membership change in the queued state. It stays until it is applied or rejected.
     pub(crate) fn insert_change(&mut self, sequence: u64, call: Option<CallId>, data: Bytes) {
         self.insert_one(sequence, call, data, true);
     }
 
     fn insert_one(&mut self, sequence: u64, call: Option<CallId>, data: Bytes, changes_members: bool) {
-        let state = ProposalState::Waiting { after: Term(0) };
+        let state = ProposalState::Queued { after: Term(0) };
         let before = self.open.insert(sequence, Proposal { call, data, changes_members, state, delay: None });
         assert!(before.is_none(), "sequence {sequence} is used twice");
-        self.waiting.insert((Term(0), sequence), ());
+        self.queued.insert((Term(0), sequence), ());
     }
 
     /// Returns the proposal with this sequence number, if it is still tracked.
@@ -115,20 +116,20 @@ impl Proposals {
         self.open.iter().filter_map(|(_, proposal)| Some((proposal.call?, proposal.data.clone())))
     }
 
-    /// Changes the state of a proposal.
-    pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState) {
-        self.transition(sequence, state);
+    /// Changes the state of a proposal, and with it that of its call.
+    pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState, calls: &mut Calls) {
+        self.transition(sequence, state, calls);
     }
 
-    /// Records why a waiting proposal was not admitted.
+    /// Records why a queued proposal was not admitted.
     pub(crate) fn set_delay(&mut self, sequence: u64, delay: Option<Delay>) {
         self.open.get_mut(sequence).expect("only open proposals are deferred").delay = delay;
     }
 
     /// Records that a proposal is forwarded to the leader of `term` and is due to be resent at `again_at`. Returns the
     /// message to send.
-    pub(crate) fn forward(&mut self, sequence: u64, term: Term, again_at: Instant) -> pb::Proposal {
-        let proposal = self.transition(sequence, ProposalState::Forwarded { term, again_at });
+    pub(crate) fn forward(&mut self, sequence: u64, term: Term, again_at: Instant, calls: &mut Calls) -> pb::Proposal {
+        let proposal = self.transition(sequence, ProposalState::Forwarded { term, again_at }, calls);
         pb::Proposal {
             sequence,
             data: proposal.data.clone(),
@@ -137,14 +138,18 @@ impl Proposals {
         }
     }
 
-    fn transition(&mut self, sequence: u64, state: ProposalState) -> &Proposal {
+    fn transition(&mut self, sequence: u64, state: ProposalState, calls: &mut Calls) -> &Proposal {
         let proposal = self.open.get_mut(sequence).expect("only open proposals are placed");
         self.forwarded_changes += u64::from(proposal.state.is_forwarded());
-        unlist(&mut self.waiting, &mut self.again, sequence, proposal.state);
+        unlist(&mut self.queued, &mut self.again, sequence, proposal.state);
         proposal.state = state;
+        if let Some(call) = proposal.call {
+            let is_queued = matches!(state, ProposalState::Queued { .. });
+            calls.set_state(call, if is_queued { CallState::Queued(sequence) } else { CallState::Sent });
+        }
         match state {
-            ProposalState::Waiting { after } => {
-                self.waiting.insert((after, sequence), ());
+            ProposalState::Queued { after } => {
+                self.queued.insert((after, sequence), ());
             }
             ProposalState::Forwarded { again_at, .. } => {
                 self.again.insert((again_at, sequence), ());
@@ -155,8 +160,8 @@ impl Proposals {
     }
 
     /// Called before an entry of `term` is applied. If the term is new, unapplied proposals of earlier terms are lost
-    /// for certain, and return to the waiting state.
-    pub(crate) fn requeue_lost(&mut self, term: Term) {
+    /// for certain, and return to the queued state.
+    pub(crate) fn requeue_lost(&mut self, term: Term, calls: &mut Calls) {
         if term == self.applied_term {
             return;
         }
@@ -169,7 +174,7 @@ impl Proposals {
         };
         let lost: Vec<(u64, Term)> = self.open.iter().filter_map(lost).collect();
         for (sequence, after) in lost {
-            self.set_state(sequence, ProposalState::Waiting { after });
+            self.set_state(sequence, ProposalState::Queued { after }, calls);
         }
     }
 
@@ -183,22 +188,8 @@ impl Proposals {
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Proposal> {
         let proposal = self.open.remove(sequence)?;
         self.forwarded_changes += u64::from(proposal.state.is_forwarded());
-        unlist(&mut self.waiting, &mut self.again, sequence, proposal.state);
+        unlist(&mut self.queued, &mut self.again, sequence, proposal.state);
         Some(proposal)
-    }
-
-    /// Removes the waiting proposals whose calls are no longer pending, and returns those calls. These proposals will
-    /// never take effect.
-    pub(crate) fn remove_unsent(&mut self, is_pending: impl Fn(CallId) -> bool) -> BTreeSet<CallId> {
-        let call = |sequence: &u64| self.open.get(*sequence).and_then(|proposal| proposal.call);
-        let unwanted = |sequence: u64| call(&sequence).filter(|call| !is_pending(*call)).map(|call| (sequence, call));
-        let over: Vec<(u64, CallId)> = self.all_waiting().into_iter().filter_map(unwanted).collect();
-        over.into_iter()
-            .map(|(sequence, call)| {
-                self.remove(sequence);
-                call
-            })
-            .collect()
     }
 
     /// Removes the proposals whose calls are no longer pending. One that may have been appended can still take effect.
@@ -210,15 +201,15 @@ impl Proposals {
         }
     }
 
-    /// Returns the sequence numbers of the waiting proposals that may be forwarded to the leader of `term`.
-    pub(crate) fn waiting(&self, term: Term) -> Vec<u64> {
-        let numbers = self.waiting.iter().map(|(number, ())| number);
+    /// Returns the sequence numbers of the queued proposals that may be forwarded to the leader of `term`.
+    pub(crate) fn queued(&self, term: Term) -> Vec<u64> {
+        let numbers = self.queued.iter().map(|(number, ())| number);
         numbers.take_while(|(after, _)| *after < term).map(|(_, sequence)| sequence).collect()
     }
 
-    /// Returns the sequence numbers of all waiting proposals, for a leader to append.
-    pub(crate) fn all_waiting(&self) -> Vec<u64> {
-        self.waiting.iter().map(|((_, sequence), ())| sequence).collect()
+    /// Returns the sequence numbers of all queued proposals, for a leader to append.
+    pub(crate) fn all_queued(&self) -> Vec<u64> {
+        self.queued.iter().map(|((_, sequence), ())| sequence).collect()
     }
 
     /// Returns the sequence numbers of the forwarded proposals that are due to be resent by `now`, earliest first.
@@ -244,20 +235,20 @@ impl Proposals {
     }
 
     /// Returns whether no proposal is waiting for a leader.
-    pub(crate) fn none_waiting(&self) -> bool {
-        self.waiting.is_empty()
+    pub(crate) fn none_queued(&self) -> bool {
+        self.queued.is_empty()
     }
 }
 
 fn unlist(
-    waiting: &mut InOrder<(), (Term, u64)>,
+    queued: &mut InOrder<(), (Term, u64)>,
     again: &mut InOrder<(), (Instant, u64)>,
     sequence: u64,
     state: ProposalState,
 ) {
     match state {
-        ProposalState::Waiting { after } => {
-            waiting.remove((after, sequence));
+        ProposalState::Queued { after } => {
+            queued.remove((after, sequence));
         }
         ProposalState::Forwarded { again_at, .. } => {
             again.remove((again_at, sequence));
@@ -330,6 +321,8 @@ impl ForwardDedup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::contract::Caller;
+    use crate::node::clients::calls::Kind;
 
     #[test]
     fn what_an_entry_of_a_later_term_overtakes_is_proposed_again_unless_a_snapshot_may_have_it() {
@@ -337,7 +330,7 @@ mod tests {
         let proposed = |proposals: &mut Proposals, state: ProposalState| {
             let sequence = proposals.next_sequence();
             proposals.insert(sequence, None, Bytes::new());
-            proposals.set_state(sequence, state);
+            proposals.set_state(sequence, state, &mut Calls::default());
             sequence
         };
         let forwarded = |term| ProposalState::Forwarded { term: Term(term), again_at: Instant::NEVER };
@@ -346,12 +339,31 @@ mod tests {
         let lost =
             [forwarded(3), ProposalState::Appended { term: Term(3) }].map(|state| proposed(&mut proposals, state));
         let asked = proposed(&mut proposals, forwarded(4));
-        proposals.requeue_lost(Term(3));
-        assert!(proposals.none_waiting());
-        proposals.requeue_lost(Term(4));
-        assert_eq!(proposals.all_waiting(), lost);
-        assert!(proposals.waiting(Term(3)).is_empty(), "its leader is not to be asked again");
+        proposals.requeue_lost(Term(3), &mut Calls::default());
+        assert!(proposals.none_queued());
+        proposals.requeue_lost(Term(4), &mut Calls::default());
+        assert_eq!(proposals.all_queued(), lost);
+        assert!(proposals.queued(Term(3)).is_empty(), "its leader is not to be asked again");
         assert!(proposals.is_forwarded(unseen) && proposals.is_forwarded(asked));
+    }
+
+    #[test]
+    fn a_call_is_sent_only_while_a_leader_may_have_its_proposal() {
+        let state_after = |change: fn(&mut Proposals, &mut Calls)| {
+            let (mut proposals, mut calls, call) = (Proposals::default(), Calls::default(), CallId(1));
+            calls.begin(call, Caller::Nobody, Instant::default(), Kind::Write { begun: Instant::default() });
+            calls.queue(call, 7);
+            proposals.insert(7, Some(call), Bytes::new());
+            proposals.forward(7, Term(3), Instant::NEVER, &mut calls);
+            change(&mut proposals, &mut calls);
+            calls.pop_overdue(Instant::default()).expect("the call is overdue").2
+        };
+        assert!(matches!(state_after(|proposals, calls| proposals.requeue_lost(Term(3), calls)), CallState::Sent));
+        let lost = state_after(|proposals, calls| proposals.requeue_lost(Term(4), calls));
+        assert!(matches!(lost, CallState::Queued(7)));
+        let rejected =
+            state_after(|proposals, calls| proposals.set_state(7, ProposalState::Queued { after: Term(3) }, calls));
+        assert!(matches!(rejected, CallState::Queued(7)));
     }
 
     #[test]

@@ -4,20 +4,17 @@
 //! Internal proposals, which a member makes without a client, are in flight one at a time for each purpose, and are
 //! repeated if they appear to be lost.
 
-use crate::config::MEMORY_ALARM_SINCE;
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::budget::Scan;
 use crate::node::clients::Clients;
 use crate::node::clients::proposals::ProposalState;
-use crate::node::clients::reads::Waiter;
 use crate::node::context::{NodeContext, request_id};
 use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::MemberChange;
-use crate::state_machine::footprint::{Footprint, Growth};
 use crate::time::Instant;
 use crate::types::CallId;
 
@@ -36,67 +33,28 @@ impl InternalProposal {
 }
 
 impl Clients {
-    /// Checks a write against the quota and the scan limit, encodes it as an entry, and queues it. Later in the step,
-    /// `Member::settle_round` passes it to `propose_all` on a leader or `forward_waiting` on a follower.
+    /// Encodes an admitted write as an entry, and queues it. Later in the step, `Member::settle_round` passes it to
+    /// `propose_all` on a leader or `forward_waiting` on a follower.
     ///
     /// Values that do not follow from the replicated state, such as a new lease's ID, are chosen here and stored in the
     /// entry.
     pub(crate) fn queue_proposal(
         &mut self,
-        ctx: &mut NodeContext,
-        store: &mut Store,
+        ctx: &NodeContext,
+        store: &Store,
         call: CallId,
         request: Request,
         out: &mut Outputs,
     ) {
-        if self.has_unknown_token(store, call) {
-            return self.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
-        }
-        // Its entry would fence the WAL, and so end a hold on the version.
-        if matches!(&request, Request::Alarm(alarm) if alarm.raises_no_memory())
-            && store.state.as_view().version() < MEMORY_ALARM_SINCE
-        {
-            return self.reply(call, Err(Status::NotCapable), out);
-        }
-        let footprint = match &request {
-            Request::Put(put) => Footprint::of_write(Some(put), None),
-            Request::Txn(txn) => Footprint::of_write(None, Some(txn)),
-            _ => Footprint::default(),
-        };
-        // An alarm, a ReadIndex round or the initial corruption check may release many transactions in one step.
-        if footprint.scans.len() > 1 && ctx.budget.is_spent(Scan::Admit) {
-            return self.uncounted.push_back((call, request));
-        }
-        if ctx.budget.check_scans(Scan::Admit, &footprint, store.state.as_view(), Growth::default()).is_none() {
-            return self.reply(call, Err(Status::TooManyOps), out);
-        }
-        let cost_bytes = request.cost_bytes().saturating_add(footprint.kept_bytes(store.state.as_view(), 0));
-        if cost_bytes > 0 && store.memory.is_low() {
-            return self.reply(call, Err(Status::NoMemory), out);
-        }
-        if cost_bytes > 0 && store.reaches_quota(ctx, cost_bytes) {
-            return store.refuse_for_quota(ctx, self, call, (request, cost_bytes), out);
-        }
         let sequence = self.proposals.next_sequence();
+        let caller = store.state.as_view().auth().identify(&self.calls.queue(call, sequence));
         let proposal = validate::Proposal {
             id: request_id(ctx.boot, sequence),
             drawn_lease: store.draw_lease(ctx, sequence),
             lease_ttl_min_s: ctx.config.lease_ttl_min_s(),
         };
-        let entry =
-            validate::propose(request, &self.identify(store, call), proposal).expect("only writes are proposed");
+        let entry = validate::propose(request, &caller, proposal).expect("only writes are proposed");
         self.queue_entry(ctx, Some(call), sequence, entry, out);
-    }
-
-    /// Queues the transactions whose keys an earlier step left uncounted, as far as this step may count.
-    pub(crate) fn queue_uncounted(&mut self, ctx: &mut NodeContext, store: &mut Store, out: &mut Outputs) {
-        while !ctx.budget.is_spent(Scan::Admit)
-            && let Some((call, request)) = self.uncounted.pop_front()
-        {
-            if self.calls.is_pending(call) {
-                self.queue_proposal(ctx, store, call, request, out);
-            }
-        }
     }
 
     /// Encodes an entry and queues it under an unused sequence number. Fails the call if the entry is too large.
@@ -129,16 +87,16 @@ impl Clients {
         out: &mut Outputs,
     ) {
         if self.has_own_turn {
-            self.propose_waiting(ctx, log, store, peers, out);
+            self.propose_queued(ctx, log, store, peers, out);
             self.propose_held(ctx, log, store, peers, out);
         } else {
             self.propose_held(ctx, log, store, peers, out);
-            self.propose_waiting(ctx, log, store, peers, out);
+            self.propose_queued(ctx, log, store, peers, out);
         }
     }
 
     /// Proposes all queued proposals to Raft, if this member is the leader and is not transferring leadership.
-    fn propose_waiting(
+    fn propose_queued(
         &mut self,
         ctx: &mut NodeContext,
         log: &mut Log,
@@ -146,11 +104,11 @@ impl Clients {
         peers: &Peers,
         out: &mut Outputs,
     ) {
-        if self.proposals.none_waiting() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
+        if self.proposals.none_queued() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
             return;
         }
         let (term, spent_keys) = (log.consensus.soft_state().term, ctx.budget.spent(Scan::Propose));
-        for sequence in self.proposals.all_waiting() {
+        for sequence in self.proposals.all_queued() {
             let proposal = self.proposals.get(sequence).expect("listed");
             if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
                 continue;
@@ -162,7 +120,7 @@ impl Clients {
                 log.try_propose(ctx, store.state.as_view(), data)
             };
             match taken {
-                Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }),
+                Ok(()) => self.proposals.set_state(sequence, ProposalState::Appended { term }, &mut self.calls),
                 // A stopping leader leaves membership changes to its successor, but still proposes its other writes.
                 Err(ProposeError::Later | ProposeError::NotLeader) if changes_members => {}
                 Err(ProposeError::Later) => {

@@ -91,7 +91,7 @@ impl Clients {
                 self.read_now(ctx, log, store, call, request, out);
             }
             Waiter::Lease { call, op } => self.lease_op(ctx, log, store, call, op, out),
-            Waiter::Reauthorize { call, request } => self.to_reauthorize.push((call, *request)),
+            Waiter::Admit { call } => self.waiting.read_index.push_back(call),
             Waiter::Watchers => store.unverified_watchers.start_next_round(&mut self.reads),
             Waiter::Quota => store.quota.is_confirmed = true,
             Waiter::Forwarded { requester, lease: None } => {

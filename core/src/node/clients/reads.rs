@@ -5,7 +5,7 @@
 //! until that index is applied locally. Lease keepalives and time-to-live requests go through the same rounds.
 
 use crate::activity::Event;
-use crate::contract::{ReadRequest, Request};
+use crate::contract::ReadRequest;
 use crate::node::context::PeerCall;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, Revision, Term};
@@ -29,13 +29,10 @@ pub(crate) enum Waiter {
         /// The operation to execute.
         op: LeaseOp,
     },
-    /// A request that is authorized and dispatched again after the round: the local state denies it, or its token or a
-    /// NOSPACE alarm needs confirming.
-    Reauthorize {
-        /// Its call.
+    /// A call that is admitted again after the round.
+    Admit {
+        /// The call.
         call: CallId,
-        /// The request to authorize.
-        request: Box<Request>,
     },
     /// The batch of new watchers whose permissions still have to be verified.
     Watchers,
@@ -225,9 +222,7 @@ impl Reads {
     /// Drops the calls that are no longer pending, and the forwarded requests that have expired by `now`.
     pub(crate) fn retain(&mut self, now: Instant, is_pending: impl Fn(CallId) -> bool) {
         let wanted = |waiter: &Waiter| match waiter {
-            Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Reauthorize { call, .. } => {
-                is_pending(*call)
-            }
+            Waiter::Read { call, .. } | Waiter::Lease { call, .. } | Waiter::Admit { call } => is_pending(*call),
             Waiter::Watchers | Waiter::Quota => true,
             Waiter::Forwarded { requester, .. } => now < requester.until,
         };
@@ -237,16 +232,6 @@ impl Reads {
             round.waiters.retain(wanted);
         }
         self.confirmed.retain(|(_, waiter)| wanted(waiter));
-    }
-
-    /// Returns the requests that wait to be authorized again, at all stages.
-    pub(crate) fn reauthorizing(&self) -> impl Iterator<Item = (CallId, &Request)> {
-        let in_round = self.round.iter().flat_map(|round| &round.waiters);
-        let confirmed = self.confirmed.iter().map(|(_, waiter)| waiter);
-        self.waiting.iter().chain(in_round).chain(confirmed).chain(&self.parked).filter_map(|waiter| match waiter {
-            Waiter::Reauthorize { call, request } => Some((*call, &**request)),
-            _ => None,
-        })
     }
 
     /// Returns whether no read is pending at any stage.

@@ -4,15 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::contract::{Request, Status, validate};
+use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
 use crate::node::clients::Clients;
-use crate::node::clients::calls::Kind;
-use crate::node::clients::deferred::DeferredQueue;
+use crate::node::clients::calls::{CallState, Kind, Reason, needs_entry};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::store::Store;
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::time::Instant;
 use crate::types::NodeId;
 
@@ -69,34 +66,30 @@ impl TimeoutCauses {
 }
 
 impl Clients {
-    /// Fails the calls whose deadline has passed. A write that is still waiting for a leader is dropped, and fails with
+    /// Fails the calls whose deadline has passed. A write that was never sent is dropped, and fails with
     /// `DeadlineExceeded`, the one error after which etcd's Go client retries by itself.
-    pub(crate) fn end_overdue(
-        &mut self,
-        ctx: &NodeContext,
-        log: &Log,
-        store: &Store,
-        deferred: &DeferredQueue,
-        out: &mut Outputs,
-    ) {
-        let overdue: Vec<_> = std::iter::from_fn(|| self.calls.pop_overdue(ctx.now)).collect();
-        if overdue.is_empty() {
-            return;
-        }
-        let mut unsent = self.proposals.remove_unsent(|call| self.calls.is_pending(call));
-        let held = self.reads.reauthorizing().chain(deferred.calls());
-        unsent.extend(held.filter(|(_, request)| needs_entry(request)).map(|(call, _)| call));
-        unsent.extend(store.held_for_quota());
-        unsent.extend(self.uncounted.iter().map(|(call, _)| *call));
-        let leader = log.consensus.soft_state().leader;
-        for (call, kind) in overdue {
-            let status = match kind {
-                _ if unsent.contains(&call) => Status::DeadlineExceeded,
-                Kind::Write { begun } => self.timeout_of_write(ctx, log, begun),
-                Kind::KeepAlive if leader == NodeId(0) => Status::NoLeader,
-                Kind::KeepAlive | Kind::Read => Status::Timeout,
+    pub(crate) fn end_overdue(&mut self, ctx: &NodeContext, log: &Log, out: &mut Outputs) {
+        while let Some((call, kind, state)) = self.calls.pop_overdue(ctx.now) {
+            let status = match state {
+                // This write was not sent either, but every release has reported it as an ordinary timeout.
+                CallState::Waiting(Reason::ClusterVersion { .. }, _) => self.timeout_of(ctx, log, kind),
+                CallState::Waiting(_, request) if needs_entry(&request) => Status::DeadlineExceeded,
+                CallState::Queued(sequence) => {
+                    self.proposals.remove(sequence);
+                    Status::DeadlineExceeded
+                }
+                CallState::Waiting(..) | CallState::Sent => self.timeout_of(ctx, log, kind),
             };
             out.effects.push(Effect::Reply { call, result: Err(status) });
+        }
+    }
+
+    /// Returns the timeout error for a call whose outcome the client must treat as unknown.
+    fn timeout_of(&self, ctx: &NodeContext, log: &Log, kind: Kind) -> Status {
+        match kind {
+            Kind::Write { begun } => self.timeout_of_write(ctx, log, begun),
+            Kind::KeepAlive if log.consensus.soft_state().leader == NodeId(0) => Status::NoLeader,
+            Kind::KeepAlive | Kind::Read => Status::Timeout,
         }
     }
 
@@ -116,14 +109,5 @@ impl Clients {
             leader == NodeId(0) || self.timeout_causes.was_connected(leader, begun)
         };
         if connected { Status::Timeout } else { Status::TimeoutConnectionLost }
-    }
-}
-
-/// Returns whether a request goes through the log. Transactions and alarm requests count as writes even if they do not.
-fn needs_entry(request: &Request) -> bool {
-    match request {
-        Request::Txn(txn) => !validate::is_read_only(txn),
-        Request::Alarm(alarm) => alarm.action != i32::from(AlarmAction::Get),
-        _ => request.is_write(),
     }
 }

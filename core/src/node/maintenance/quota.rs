@@ -14,9 +14,7 @@
 //! holds for the values that `ignore_value` keeps, which may have been replaced.
 
 use crate::contract::quota::GRANT_BYTES;
-use crate::contract::{Request, Status};
 use crate::effect::Outputs;
-use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::InternalProposal;
 use crate::node::clients::reads::Waiter;
@@ -25,7 +23,6 @@ use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::{Command, StoreView};
 use crate::time::Instant;
-use crate::types::CallId;
 
 /// The state of quota enforcement on this member.
 #[derive(Default)]
@@ -40,8 +37,6 @@ pub(crate) struct Quota {
     confirming: Option<i64>,
     /// Whether that round has completed, so that `enforce_quota` has to run again in this step.
     pub(crate) is_confirmed: bool,
-    /// Writes that would reach the quota, and wait for the alarm to be applied.
-    waiting: Vec<(CallId, Request)>,
 }
 
 impl Quota {
@@ -54,11 +49,6 @@ impl Quota {
     pub(crate) fn installed(&mut self, before: &StoreView, after: &StoreView) {
         self.has_grown |= after.logical_bytes().0 > before.logical_bytes().0;
         self.has_grown |= after.lease_count() > before.lease_count();
-    }
-
-    /// Drops the held writes whose calls have ended. Without a quorum, they would stay as long as the ReadIndex round.
-    pub(crate) fn forget_unwanted(&mut self, clients: &Clients) {
-        self.waiting.retain(|(call, _)| clients.calls.is_pending(*call));
     }
 }
 
@@ -76,33 +66,8 @@ impl Store {
         cost_bytes.saturating_add(leases.saturating_mul(GRANT_BYTES))
     }
 
-    /// Rejects a write that would reach the quota. If the alarm is not active yet, proposes it and holds the write
-    /// until then.
-    pub(crate) fn refuse_for_quota(
-        &mut self,
-        ctx: &NodeContext,
-        clients: &mut Clients,
-        call: CallId,
-        (request, cost_bytes): (Request, i64),
-        out: &mut Outputs,
-    ) {
-        let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
-        let keeps_values = cost_bytes > request.cost_bytes();
-        if (is_on || keeps_values) && !clients.calls.confirms_alarm(call) {
-            clients.calls.confirm_alarm(call);
-            return clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
-        }
-        if is_on {
-            out.mark(Mark::QuotaReached);
-            return clients.reply(call, Err(Status::NoSpace), out);
-        }
-        self.propose_quota_alarm(ctx, clients, cost_bytes, out);
-        self.quota.waiting.push((call, request));
-    }
-
-    /// Proposes the alarm if the applied data has reached the quota. Retries the held writes once the alarm is applied
-    /// or presumed lost, since the store may have shrunk.
-    pub(crate) fn enforce_quota(&mut self, ctx: &mut NodeContext, clients: &mut Clients, out: &mut Outputs) {
+    /// Proposes the alarm if the applied data has reached the quota.
+    pub(crate) fn enforce_quota(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
         if std::mem::take(&mut self.quota.is_confirmed)
             && let Some(cost_bytes) = self.quota.confirming.take()
             && !ctx.is_stopping
@@ -116,29 +81,23 @@ impl Store {
         if is_due && self.reaches_quota(ctx, 0) {
             self.propose_quota_alarm(ctx, clients, 0, out);
         }
-        if self.quota.waiting.is_empty() || !self.may_propose_alarm(ctx, clients) {
-            return;
-        }
-        for (call, request) in std::mem::take(&mut self.quota.waiting) {
-            if clients.calls.is_pending(call) {
-                clients.queue_proposal(ctx, self, call, request, out);
-            }
-        }
-    }
-
-    /// Returns the writes that wait for the alarm. None of them has been proposed.
-    pub(crate) fn held_for_quota(&self) -> impl Iterator<Item = CallId> + '_ {
-        self.quota.waiting.iter().map(|(call, _)| *call)
     }
 
     /// Returns whether no alarm is being confirmed or proposed, and none was rejected recently.
-    fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
+    pub(crate) fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
         let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
         let is_under_way = self.quota.confirming.is_some() || clients.is_under_way(ctx, self.quota.alarm);
         !is_under_way && (is_on || ctx.now >= self.quota.next_alarm)
     }
 
-    fn propose_quota_alarm(&mut self, ctx: &NodeContext, clients: &mut Clients, cost_bytes: i64, out: &mut Outputs) {
+    /// Proposes the alarm for a write of `cost_bytes` that would reach the quota, unless it is active or under way.
+    pub(crate) fn propose_quota_alarm(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        cost_bytes: i64,
+        out: &mut Outputs,
+    ) {
         let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
         if is_on || ctx.is_stopping || !self.may_propose_alarm(ctx, clients) {
             return;

@@ -8,50 +8,34 @@
 use crate::contract::{Caller, Request, Status, validate};
 use crate::effect::Outputs;
 use crate::mark::Mark;
-use crate::node::clients::reads::Waiter;
+use crate::node::clients::calls::Reason;
 use crate::node::member::Member;
-use crate::node::member::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
+use crate::node::member::admit::Blocked;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
-/// A change of users or roles that waits until the cluster version supports authentication.
-pub(super) struct DeferredAuthChange {
-    call: CallId,
-    request: Request,
-    until: Instant,
-}
-
 impl Member {
-    /// Dispatches a request if its caller has permission. Otherwise denies it, or queues it to be checked again after a
-    /// ReadIndex round.
-    pub(super) fn authorize_and_dispatch(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        match self.check_permission(call, &request) {
-            Ok(()) if self.must_confirm(call, &request) => {
-                self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
-            }
-            Ok(()) => self.dispatch(call, request, out),
-            Err(refusal) if self.needs_recheck(&request, refusal) => {
-                self.clients.reads.enqueue(Waiter::Reauthorize { call, request: Box::new(request) });
-            }
-            Err(refusal) => self.clients.reply(call, Err(refusal), out),
+    /// Checks that the caller may make this request. `is_confirmed` says that the call has just waited for a ReadIndex
+    /// round, so that the result is final.
+    pub(super) fn authorize(
+        &mut self,
+        call: CallId,
+        request: &Request,
+        is_confirmed: bool,
+        out: &mut Outputs,
+    ) -> Result<(), Blocked> {
+        let permission = self.check_permission(call, request);
+        let needs_round = match permission {
+            Ok(()) => self.must_confirm(call, request),
+            Err(refusal) => self.needs_recheck(request, refusal),
+        };
+        if needs_round && !is_confirmed {
+            return Err(Blocked::Wait(Reason::ReadIndex));
         }
-    }
-
-    /// Repeats the permission check of requests whose ReadIndex round has completed, and dispatches or denies them.
-    pub(super) fn reauthorize(&mut self, out: &mut Outputs) {
-        for (call, request) in std::mem::take(&mut self.clients.to_reauthorize) {
-            match self.check_permission(call, &request) {
-                Ok(()) if self.clients.calls.is_pending(call) => {
-                    if !self.must_confirm(call, &request) && !self.clients.calls.confirms_alarm(call) {
-                        out.mark(Mark::RefusalWithdrawn);
-                    }
-                    self.dispatch(call, request, out);
-                }
-                Ok(()) => {}
-                Err(refusal) => self.clients.reply(call, Err(refusal), out),
-            }
+        if is_confirmed && permission.is_ok() && !needs_round && !self.clients.calls.confirms_alarm(call) {
+            out.mark(Mark::RefusalWithdrawn);
         }
+        permission.map_err(Blocked::Fail)
     }
 
     fn check_permission(&mut self, call: CallId, request: &Request) -> Result<(), Status> {
@@ -100,31 +84,5 @@ impl Member {
         };
         let leader = self.log.consensus.soft_state().leader;
         !is_answered_alone || (refusal == Status::InvalidAuthToken && leader != NodeId(0))
-    }
-
-    /// Queues a change of users, roles or tokens for proposal. If the cluster version does not support authentication
-    /// yet, the change is deferred for a few election timeouts.
-    pub(super) fn queue_auth_change(&mut self, call: CallId, request: Request, out: &mut Outputs) {
-        let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
-        self.try_auth_change(DeferredAuthChange { call, request, until }, out);
-    }
-
-    /// Queues the deferred auth changes if the cluster version now supports them, and fails those that have timed out.
-    pub(super) fn retry_deferred_auth_changes(&mut self, out: &mut Outputs) {
-        for edit in std::mem::take(&mut self.deferred_auth_changes) {
-            if self.clients.calls.is_pending(edit.call) {
-                self.try_auth_change(edit, out);
-            }
-        }
-    }
-
-    fn try_auth_change(&mut self, edit: DeferredAuthChange, out: &mut Outputs) {
-        if self.store.state.as_view().knows_users() {
-            self.clients.queue_proposal(&mut self.ctx, &mut self.store, edit.call, edit.request, out);
-        } else if edit.until <= self.ctx.now {
-            self.clients.reply(edit.call, Err(Status::NotCapable), out);
-        } else {
-            self.deferred_auth_changes.push(edit);
-        }
     }
 }

@@ -8,16 +8,16 @@ impl Member {
     /// Advances the initial corruption check if it is pending, and the periodic one otherwise. Halts the member if the
     /// initial check fails.
     pub(super) fn compare_data(&mut self, out: &mut Outputs) {
-        if self.deferred.is_compared() {
+        if self.clients.deferred.is_compared() {
             return self.store.compare_members(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
         }
         // No periodic check may start before the initial one, which would take over its revision and timeout.
-        if !self.deferred.wants_comparison() {
+        if !self.clients.deferred.wants_comparison() {
             return;
         }
         match self.store.compare_itself(&self.ctx, out) {
             None => {}
-            Some(Ok(())) => self.deferred.set_compared(),
+            Some(Ok(())) => self.clients.deferred.set_compared(),
             Some(Err(reason)) => self.halt(reason),
         }
     }

@@ -1,9 +1,10 @@
 //! A serving member: its parts, and the order in which each step runs them.
 
 pub(super) mod abstention;
-mod accept;
+mod admit;
 mod authorization;
 mod corruption_check;
+mod dispatch;
 mod frames;
 mod leadership_transfer;
 mod reconfiguration;
@@ -32,9 +33,7 @@ use crate::node::clients::propose::InternalProposal;
 use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::member::abstention::AbstentionMarker;
-use crate::node::member::authorization::DeferredAuthChange;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
-use crate::node::member::reconfiguration::DeferredMemberChange;
 use crate::node::member::rekeying::Rekeying;
 use crate::node::member::removal::Leaving;
 use crate::node::member::stopping::Stopping;
@@ -87,10 +86,7 @@ pub(super) struct Member {
     pub(super) store: Store,
     pub(super) snapshots: Snapshots,
     peers: Peers,
-    deferred: DeferredQueue,
     transfers: Vec<LeadershipTransfer>,
-    deferred_member_changes: Vec<DeferredMemberChange>,
-    deferred_auth_changes: Vec<DeferredAuthChange>,
     /// The pending requests to finalize an upgrade, with their timeouts.
     finalizing: Vec<(CallId, Instant)>,
     rekeying: Rekeying,
@@ -116,7 +112,7 @@ impl Member {
         let (cluster, member) = (config.cluster_id, config.node_id);
         let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
         let mut member = Member {
-            clients: Clients::default(),
+            clients: Clients::new(DeferredQueue::new(start.read_barrier, config.compares_itself)),
             log: Log::new(Consensus::open(&config, consensus), writer, disk),
             store: Store::new(&config, state, now),
             snapshots: Snapshots::new(checkpoints, start.damaged_files),
@@ -125,7 +121,6 @@ impl Member {
             stopping: None,
             leaving: None,
             exit: None,
-            deferred: DeferredQueue::new(start.read_barrier, config.compares_itself),
             ctx: NodeContext {
                 budget: StepBudget::new(&config),
                 config,
@@ -137,8 +132,6 @@ impl Member {
             },
             peers: Peers::default(),
             transfers: Vec::new(),
-            deferred_member_changes: Vec::new(),
-            deferred_auth_changes: Vec::new(),
             finalizing: Vec::new(),
             rekeying: start.rekeying,
             promotion: InternalProposal::default(),
@@ -179,12 +172,8 @@ impl Member {
             Input::Peer { from, frame } => self.on_frame(from, frame, out),
             Input::Link { peer, up } => self.on_link(peer, up, out),
             Input::Removed { by } => self.on_removal_reported(by, out),
-            Input::Call { call, deadline, request } => {
-                self.validate_and_accept(call, Caller::Nobody, deadline, request, out)
-            }
-            Input::CallBy { caller, call, deadline, request } => {
-                self.validate_and_accept(call, caller, deadline, request, out)
-            }
+            Input::Call { call, deadline, request } => self.accept(call, Caller::Nobody, deadline, request, out),
+            Input::CallBy { caller, call, deadline, request } => self.accept(call, caller, deadline, request, out),
             Input::Cancel { call } => {
                 self.clients.calls.finish(call);
             }
@@ -192,7 +181,7 @@ impl Member {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
             Input::Memory(memory) => {
-                self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.deferred.readiness(), out)
+                self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.clients.deferred.readiness(), out)
             }
             Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.transfer_to_successor(),

@@ -2,8 +2,7 @@
 //! checks that it is safe, since only the leader knows which members are reachable and caught up, and appends one
 //! change at a time (`clients/member_changes.rs`).
 
-use crate::config::MEMBERS_CHANGE_SINCE;
-use crate::contract::{Status, validate};
+use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::member_changes::quorum;
 use crate::node::context::{NodeContext, request_id};
@@ -11,22 +10,10 @@ use crate::node::member::Member;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::state_machine::{MemberAction, MemberAttributes, MemberChange};
-use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
 /// The PRNG stream for member IDs.
 const MEMBER: u64 = 0x3e;
-
-/// The number of election timeouts within which a new or fully upgraded cluster agrees on its version.
-pub(super) const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
-
-/// A membership change that waits until the cluster version supports such changes.
-pub(super) struct DeferredMemberChange {
-    call: CallId,
-    node_id: NodeId,
-    action: MemberAction,
-    until: Instant,
-}
 
 impl Member {
     /// Serves MemberAdd: queues a proposal to add a voter or a learner.
@@ -34,7 +21,7 @@ impl Member {
         let pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, id } = request;
         let attributes = MemberAttributes { peer_urls, ..MemberAttributes::default() };
         let action = if is_learner { MemberAction::AddLearner } else { MemberAction::AddVoter };
-        // Whoever serves clients has chosen an id.
+        // The server chooses the ID. Other drivers may leave that to the member.
         let id = if id == 0 { self.draw_member_id(call) } else { NodeId(id) };
         self.queue_member_change(call, id, action(attributes), out);
     }
@@ -54,21 +41,14 @@ impl Member {
         NodeId(seed::draw(self.ctx.config.seed, &key) | 1)
     }
 
-    fn queue_member_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
-        if node_id == NodeId(0) {
-            return self.clients.reply(call, Err(Status::MemberNotFound), out);
+    /// Rejects a membership change that is certain to fail, instead of letting it wait for a leader.
+    pub(super) fn check_member_change(&self, request: &Request) -> Result<(), Status> {
+        match request {
+            Request::MemberRemove(pb::MemberRemoveRequest { id: 0 })
+            | Request::MemberPromote(pb::MemberPromoteRequest { id: 0 }) => Err(Status::MemberNotFound),
+            Request::MemberAdd(_) if self.is_too_isolated_to_add() => Err(Status::Unhealthy),
+            _ => Ok(()),
         }
-        let grows = matches!(action, MemberAction::AddVoter(_) | MemberAction::AddLearner(_));
-        if grows && self.is_too_isolated_to_add() {
-            // Who leads would say so, and would be waited for in vain.
-            return self.clients.reply(call, Err(Status::Unhealthy), out);
-        }
-        if self.store.state.as_view().version() < MEMBERS_CHANGE_SINCE {
-            // A leader of an older version would take it for something else.
-            let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
-            return self.deferred_member_changes.push(DeferredMemberChange { call, node_id, action, until });
-        }
-        self.insert_change(call, node_id, action, out);
     }
 
     /// Returns whether the strict check fails at once: there is no leader, and no connection to a quorum of voters.
@@ -82,31 +62,14 @@ impl Member {
             && voters.iter().filter(is_reached).count() < quorum(voters.len())
     }
 
-    fn insert_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
+    fn queue_member_change(&mut self, call: CallId, node_id: NodeId, action: MemberAction, out: &mut Outputs) {
         let sequence = self.clients.proposals.next_sequence();
         let id = request_id(self.ctx.boot, sequence);
-        let caller = self.clients.identify(&self.store, call);
+        let caller = self.store.state.as_view().auth().identify(&self.clients.calls.queue(call, sequence));
         let data = MemberChange { proposer: self.ctx.config.node_id, id, node_id, action, caller }.encode();
         match validate::check_size(data.len(), &validate::Limits::of(&self.ctx.config)) {
             Ok(()) => self.clients.proposals.insert_change(sequence, Some(call), data),
             Err(status) => self.clients.reply(call, Err(status), out),
-        }
-    }
-
-    /// Queues the deferred membership changes if the cluster version now supports them. A change that has timed out
-    /// fails, except for a removal, which is proposed anyway.
-    pub(super) fn retry_deferred_member_changes(&mut self, out: &mut Outputs) {
-        let can = self.store.state.as_view().version() >= MEMBERS_CHANGE_SINCE;
-        for deferred in std::mem::take(&mut self.deferred_member_changes) {
-            if can {
-                self.queue_member_change(deferred.call, deferred.node_id, deferred.action, out);
-            } else if deferred.until <= self.ctx.now && deferred.action == MemberAction::Remove {
-                self.insert_change(deferred.call, deferred.node_id, deferred.action, out);
-            } else if deferred.until <= self.ctx.now {
-                self.clients.reply(deferred.call, Err(Status::NotCapable), out);
-            } else {
-                self.deferred_member_changes.push(deferred);
-            }
         }
     }
 

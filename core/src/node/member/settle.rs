@@ -28,8 +28,8 @@ impl Member {
             if self.exit.is_some() {
                 return;
             }
-            if !self.clients.to_reauthorize.is_empty() {
-                self.reauthorize(out);
+            if !self.clients.waiting.read_index.is_empty() {
+                self.resume_after_read_index(out);
             } else if !self.log.consensus.has_work() && !self.store.quota.is_confirmed {
                 break;
             }
@@ -65,8 +65,7 @@ impl Member {
     ///    lost.
     /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
     ///    precedes proposals and lease operations, which must not use the state of a former leadership.
-    /// 4. `release_deferred`, `queue_uncounted`, `enforce_quota` and `advance_sweep` queue proposals, so they precede
-    ///    `propose_all` and `forward_waiting`.
+    /// 4. Resumed calls, the quota and the sweep queue proposals, so they precede `propose_all` and `forward_waiting`.
     /// 5. `append_proposed` follows `propose_all`, so that its proposals form one batch.
     /// 6. `reply_keep_alives` follows `advance_reads`, which produces the leader's keepalive results.
     ///
@@ -87,15 +86,17 @@ impl Member {
         }
         self.refresh_incarnation_id();
         self.observe_soft_state(out);
-        if !self.deferred.is_done() {
-            self.release_deferred(out);
+        if !self.clients.deferred.is_done() {
+            self.update_readiness(out);
+            self.resume_after_readiness(out);
         }
         if !self.transfers.is_empty() {
             self.advance_transfers(false, out);
         }
+        self.resume_after_scan_budget(out);
+        self.store.enforce_quota(&self.ctx, &mut self.clients, out);
+        self.resume_after_quota_alarm(out);
         let Member { ctx, clients, log, store, peers, .. } = self;
-        clients.queue_uncounted(ctx, store, out);
-        store.enforce_quota(ctx, clients, out);
         store.advance_sweep(ctx, clients, log, out);
         store.advance_hashes(ctx, clients, log, out);
         clients.answer_swept(store, out);
@@ -104,6 +105,19 @@ impl Member {
         clients.forward_waiting(ctx, log, store, peers, out);
         clients.advance_reads(ctx, log, store, out);
         clients.reply_keep_alives(ctx, log, store, out);
+    }
+
+    /// Publishes this member's attributes if necessary, and records how far it has caught up since its restart.
+    fn update_readiness(&mut self, out: &mut Outputs) {
+        self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+        let is_listed = self.store.listed_in() > 0;
+        // An added member may have served any revision from an earlier directory, until it has published this one.
+        let may_have_served_more =
+            self.ctx.config.joins && !is_listed && !self.store.has_published_directory(&self.ctx);
+        // Clients see a snapshot's state only after its installation.
+        if !self.log.consensus.is_installing() && !may_have_served_more {
+            self.clients.deferred.update_progress(self.log.consensus.applied(), is_listed);
+        }
     }
 
     fn drain_consensus(&mut self, out: &mut Outputs) {

@@ -25,7 +25,7 @@ impl Member {
             state: self.store.state.digest(),
             unheard: self.peers.rejected_peer(self.ctx.now, self.ctx.config.election_timeout),
             version: self.store.listed_in(),
-            readiness: self.deferred.readiness(),
+            readiness: self.clients.deferred.readiness(),
             members: self.store.state.as_view().members_digest(),
             is_disk_full: self.log.is_disk_full(),
             encryption: self.rekeying.status(),

@@ -2,7 +2,6 @@
 
 use crate::effect::Outputs;
 use crate::node::budget::Scan;
-use crate::node::clients::deferred::Deferred;
 use crate::node::member::Member;
 use crate::node_status::Wakeup;
 use crate::time::Instant;
@@ -36,12 +35,9 @@ impl Member {
             self.log.advance_ticks();
             self.snapshots.sending_tick(&self.ctx, &mut self.log, out);
             self.clients.forget_unwanted(&self.ctx);
-            self.store.quota.forget_unwanted(&self.clients);
             if !self.transfers.is_empty() {
                 self.advance_transfers(true, out);
             }
-            let calls = &self.clients.calls;
-            self.deferred.retain(|deferred| !matches!(deferred, Deferred::Call(call, _) if !calls.is_pending(*call)));
             self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
             if self.rewrite_needs_entry() {
                 self.store.republish_attributes(&self.ctx, &mut self.clients, &self.log, out);
@@ -50,8 +46,7 @@ impl Member {
             if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
                 self.store.send_state_digest(&self.ctx, &self.log, None, out);
             }
-            self.retry_deferred_member_changes(out);
-            self.retry_deferred_auth_changes(out);
+            self.resume_after_cluster_version(out);
             self.store.maintain_tokens(&self.ctx, &mut self.clients, &self.log, out);
             self.store.clear_abandoned_memory_alarm(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
             self.request_own_promotion();
@@ -59,7 +54,7 @@ impl Member {
             self.store.raise_version(&mut self.ctx, &mut self.clients, &mut self.log, &self.peers);
             self.compare_data(out);
         }
-        self.clients.end_overdue(&self.ctx, &self.log, &self.store, &self.deferred, out);
+        self.clients.end_overdue(&self.ctx, &self.log, out);
         let term = self.log.consensus.soft_state().term;
         if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
             out.activity.events.push(event);
@@ -86,10 +81,10 @@ impl Member {
         if self.store.leases.has_work() {
             return Wakeup { at: now, why: "leases of a leadership" };
         }
-        if self.deferred.has_work() {
+        if self.clients.deferred.has_work() {
             return Wakeup { at: now, why: "clients who came early" };
         }
-        if self.ctx.budget.is_spent(Scan::Propose) || !self.clients.uncounted.is_empty() {
+        if self.ctx.budget.is_spent(Scan::Propose) || !self.clients.waiting.scan_budget.is_empty() {
             return Wakeup { at: now, why: "proposals to admit" };
         }
         let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);

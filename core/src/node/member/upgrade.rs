@@ -6,12 +6,20 @@
 use crate::contract::{ReadRequest, Status};
 use crate::effect::{HaltReason, Outputs};
 use crate::node::member::Member;
-use crate::node::member::reconfiguration::AGREED_WITHIN_ELECTION_TIMEOUTS;
 use crate::peer::{Body, Hold};
 use crate::proto::detcdpeer as pb;
+use crate::time::Instant;
 use crate::types::{CallId, NodeId};
 
+/// The number of election timeouts within which a new or fully upgraded cluster agrees on its version.
+const AGREED_WITHIN_ELECTION_TIMEOUTS: u32 = 3;
+
 impl Member {
+    /// Returns how long a request that arrives now waits for the cluster version to rise.
+    pub(super) fn version_agreed_by(&self) -> Instant {
+        self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS
+    }
+
     /// Returns whether this member, or one that it has heard from, keeps the cluster below this member's version.
     pub(super) fn is_version_held(&self) -> bool {
         let view = self.store.state.as_view();
@@ -21,8 +29,7 @@ impl Member {
 
     /// Asks the leader to raise the held cluster version. `call` is answered when this member has applied that.
     pub(super) fn finalize_upgrade(&mut self, call: CallId) {
-        let until = self.ctx.now + self.ctx.config.election_timeout * AGREED_WITHIN_ELECTION_TIMEOUTS;
-        self.finalizing.push((call, until));
+        self.finalizing.push((call, self.version_agreed_by()));
     }
 
     /// Answers the requests to finalize that have succeeded or timed out, and updates the hold in outgoing frames.

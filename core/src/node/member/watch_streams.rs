@@ -13,15 +13,15 @@ impl Member {
     /// Handles an operation on a watch stream. Defers watch requests until the member has caught up.
     pub(super) fn on_stream_op(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
         match op {
-            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.deferred.holds_streams() => {
-                if self.deferred.len() < self.ctx.config.calls_waiting_max {
-                    self.deferred.push(Deferred::Stream(stream, op));
+            StreamOp::Request(_) | StreamOp::RequestBy(..) if self.clients.deferred.holds_streams() => {
+                if self.clients.deferred.len() < self.ctx.config.calls_waiting_max {
+                    self.clients.deferred.push(Deferred::Stream(stream, op));
                 } else {
                     self.store.watches.end(stream, Status::TooManyRequests, out);
                 }
             }
             StreamOp::Close => {
-                self.deferred.retain(|deferred| !matches!(deferred, Deferred::Stream(of, _) if *of == stream));
+                self.clients.deferred.retain(|deferred| !matches!(deferred, Deferred::Stream(of, _) if *of == stream));
                 self.stream_now(stream, op, out);
             }
             StreamOp::Open | StreamOp::Credit(_) | StreamOp::Request(_) | StreamOp::RequestBy(..) => {

@@ -158,7 +158,7 @@ impl Store {
         }
         let keys_before = self.state.as_view().key_count();
         self.begin_lease_clock(ctx, entry);
-        clients.proposals.requeue_lost(entry.term);
+        clients.proposals.requeue_lost(entry.term, &mut clients.calls);
         let proposal = ctx.sequence_of(command);
         let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
         let is_awaited = proposal.as_ref().is_some_and(waits);
