@@ -1,12 +1,28 @@
 //! A cluster member as a deterministic state machine: it recovers from a data directory, serves, and shuts down, all
 //! through [`Node::step`].
 //!
-//! A serving member (`member`) has five main parts, and a function's signature shows which of them it can touch: `ctx`
-//! (identity, configuration and the current time), `clients` (pending requests), `log` (Raft and the WAL), `store` (the
-//! replicated state, watches and lease deadlines) and `snapshots`.
+//! The modules form layers, and each imports only from those before it:
 //!
-//! A put passes through `accept`, `authorization`, `clients/propose`, `log`, `store/apply` and `clients/respond`, in
-//! that order. ARCHITECTURE.md describes each stage under "The path of a put".
+//! 1. `context`, `budget` and `peers`: identity, configuration, the step's time and budget, and the known peers.
+//! 2. `log`: Raft and the WAL.
+//! 3. `store`: the replicated state, watches and lease deadlines.
+//! 4. `clients`: pending requests. `snapshots`: checkpoints and snapshot transfers.
+//! 5. `maintenance`: the proposals that a member makes without a client.
+//! 6. `member`: owns all of these, and runs them in each step. Below it, a function's signature shows which parts it
+//!    can touch.
+//! 7. `opening`: recovery, which builds a member.
+//!
+//! # The path of a put
+//!
+//! | Stage | Where | What happens |
+//! |---|---|---|
+//! | Step | `member/mod.rs` | `step` passes the call to `accept`, and ends with `settle`. |
+//! | Admit | `member/admit.rs` | The checks pass, fail the call, or make it `Waiting`. |
+//! | Dispatch | `member/dispatch.rs` | The request table sends a write to `queue_proposal`. |
+//! | Propose | `clients/propose.rs` | The call is `Queued`, then `Sent`: to Raft, or by a follower to the leader. |
+//! | Persist | `member/settle.rs` | Raft's `Ready` goes to the WAL and the peers, and later has the committed entry. |
+//! | Apply | `member/apply.rs` | The store applies the entry, and returns the outcome. |
+//! | Respond | `clients/respond.rs` | The call gets its response. |
 
 mod budget;
 mod clients;
@@ -153,7 +169,8 @@ impl Node {
     /// Returns whether the driver should finish the current [`crate::Effect::Hash`] without pausing: a request or
     /// another compaction waits for it, or memory is scarce. Its view keeps the compacted records allocated.
     pub fn is_hash_urgent(&self) -> bool {
-        matches!(&self.lifecycle, Lifecycle::Serving(member) if member.store.is_hash_urgent())
+        let Lifecycle::Serving(member) = &self.lifecycle else { return false };
+        member.store.hashes.is_urgent(member.maintenance.memory.is_scarce)
     }
 
     /// Returns the number of watchers that the member currently serves.

@@ -3,18 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::{ReadRequest, Request, Status};
-use crate::effect::Outputs;
+use crate::contract::{Caller, ReadRequest, Request, Status};
+use crate::effect::{Note, Outputs};
 use crate::lease_clock::{Remaining, Renewal};
+use crate::mark::Mark;
 use crate::node::clients::Clients;
 use crate::node::clients::calls::Reason;
 use crate::node::clients::reads::{LeaseOp, Waiter};
 use crate::node::clients::respond::LeaseReply;
-use crate::node::context::{NodeContext, PeerCall};
+use crate::node::context::{NodeContext, PeerCall, request_id};
 use crate::node::log::Log;
 use crate::node::store::Store;
 use crate::proto::detcdpeer as pb;
-use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
+use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, NodeId, Term};
@@ -67,7 +68,7 @@ impl Clients {
                 if let Err(refusal) = store.state.as_view().permits_renewal(&caller, lease) {
                     return self.reply(call, Err(refusal), out);
                 }
-                match store.renew_lease(ctx, self, log, (lease, &caller), out) {
+                match self.renew_lease(ctx, log, store, (lease, &caller), out) {
                     Renewal::Renewed { ttl_s } => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s }),
                     Renewal::Unknown => self.lease_replies.push(LeaseReply { call, lease, revision, ttl_s: 0 }),
                     Renewal::Checkpointed { .. } | Renewal::Expired => self.reads.park(Waiter::Lease { call, op }),
@@ -108,13 +109,13 @@ impl Clients {
             {
                 state.refusal = refusal.message().to_string();
             }
-            LeaseOp::KeepAlive { .. } => match store.renew_lease(ctx, self, log, (id, &requester.caller), out) {
+            LeaseOp::KeepAlive { .. } => match self.renew_lease(ctx, log, store, (id, &requester.caller), out) {
                 Renewal::Renewed { ttl_s } => (state.found, state.granted_ttl_s) = (true, ttl_s),
                 Renewal::Unknown => {}
                 Renewal::Checkpointed { .. } | Renewal::Expired => {
                     return self.reads.park(Waiter::Forwarded { requester, lease: Some(op) });
                 }
-                // Whoever asked asks again.
+                // The follower retries after its timeout.
                 Renewal::NotLeading => return,
             },
             LeaseOp::TimeToLive(_) => match store.leases.remaining(id, ctx.now) {
@@ -124,6 +125,63 @@ impl Clients {
             },
         }
         ctx.reply_to_peer(&requester, pb::forward_reply::What::Lease(state), out);
+    }
+
+    /// Renews a lease on the leader's clock. If the lease has a checkpoint with less than its full TTL, proposes to
+    /// clear it. The request must then wait: see [`Reads::park`](crate::node::clients::reads::Reads::park).
+    fn renew_lease(
+        &mut self,
+        ctx: &mut NodeContext,
+        log: &mut Log,
+        store: &mut Store,
+        (lease, caller): (LeaseId, &Caller),
+        out: &mut Outputs,
+    ) -> Renewal {
+        let renewal = store.leases.renew(lease, ctx.now);
+        out.activity.leases_renewed += u64::from(matches!(renewal, Renewal::Renewed { .. }));
+        if matches!(renewal, Renewal::Renewed { .. } | Renewal::Checkpointed { .. }) {
+            out.notes.push(Note::LeaseRenewed { lease });
+        }
+        if renewal == (Renewal::Checkpointed { clear: true }) {
+            out.mark(Mark::LeaseCheckpointCleared);
+            if !self.propose_lease_checkpoint(ctx, log, store, &[(lease, 0)], caller, out) {
+                store.leases.not_cleared(lease);
+            }
+        }
+        renewal
+    }
+
+    /// Proposes a checkpoint with the remaining seconds of some leases, and returns whether Raft accepted it. It is
+    /// never forwarded, because only this leader knows those times. An accepted proposal is not lost while the
+    /// leadership lasts.
+    pub(crate) fn propose_lease_checkpoint(
+        &mut self,
+        ctx: &mut NodeContext,
+        log: &mut Log,
+        store: &Store,
+        remaining: &[(LeaseId, i64)],
+        caller: &Caller,
+        out: &mut Outputs,
+    ) -> bool {
+        let checkpoint = |(LeaseId(id), remaining_ttl): &(LeaseId, i64)| etcd::LeaseCheckpoint {
+            id: *id,
+            remaining_ttl: *remaining_ttl,
+        };
+        let checkpoints = remaining.iter().map(checkpoint).collect();
+        let id = request_id(ctx.boot, self.proposals.next_sequence());
+        let data = ctx.encode_entry(etcd::InternalRaftRequest {
+            header: Some(caller.header(id)),
+            lease_checkpoint: Some(etcd::LeaseCheckpointRequest { checkpoints, seen_index: store.applied().0 }),
+            ..Default::default()
+        });
+        if log.try_propose(ctx, store.state.as_view(), data).is_err() {
+            out.notes.push(Note::LeaseProposalPostponed);
+            return false;
+        }
+        for &(lease, remaining_s) in remaining {
+            out.notes.push(Note::LeaseCheckpointProposed { lease, remaining_s });
+        }
+        true
     }
 
     /// Requeues the forwarded lease operations that have timed out or were sent in a term other than `term`. Returns
@@ -154,7 +212,7 @@ impl Clients {
     ) {
         for (call, op) in self.reads.take_lease_ops() {
             if matches!(op, LeaseOp::KeepAlive { .. }) && self.has_unknown_token(store, call) {
-                let request = Request::LeaseKeepAlive(LeaseKeepAliveRequest { id: op.lease().0 });
+                let request = Request::LeaseKeepAlive(etcd::LeaseKeepAliveRequest { id: op.lease().0 });
                 self.wait(call, request, Reason::ReadIndex);
                 continue;
             }
@@ -207,7 +265,6 @@ pub(crate) fn forget_ttl_of_former_lease(read: &mut ReadRequest, view: &StoreVie
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb as etcd;
     use crate::state_machine::{Command, StateMachine};
 
     #[test]

@@ -38,6 +38,8 @@ pub(crate) struct Clients {
     pub(crate) deferred: DeferredQueue,
     pub(crate) timeout_causes: TimeoutCauses,
     pub(crate) reads: Reads,
+    /// Whether the ReadIndex round of a `Waiter::Quota` has completed, so that the quota is checked again in this step.
+    pub(crate) is_quota_confirmed: bool,
     /// This member's unapplied proposals, both for clients and internal.
     pub(crate) proposals: Proposals,
     forwards: ForwardsInFlight,
@@ -62,6 +64,7 @@ impl Clients {
             deferred,
             timeout_causes: TimeoutCauses::default(),
             reads: Reads::default(),
+            is_quota_confirmed: false,
             proposals: Proposals::default(),
             forwards: ForwardsInFlight::default(),
             dedup: ForwardDedup::default(),

@@ -92,8 +92,12 @@ impl Clients {
             }
             Waiter::Lease { call, op } => self.lease_op(ctx, log, store, call, op, out),
             Waiter::Admit { call } => self.waiting.read_index.push_back(call),
-            Waiter::Watchers => store.unverified_watchers.start_next_round(&mut self.reads),
-            Waiter::Quota => store.quota.is_confirmed = true,
+            Waiter::Watchers => {
+                if store.unverified_watchers.start_next_round() {
+                    self.reads.enqueue(Waiter::Watchers);
+                }
+            }
+            Waiter::Quota => self.is_quota_confirmed = true,
             Waiter::Forwarded { requester, lease: None } => {
                 ctx.reply_to_peer(&requester, pb::forward_reply::What::ReadIndex(index.0), out);
             }

@@ -7,8 +7,10 @@ use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
+use crate::node::store::apply::Outcome;
 use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::Command;
+use crate::state_machine::footprint::response_cost;
 use crate::types::{CallId, LeaseId, Revision};
 
 /// A keepalive response that is ready to be sent.
@@ -52,21 +54,31 @@ impl Clients {
         }
     }
 
-    /// Answers a call whose entry has been applied. A physical compaction is answered later, by `answer_swept`.
+    /// Answers a call whose entry has been applied. The driver computes a costly response, like that of a read. A
+    /// physical compaction is answered later, by `answer_swept`.
     pub(crate) fn answer_applied(
         &mut self,
+        ctx: &mut NodeContext,
+        log: &Log,
         store: &Store,
-        call: CallId,
-        command: &Command<'_>,
-        result: Result<Response, Status>,
+        (call, command): (CallId, &Command<'_>),
+        outcome: Outcome,
         out: &mut Outputs,
     ) {
+        if let Some((request, view)) = outcome.read
+            && outcome.result.is_ok()
+            && self.calls.finish(call)
+        {
+            return out.effects.push(Effect::Read { call, request, view, header: store.header(ctx, log) });
+        }
+        ctx.budget.spend_slice(outcome.result.as_ref().map_or(0, response_cost));
+        let result = outcome.result.map(|response| store.stamp(ctx, log, response));
         match command.compaction() {
             Some(compaction) if compaction.physical && matches!(result, Ok(_) | Err(Status::Compacted)) => {
                 if store.state.as_view().has_swept(compaction.revision) {
                     return self.reply(call, result, out);
                 }
-                // It may take longer than requests may, and nobody is helped by not knowing.
+                // The sweep may outlast the request timeout, and a timeout would hide that the compaction succeeded.
                 self.calls.clear_deadline(call);
                 self.compacting.push(Compacting { call, revision: compaction.revision, result });
             }

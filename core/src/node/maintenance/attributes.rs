@@ -17,70 +17,59 @@ pub(crate) struct Attributes {
     proposal: InternalProposal,
 }
 
-impl Store {
+impl Attributes {
     /// Returns the cluster version in which this member's attributes were last found in the replicated member list, or
     /// 0 if they are not published yet.
     pub(crate) fn listed_in(&self) -> u64 {
-        self.attributes.done_in
-    }
-
-    /// Returns whether the applied state has this member's directory ID, or there is none to publish.
-    pub(crate) fn has_published_directory(&self, ctx: &NodeContext) -> bool {
-        let (view, directory) = (self.state.as_view(), ctx.speaker.directory);
-        view.version() <= 1 || directory == 0 || view.directory_of(ctx.config.node_id) == directory
+        self.done_in
     }
 
     /// Proposes this member's name, client URLs and directory ID if the applied state lacks them. Retries after a
     /// timeout.
-    pub(crate) fn publish_attributes(
+    pub(crate) fn publish(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
+        store: &Store,
         out: &mut Outputs,
     ) {
-        let version = self.state.as_view().version();
-        // One that joins has the list from hearsay until it has the state.
-        if ctx.is_stopping || self.applied() == LogIndex(0) {
+        let version = store.state.as_view().version();
+        // Until its first snapshot, a joining member has only the list that a peer reported, not the replicated one.
+        if ctx.is_stopping || store.applied() == LogIndex(0) {
             return;
         }
         let directory = if version > 1 { ctx.speaker.directory } else { 0 };
         let name = ctx.config.name.as_deref().unwrap_or_default();
-        let known = self.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
+        let known = store.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
         // The name and URLs are compared every time, because an entry from before a restart may still replace them.
         let is_current = known.name == name && known.client_ur_ls == ctx.config.client_urls;
-        if is_current && (self.has_published_directory(ctx) || self.attributes.done_in == version) {
-            self.attributes.done_in = version;
+        if is_current && (has_published_directory(ctx, store) || self.done_in == version) {
+            self.done_in = version;
             return;
         }
-        self.propose_attributes(ctx, clients, log, directory, out);
+        self.propose(ctx, clients, log, directory, out);
     }
 
     /// Proposes the published attributes again. The entry changes nothing, but advances the log of an idle cluster.
-    pub(crate) fn republish_attributes(
+    pub(crate) fn republish(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
+        store: &Store,
         out: &mut Outputs,
     ) {
-        let view = self.state.as_view();
-        if self.attributes.done_in == view.version() && !ctx.is_stopping {
-            self.propose_attributes(ctx, clients, log, view.directory_of(ctx.config.node_id), out);
+        let view = store.state.as_view();
+        if self.done_in == view.version() && !ctx.is_stopping {
+            self.propose(ctx, clients, log, view.directory_of(ctx.config.node_id), out);
         }
     }
 
-    fn propose_attributes(
-        &mut self,
-        ctx: &NodeContext,
-        clients: &mut Clients,
-        log: &Log,
-        directory: u64,
-        out: &mut Outputs,
-    ) {
+    fn propose(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, directory: u64, out: &mut Outputs) {
         let leader = log.consensus.soft_state().leader;
-        if leader == NodeId(0) || clients.is_under_way(ctx, self.attributes.proposal) {
+        if leader == NodeId(0) || clients.is_under_way(ctx, self.proposal) {
             return;
         }
         let entry = etcd::InternalRaftRequest {
@@ -91,6 +80,12 @@ impl Store {
             }),
             ..Default::default()
         };
-        self.attributes.proposal = clients.queue_internal(ctx, self.attributes.proposal, entry, out);
+        self.proposal = clients.queue_internal(ctx, self.proposal, entry, out);
     }
+}
+
+/// Returns whether the applied state has this member's directory ID, or there is none to publish.
+pub(crate) fn has_published_directory(ctx: &NodeContext, store: &Store) -> bool {
+    let (view, directory) = (store.state.as_view(), ctx.speaker.directory);
+    view.version() <= 1 || directory == 0 || view.directory_of(ctx.config.node_id) == directory
 }

@@ -110,30 +110,29 @@ impl Compactor {
         }
         wanted
     }
-}
 
-impl Store {
     /// Samples the revision when that is due. On the leader, also proposes a compaction if one is due.
-    pub(crate) fn compact_automatically(
+    pub(crate) fn advance(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
+        store: &Store,
         out: &mut Outputs,
     ) {
-        let view = self.state.as_view();
-        let Some(revision) = self.compactor.poll(ctx.now, view.revision(), view.compacted()) else { return };
+        let view = store.state.as_view();
+        let Some(revision) = self.poll(ctx.now, view.revision(), view.compacted()) else { return };
         let leads = log.is_active_leader(ctx);
-        // While the cluster counts as corrupt it would be refused: to ask again and again would only fill the log.
-        if !leads || view.is_corrupt() || clients.is_under_way(ctx, self.compactor.proposal) {
+        // Apply rejects compactions while a CORRUPT alarm is active, so proposing them would only fill the log.
+        if !leads || view.is_corrupt() || clients.is_under_way(ctx, self.proposal) {
             return;
         }
         out.mark(Mark::AutoCompactionProposed);
         let compaction = Some(etcd::CompactionRequest { revision, physical: false });
         let header = Some(view.member_as_caller().header(0));
         let entry = etcd::InternalRaftRequest { header, compaction, ..Default::default() };
-        self.compactor.proposal = clients.queue_internal(ctx, self.compactor.proposal, entry, out);
-        let sequence = self.compactor.proposal.sequence().expect("it was proposed");
+        self.proposal = clients.queue_internal(ctx, self.proposal, entry, out);
+        let sequence = self.proposal.sequence().expect("it was proposed");
         out.notes.push(Note::CompactionProposed { revision, request: request_id(ctx.boot, sequence) });
     }
 }

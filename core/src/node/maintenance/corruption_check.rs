@@ -107,6 +107,117 @@ impl Comparison {
             history.or_else(|| compaction.filter(|revision| *revision > self.agreed && self.compaction.poll(now)))?;
         Some(HashRound { wanted_by, ..HashRound::new(revision, now, HASH_REPLY_TIMEOUT) })
     }
+
+    /// On the leader, starts a corruption check if one is due, and advances the current one.
+    pub(crate) fn compare_members(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        store: &mut Store,
+        peers: &Peers,
+        out: &mut Outputs,
+    ) {
+        let view = store.state.as_view();
+        if !log.is_active_leader(ctx) || !can_compare(view) {
+            self.round = None;
+            return;
+        }
+        let compaction = store.hashes.last_compaction();
+        if self.round.is_none()
+            && let Some(round) = self.poll_round(ctx.now, view, compaction)
+        {
+            store.hashes.request(HashRequester::Member(ctx.config.node_id), round.revision);
+            self.round = Some(round);
+        }
+        let lately = ctx.config.election_timeout;
+        let is_there =
+            |member: &NodeId| *member == ctx.config.node_id || peers.version_of(*member, ctx.now, lately).is_some();
+        let retry = ctx.config.request_timeout();
+        let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), retry, out);
+        if let Some(round) = self.round.take_if(|round| !waits(round)) {
+            self.conclude(ctx, clients, store, round, out);
+        }
+    }
+
+    /// Evaluates a finished check, and proposes a CORRUPT alarm for each member that differs.
+    fn conclude(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        store: &Store,
+        mut round: HashRound,
+        out: &mut Outputs,
+    ) {
+        let verdict = round.finish(ctx.config.node_id, store.state.as_view());
+        if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
+            // The hashes do not explain the report: the member may differ in its revision or its leases.
+            out.notes.push(Note::StateDiffers { member });
+        }
+        match verdict {
+            CheckResult::Agree => {
+                out.mark(Mark::MembersAgree);
+                if store.hashes.has_compaction(round.revision) {
+                    self.agreed = round.revision;
+                }
+            }
+            CheckResult::Corrupt(corrupt) => {
+                out.mark(Mark::MembersDiffer);
+                for member in &corrupt {
+                    self.propose_corrupt_alarm(ctx, clients, store, *member, out);
+                }
+                out.notes.push(Note::MembersDiffer { revision: round.revision, corrupt });
+            }
+            CheckResult::Open => {}
+        }
+    }
+
+    fn propose_corrupt_alarm(
+        &self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        store: &Store,
+        member: NodeId,
+        out: &mut Outputs,
+    ) {
+        let (action, alarm) = (etcd::alarm_request::AlarmAction::Activate, etcd::AlarmType::Corrupt);
+        if !store.state.as_view().has_alarm(alarm, member) {
+            let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
+            let header = Some(store.state.as_view().member_as_caller().header(0));
+            let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
+            // Each is a proposal of its own; if one is lost, the next comparison has the same result.
+            clients.queue_internal(ctx, InternalProposal::default(), entry, out);
+        }
+    }
+
+    /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns
+    /// `None` while it is running, and the reason to halt if this member differs from a quorum or no quorum agrees.
+    pub(crate) fn compare_itself(
+        &mut self,
+        ctx: &NodeContext,
+        store: &mut Store,
+        out: &mut Outputs,
+    ) -> Option<Result<(), HaltReason>> {
+        let view = store.state.as_view();
+        if !can_compare(view) {
+            return Some(Ok(()));
+        }
+        let round = self.round.get_or_insert_with(|| {
+            store.hashes.request(HashRequester::Member(ctx.config.node_id), view.revision());
+            HashRound::new(view.revision(), ctx.now, ctx.config.request_timeout())
+        });
+        // The first request or its reply is often lost, because the connections are not up yet.
+        if round.poll_members(ctx, members(view), ctx.config.election_timeout, out) {
+            return None;
+        }
+        let revision = round.revision;
+        let verdict = round.finish(ctx.config.node_id, view);
+        self.round = None;
+        let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
+        let is_outvoted = corrupt.contains(&ctx.config.node_id);
+        let is_wrong = is_outvoted || corrupt == [NodeId(0)];
+        Some(if is_wrong { Err(HaltReason::Inconsistent { revision, is_outvoted }) } else { Ok(()) })
+    }
 }
 
 impl HashRound {
@@ -168,99 +279,6 @@ fn members(view: &StoreView) -> impl Iterator<Item = NodeId> + '_ {
 /// Returns whether there are other members, and the cluster version supports hash requests.
 fn can_compare(view: &StoreView) -> bool {
     members(view).nth(1).is_some() && view.version() >= HASH_EXCHANGE_SINCE
-}
-
-impl Store {
-    /// On the leader, starts a corruption check if one is due, and advances the current one.
-    pub(crate) fn compare_members(
-        &mut self,
-        ctx: &NodeContext,
-        clients: &mut Clients,
-        log: &Log,
-        peers: &Peers,
-        out: &mut Outputs,
-    ) {
-        let view = self.state.as_view();
-        if !log.is_active_leader(ctx) || !can_compare(view) {
-            self.comparison.round = None;
-            return;
-        }
-        let compaction = self.hashes.last_compaction();
-        if self.comparison.round.is_none()
-            && let Some(round) = self.comparison.poll_round(ctx.now, view, compaction)
-        {
-            self.hashes.request(HashRequester::Member(ctx.config.node_id), round.revision);
-            self.comparison.round = Some(round);
-        }
-        let lately = ctx.config.election_timeout;
-        let is_there =
-            |member: &NodeId| *member == ctx.config.node_id || peers.version_of(*member, ctx.now, lately).is_some();
-        let retry = ctx.config.request_timeout();
-        let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), retry, out);
-        if let Some(round) = self.comparison.round.take_if(|round| !waits(round)) {
-            self.conclude(ctx, clients, round, out);
-        }
-    }
-
-    /// Evaluates a finished check, and proposes a CORRUPT alarm for each member that differs.
-    fn conclude(&mut self, ctx: &NodeContext, clients: &mut Clients, mut round: HashRound, out: &mut Outputs) {
-        let verdict = round.finish(ctx.config.node_id, self.state.as_view());
-        if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
-            // It may have a revision less or more, or other leases.
-            out.notes.push(Note::StateDiffers { member });
-        }
-        match verdict {
-            CheckResult::Agree => {
-                out.mark(Mark::MembersAgree);
-                if self.hashes.has_compaction(round.revision) {
-                    self.comparison.agreed = round.revision;
-                }
-            }
-            CheckResult::Corrupt(corrupt) => {
-                out.mark(Mark::MembersDiffer);
-                for member in &corrupt {
-                    self.propose_corrupt_alarm(ctx, clients, *member, out);
-                }
-                out.notes.push(Note::MembersDiffer { revision: round.revision, corrupt });
-            }
-            CheckResult::Open => {}
-        }
-    }
-
-    fn propose_corrupt_alarm(&self, ctx: &NodeContext, clients: &mut Clients, member: NodeId, out: &mut Outputs) {
-        let (action, alarm) = (etcd::alarm_request::AlarmAction::Activate, etcd::AlarmType::Corrupt);
-        if !self.state.as_view().has_alarm(alarm, member) {
-            let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
-            let header = Some(self.state.as_view().member_as_caller().header(0));
-            let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
-            // Each is a proposal of its own; if one is lost, the next comparison has the same result.
-            clients.queue_internal(ctx, InternalProposal::default(), entry, out);
-        }
-    }
-
-    /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns
-    /// `None` while it is running, and the reason to halt if this member differs from a quorum or no quorum agrees.
-    pub(crate) fn compare_itself(&mut self, ctx: &NodeContext, out: &mut Outputs) -> Option<Result<(), HaltReason>> {
-        let view = self.state.as_view();
-        if !can_compare(view) {
-            return Some(Ok(()));
-        }
-        let round = self.comparison.round.get_or_insert_with(|| {
-            self.hashes.request(HashRequester::Member(ctx.config.node_id), view.revision());
-            HashRound::new(view.revision(), ctx.now, ctx.config.request_timeout())
-        });
-        // The first request or its reply is often lost, because the connections are not up yet.
-        if round.poll_members(ctx, members(view), ctx.config.election_timeout, out) {
-            return None;
-        }
-        let revision = round.revision;
-        let verdict = round.finish(ctx.config.node_id, view);
-        self.comparison.round = None;
-        let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
-        let is_outvoted = corrupt.contains(&ctx.config.node_id);
-        let is_wrong = is_outvoted || corrupt == [NodeId(0)];
-        Some(if is_wrong { Err(HaltReason::Inconsistent { revision, is_outvoted }) } else { Ok(()) })
-    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! The NOMEMORY alarm, which stops the store from growing before the kernel kills a member (contract, section 1.5).
 //!
 //! Every member stores every write, so rejecting only its own clients' writes would not save a member. It raises an
-//! alarm through the log, and clears it again when it has room. Before cluster version 5 it raises NOSPACE instead,
-//! which only an operator clears.
+//! alarm through the log, and clears it again when its use has fallen. Before cluster version 5 it raises NOSPACE
+//! instead, which only an operator clears.
 //!
-//! Deletion is the way out, but its tombstones take memory until they are compacted. The alarm leaves room for them.
+//! Deletion is the way out, but its tombstones take memory until they are compacted. The alarm reserves that memory.
 
 use crate::config::MEMORY_ALARM_SINCE;
 use crate::effect::Outputs;
@@ -109,55 +109,54 @@ impl MemoryAlarm {
     pub(crate) fn is_low(&self) -> bool {
         matches!(self.pressure, Pressure::Low { .. })
     }
-}
 
-impl Store {
     /// Takes a measurement, and proposes to raise or clear this member's alarm if it does not match.
-    pub(crate) fn memory_measured(
+    pub(crate) fn on_measurement(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
+        store: &Store,
         memory: MemoryUse,
-        readiness: Readiness,
         out: &mut Outputs,
     ) {
-        let (view, own) = (self.state.as_view(), ctx.config.node_id);
-        self.memory.pressure = self.memory.pressure.after(memory, view);
-        self.memory.is_scarce = memory.with_reserve(view.deletion_bytes()).reaches(MemoryUse::WARNING_PERCENT);
-        if self.memory.is_low() {
+        let (view, own, readiness) = (store.state.as_view(), ctx.config.node_id, clients.deferred.readiness());
+        self.pressure = self.pressure.after(memory, view);
+        self.is_scarce = memory.with_reserve(view.deletion_bytes()).reaches(MemoryUse::WARNING_PERCENT);
+        if self.is_low() {
             let has_version = view.version() >= MEMORY_ALARM_SINCE;
             let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };
             // NOSPACE stays, so it is not raised by a member that may not know the current version yet.
             let is_known = has_version || readiness == Readiness::Ready && (view.version() > 1 || !ctx.is_founding);
             if is_known && !view.has_alarm(alarm, own) && view.store.members.has(own) {
-                self.propose_alarm(ctx, clients, (AlarmAction::Activate, alarm, own), out);
+                self.propose_alarm(ctx, clients, store, (AlarmAction::Activate, alarm, own), out);
             }
         } else if readiness > Readiness::CatchingUp && view.has_alarm(AlarmType::Nomemory, own) {
-            self.propose_alarm(ctx, clients, (AlarmAction::Deactivate, AlarmType::Nomemory, own), out);
+            self.propose_alarm(ctx, clients, store, (AlarmAction::Deactivate, AlarmType::Nomemory, own), out);
         }
     }
 
     /// On the leader, proposes to clear the alarm of a member that was removed or is down. Otherwise the loss of one
     /// member would stop all writes.
-    pub(crate) fn clear_abandoned_memory_alarm(
+    pub(crate) fn clear_abandoned(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         log: &Log,
+        store: &Store,
         peers: &Peers,
         out: &mut Outputs,
     ) {
-        let store = &self.state.as_view().store;
-        if !log.is_active_leader(ctx) || !store.alarms.any(AlarmType::Nomemory) {
+        let state = &store.state.as_view().store;
+        if !log.is_active_leader(ctx) || !state.alarms.any(AlarmType::Nomemory) {
             return;
         }
         let lately = ctx.config.election_timeout * SILENT_ELECTION_TIMEOUTS;
         let has_waited = clients.timeout_causes.leads_since().is_some_and(|elected| ctx.now - elected >= lately);
         let is_silent = |member| member != ctx.config.node_id && peers.version_of(member, ctx.now, lately).is_none();
-        let owners = store.alarms.list(AlarmType::Nomemory.into()).into_iter().map(|alarm| NodeId(alarm.member_id));
-        let gone = owners.filter(|owner| !store.members.has(*owner) || has_waited && is_silent(*owner)).min();
+        let owners = state.alarms.list(AlarmType::Nomemory.into()).into_iter().map(|alarm| NodeId(alarm.member_id));
+        let gone = owners.filter(|owner| !state.members.has(*owner) || has_waited && is_silent(*owner)).min();
         if let Some(member) = gone {
-            self.propose_alarm(ctx, clients, (AlarmAction::Deactivate, AlarmType::Nomemory, member), out);
+            self.propose_alarm(ctx, clients, store, (AlarmAction::Deactivate, AlarmType::Nomemory, member), out);
         }
     }
 
@@ -166,18 +165,19 @@ impl Store {
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
+        store: &Store,
         (action, alarm, member): (AlarmAction, AlarmType, NodeId),
         out: &mut Outputs,
     ) {
-        if ctx.is_stopping || clients.is_under_way(ctx, self.memory.proposal) {
+        if ctx.is_stopping || clients.is_under_way(ctx, self.proposal) {
             return;
         }
         if action == AlarmAction::Activate {
             out.mark(Mark::MemoryAlarmProposed);
         }
         let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
-        let header = Some(self.state.as_view().member_as_caller().header(0));
+        let header = Some(store.state.as_view().member_as_caller().header(0));
         let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
-        self.memory.proposal = clients.queue_internal(ctx, self.memory.proposal, entry, out);
+        self.proposal = clients.queue_internal(ctx, self.proposal, entry, out);
     }
 }

@@ -35,8 +35,6 @@ pub(crate) struct Quota {
     next_alarm: Instant,
     /// The cost of the write that needs the alarm, while a ReadIndex round confirms the number of leases.
     confirming: Option<i64>,
-    /// Whether that round has completed, so that `enforce_quota` has to run again in this step.
-    pub(crate) is_confirmed: bool,
 }
 
 impl Quota {
@@ -50,72 +48,74 @@ impl Quota {
         self.has_grown |= after.logical_bytes().0 > before.logical_bytes().0;
         self.has_grown |= after.lease_count() > before.lease_count();
     }
-}
-
-impl Store {
-    /// Returns whether adding `cost_bytes` to the store would reach this member's quota.
-    pub(crate) fn reaches_quota(&self, ctx: &NodeContext, cost_bytes: i64) -> bool {
-        let quota_bytes = ctx.config.quota_bytes;
-        let (logical_bytes, _) = self.state.as_view().logical_bytes();
-        quota_bytes >= 0 && logical_bytes.saturating_add(self.with_leases(cost_bytes)) >= quota_bytes
-    }
-
-    /// Adds the cost of the existing leases, which the replicated size of the store does not include.
-    fn with_leases(&self, cost_bytes: i64) -> i64 {
-        let leases = i64::try_from(self.state.as_view().lease_count()).unwrap_or(i64::MAX);
-        cost_bytes.saturating_add(leases.saturating_mul(GRANT_BYTES))
-    }
 
     /// Proposes the alarm if the applied data has reached the quota.
-    pub(crate) fn enforce_quota(&mut self, ctx: &NodeContext, clients: &mut Clients, out: &mut Outputs) {
-        if std::mem::take(&mut self.quota.is_confirmed)
-            && let Some(cost_bytes) = self.quota.confirming.take()
+    pub(crate) fn enforce(&mut self, ctx: &NodeContext, clients: &mut Clients, store: &Store, out: &mut Outputs) {
+        if std::mem::take(&mut clients.is_quota_confirmed)
+            && let Some(cost_bytes) = self.confirming.take()
             && !ctx.is_stopping
-            && self.reaches_quota(ctx, cost_bytes)
+            && reaches_quota(ctx, store, cost_bytes)
         {
-            self.queue_quota_alarm(ctx, clients, self.with_leases(cost_bytes), out);
+            self.queue_alarm(ctx, clients, with_leases(store, cost_bytes), out);
         }
         // The check stays due while no alarm can be proposed, because no further write may come to trigger it.
-        let is_due = self.quota.has_grown && self.may_propose_alarm(ctx, clients);
-        self.quota.has_grown &= !is_due;
-        if is_due && self.reaches_quota(ctx, 0) {
-            self.propose_quota_alarm(ctx, clients, 0, out);
+        let is_due = self.has_grown && self.may_propose_alarm(ctx, clients, store);
+        self.has_grown &= !is_due;
+        if is_due && reaches_quota(ctx, store, 0) {
+            self.propose_alarm(ctx, clients, store, 0, out);
         }
     }
 
     /// Returns whether no alarm is being confirmed or proposed, and none was rejected recently.
-    pub(crate) fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients) -> bool {
-        let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
-        let is_under_way = self.quota.confirming.is_some() || clients.is_under_way(ctx, self.quota.alarm);
-        !is_under_way && (is_on || ctx.now >= self.quota.next_alarm)
+    pub(crate) fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients, store: &Store) -> bool {
+        let is_under_way = self.confirming.is_some() || clients.is_under_way(ctx, self.alarm);
+        !is_under_way && (has_quota_alarm(ctx, store) || ctx.now >= self.next_alarm)
     }
 
     /// Proposes the alarm for a write of `cost_bytes` that would reach the quota, unless it is active or under way.
-    pub(crate) fn propose_quota_alarm(
+    pub(crate) fn propose_alarm(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
+        store: &Store,
         cost_bytes: i64,
         out: &mut Outputs,
     ) {
-        let is_on = self.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id);
-        if is_on || ctx.is_stopping || !self.may_propose_alarm(ctx, clients) {
+        if has_quota_alarm(ctx, store) || ctx.is_stopping || !self.may_propose_alarm(ctx, clients, store) {
             return;
         }
-        let (logical_bytes, _) = self.state.as_view().logical_bytes();
+        let (logical_bytes, _) = store.state.as_view().logical_bytes();
         if logical_bytes.saturating_add(cost_bytes) >= ctx.config.quota_bytes {
-            self.queue_quota_alarm(ctx, clients, cost_bytes, out);
+            self.queue_alarm(ctx, clients, cost_bytes, out);
         } else {
-            self.quota.confirming = Some(cost_bytes);
+            self.confirming = Some(cost_bytes);
             clients.reads.enqueue(Waiter::Quota);
         }
     }
 
-    fn queue_quota_alarm(&mut self, ctx: &NodeContext, clients: &mut Clients, cost_bytes: i64, out: &mut Outputs) {
+    fn queue_alarm(&mut self, ctx: &NodeContext, clients: &mut Clients, cost_bytes: i64, out: &mut Outputs) {
         let reached =
             etcd::QuotaReached { member_id: ctx.config.node_id.0, quota_bytes: ctx.config.quota_bytes, cost_bytes };
         let entry = etcd::InternalRaftRequest { quota_reached: Some(reached), ..Default::default() };
-        self.quota.alarm = clients.queue_internal(ctx, self.quota.alarm, entry, out);
-        self.quota.next_alarm = ctx.now + ctx.config.heartbeat_interval;
+        self.alarm = clients.queue_internal(ctx, self.alarm, entry, out);
+        self.next_alarm = ctx.now + ctx.config.heartbeat_interval;
     }
+}
+
+/// Returns whether adding `cost_bytes` to the store would reach this member's quota.
+pub(crate) fn reaches_quota(ctx: &NodeContext, store: &Store, cost_bytes: i64) -> bool {
+    let quota_bytes = ctx.config.quota_bytes;
+    let (logical_bytes, _) = store.state.as_view().logical_bytes();
+    quota_bytes >= 0 && logical_bytes.saturating_add(with_leases(store, cost_bytes)) >= quota_bytes
+}
+
+/// Adds the cost of the existing leases, which the replicated size of the store does not include.
+fn with_leases(store: &Store, cost_bytes: i64) -> i64 {
+    let leases = i64::try_from(store.state.as_view().lease_count()).unwrap_or(i64::MAX);
+    cost_bytes.saturating_add(leases.saturating_mul(GRANT_BYTES))
+}
+
+/// Returns whether this member's own NOSPACE alarm is active.
+pub(crate) fn has_quota_alarm(ctx: &NodeContext, store: &Store) -> bool {
+    store.state.as_view().has_alarm(etcd::AlarmType::Nospace, ctx.config.node_id)
 }

@@ -33,30 +33,36 @@ pub(crate) struct Sweep {
     proposed_at: Option<LogIndex>,
 }
 
-impl Store {
+impl Sweep {
     /// Returns when the next slice is due. Returns `None` if there is nothing to sweep, a slice is in flight, or this
     /// member is not the leader.
-    pub(crate) fn next_sweep(&self, ctx: &NodeContext, clients: &Clients, log: &Log) -> Option<Instant> {
-        (self.state.as_view().is_sweeping()
-            && log.is_active_leader(ctx)
-            && !clients.is_under_way(ctx, self.sweep.slice))
-        .then_some(self.sweep.next_at)
+    pub(crate) fn due_at(&self, ctx: &NodeContext, clients: &Clients, log: &Log, store: &Store) -> Option<Instant> {
+        (store.state.as_view().is_sweeping() && log.is_active_leader(ctx) && !clients.is_under_way(ctx, self.slice))
+            .then_some(self.next_at)
     }
 
-    /// On the leader, proposes the next slice of the sweep if it is due.
-    pub(crate) fn advance_sweep(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
-        if !self.state.as_view().is_sweeping() {
-            self.sweep.proposed_at = None;
-        } else if self.next_sweep(ctx, clients, log).is_some_and(|at| at <= ctx.now) {
-            let applied = self.applied();
-            let entries = self.sweep.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
-            let backoff = Duration::from_millis(if self.memory.is_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
+    /// On the leader, proposes the next slice of the sweep if it is due. It does not back off if memory is scarce.
+    pub(crate) fn advance(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        store: &Store,
+        is_memory_scarce: bool,
+        out: &mut Outputs,
+    ) {
+        if !store.state.as_view().is_sweeping() {
+            self.proposed_at = None;
+        } else if self.due_at(ctx, clients, log, store).is_some_and(|at| at <= ctx.now) {
+            let applied = store.applied();
+            let entries = self.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
+            let backoff = Duration::from_millis(if is_memory_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
             // A slice that is refused is tried again, but not at once.
-            self.sweep.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
-            let records = self.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
+            self.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
+            let records = store.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
             let sweep = Some(etcd::SweepRequest { records });
             let entry = etcd::InternalRaftRequest { sweep, ..Default::default() };
-            self.sweep.slice = clients.queue_internal(ctx, self.sweep.slice, entry, out);
+            self.slice = clients.queue_internal(ctx, self.slice, entry, out);
         }
     }
 }

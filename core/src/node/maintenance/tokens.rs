@@ -22,9 +22,9 @@ use crate::time::Instant;
 use crate::types::LogIndex;
 
 /// How many times in each token TTL a member checks its tokens.
-const LOOKS_PER_TTL: u32 = 16;
+const CHECKS_PER_TTL: u32 = 16;
 /// The leader waits this many extra checks, so that other members can report a last-moment use.
-const LOOKS_OF_GRACE: u32 = 2;
+const CHECKS_OF_GRACE: u32 = 2;
 /// The maximum number of used tokens that one entry reports.
 const TOKENS_PER_ENTRY_MAX: usize = 8_192;
 
@@ -35,7 +35,7 @@ pub(crate) struct TokenClock {
     used: BTreeMap<Bytes, Option<u64>>,
     /// The applied index at each recent check, oldest first.
     samples: VecDeque<(Instant, LogIndex)>,
-    next_look: Instant,
+    next_check: Instant,
     proposal: InternalProposal,
 }
 
@@ -61,40 +61,45 @@ impl TokenClock {
             self.used.retain(|_, reported_by| *reported_by != sequence);
         }
     }
-}
 
-impl Store {
     /// Periodically proposes the list of recently used tokens and, on the leader, the expiry of idle ones. A
     /// stopping member does not wait for its next check.
-    pub(crate) fn maintain_tokens(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
-        let (clock, view) = (&mut self.token_clock, self.state.as_view());
+    pub(crate) fn advance(
+        &mut self,
+        ctx: &NodeContext,
+        clients: &mut Clients,
+        log: &Log,
+        store: &Store,
+        out: &mut Outputs,
+    ) {
+        let view = store.state.as_view();
         if !view.auth().is_enabled() {
             // Disabling auth has deleted these tokens.
-            return clock.used.clear();
+            return self.used.clear();
         }
-        if ctx.now < clock.next_look && !ctx.is_stopping {
+        if ctx.now < self.next_check && !ctx.is_stopping {
             return;
         }
-        let between = (ctx.config.token_ttl / LOOKS_PER_TTL).max(ctx.config.heartbeat_interval);
-        let lifetime = ctx.config.token_ttl + between * LOOKS_OF_GRACE;
-        clock.next_look = ctx.now + between;
-        clock.samples.push_back((ctx.now, view.applied()));
-        let old = std::iter::from_fn(|| clock.samples.pop_front_if(|(at, _)| *at + lifetime <= ctx.now)).last();
+        let between = (ctx.config.token_ttl / CHECKS_PER_TTL).max(ctx.config.heartbeat_interval);
+        let lifetime = ctx.config.token_ttl + between * CHECKS_OF_GRACE;
+        self.next_check = ctx.now + between;
+        self.samples.push_back((ctx.now, view.applied()));
+        let old = std::iter::from_fn(|| self.samples.pop_front_if(|(at, _)| *at + lifetime <= ctx.now)).last();
         let has_idle = |index: &LogIndex| log.is_active_leader(ctx) && view.auth().tokens.idle_since(*index).is_some();
         let idle_since = old.map(|(_, index)| index).filter(has_idle);
-        if (idle_since.is_none() && clock.used.is_empty()) || clients.is_under_way(ctx, clock.proposal) {
+        if (idle_since.is_none() && self.used.is_empty()) || clients.is_under_way(ctx, self.proposal) {
             return;
         }
         if idle_since.is_some() {
             out.mark(Mark::TokensIdle);
         }
-        let mut used: Vec<Bytes> = clock.used.keys().cloned().collect();
+        let mut used: Vec<Bytes> = self.used.keys().cloned().collect();
         used.sort_by_cached_key(|hash| view.auth().tokens.get(hash).map(|token| token.used));
         used.truncate(TOKENS_PER_ENTRY_MAX);
         let upkeep = TokenUpkeep { used: used.clone(), idle_since: idle_since.unwrap_or_default().0 };
         let entry = InternalRaftRequest { auth: Some(AuthChange::Tokens(upkeep)), ..Default::default() };
-        clock.proposal = clients.queue_internal(ctx, clock.proposal, entry, out);
-        let sequence = clock.proposal.sequence();
-        clock.used.extend(used.into_iter().map(|hash| (hash, sequence)));
+        self.proposal = clients.queue_internal(ctx, self.proposal, entry, out);
+        let sequence = self.proposal.sequence();
+        self.used.extend(used.into_iter().map(|hash| (hash, sequence)));
     }
 }

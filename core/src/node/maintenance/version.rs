@@ -9,21 +9,36 @@ use crate::node::store::Store;
 use crate::peer::{Hold, Speaker};
 use crate::proto::etcdserverpb as etcd;
 use crate::seed;
+use crate::time::Instant;
 use crate::types::NodeId;
 
 /// The PRNG stream for cluster incarnation IDs.
 const INCARNATION_ID: u64 = 0xf0;
 
-impl Store {
+/// The pacing of the proposals that raise the cluster version.
+#[derive(Default)]
+pub(crate) struct VersionRaise {
+    /// The earliest time at which to propose a newer version.
+    next_at: Instant,
+}
+
+impl VersionRaise {
     /// On the leader, proposes the newest version that the members agree on, if it is newer than the cluster's.
     ///
     /// The incarnation ID is chosen only when all members are reachable, which may be later. An empty member that sees
     /// one must assume that its disk was wiped, and an initial member that starts late could then not vote.
-    pub(crate) fn raise_version(&mut self, ctx: &mut NodeContext, clients: &mut Clients, log: &mut Log, peers: &Peers) {
-        let view = self.state.as_view();
+    pub(crate) fn advance(
+        &mut self,
+        ctx: &mut NodeContext,
+        clients: &mut Clients,
+        log: &mut Log,
+        store: &Store,
+        peers: &Peers,
+    ) {
+        let view = store.state.as_view();
         let before = view.version();
         let lacks_id = before > 1 && view.founding() == 0;
-        if before >= ctx.config.version && !lacks_id || !log.is_active_leader(ctx) || ctx.now < self.next_raise {
+        if before >= ctx.config.version && !lacks_id || !log.is_active_leader(ctx) || ctx.now < self.next_at {
             return;
         }
         let lately = ctx.config.election_timeout;
@@ -32,7 +47,7 @@ impl Store {
         let has_waited = clients.timeout_causes.leads_since().is_some_and(|elected| ctx.now - elected >= lately);
         let hears_all = silent().next().is_none();
         let agrees =
-            hears_all || before == 1 && has_waited && silent().all(|member| self.founds_without(ctx, peers, member));
+            hears_all || before == 1 && has_waited && silent().all(|member| founds_without(ctx, store, peers, member));
         let known: Vec<_> =
             others().filter_map(|member| peers.last_identity(NodeId(member.id))).chain([&ctx.speaker]).collect();
         let version = if agrees { agreed_version(&known).max(before) } else { before };
@@ -53,20 +68,20 @@ impl Store {
             ..Default::default()
         });
         // Never forwarded: only this leader knows which members it has heard.
-        if log.try_propose(ctx, self.state.as_view(), data).is_ok() {
-            self.next_raise = ctx.now + ctx.config.request_timeout();
+        if log.try_propose(ctx, store.state.as_view(), data).is_ok() {
+            self.next_at = ctx.now + ctx.config.request_timeout();
         }
     }
+}
 
-    /// Returns whether a cluster that has no version yet may agree on one without `absent`. That is so if `absent` has
-    /// never served, or if the cluster is new and its version is known. Otherwise it may run an older release.
-    fn founds_without(&self, ctx: &NodeContext, peers: &Peers, absent: &etcd::Member) -> bool {
-        let has_served = |member: &etcd::Member| !member.client_ur_ls.is_empty();
-        if has_served(absent) {
-            ctx.is_founding && peers.last_identity(NodeId(absent.id)).is_some()
-        } else {
-            ctx.is_founding || self.state.as_view().members().any(has_served)
-        }
+/// Returns whether a cluster that has no version yet may agree on one without `absent`. That is so if `absent` has
+/// never served, or if the cluster is new and its version is known. Otherwise it may run an older release.
+fn founds_without(ctx: &NodeContext, store: &Store, peers: &Peers, absent: &etcd::Member) -> bool {
+    let has_served = |member: &etcd::Member| !member.client_ur_ls.is_empty();
+    if has_served(absent) {
+        ctx.is_founding && peers.last_identity(NodeId(absent.id)).is_some()
+    } else {
+        ctx.is_founding || store.state.as_view().members().any(has_served)
     }
 }
 

@@ -14,9 +14,9 @@ use crate::mark::Mark;
 use crate::node::budget::Scan;
 use crate::node::clients::calls::{Kind, Reason, needs_entry};
 use crate::node::clients::deferred::Deferred;
+use crate::node::maintenance::quota::{has_quota_alarm, reaches_quota};
 use crate::node::member::Member;
 use crate::node::member::dispatch::is_auth_change;
-use crate::proto::etcdserverpb::AlarmType;
 use crate::state_machine::footprint::{Footprint, Growth};
 use crate::time::Instant;
 use crate::types::CallId;
@@ -118,7 +118,7 @@ impl Member {
     /// With a full disk, a member may be unable to catch up, so it does not try to confirm its NOSPACE alarm.
     fn check_disk_space(&self, request: &Request) -> Result<(), Blocked> {
         let is_full = request.is_write() && self.log.is_disk_full();
-        fail_if(is_full && self.has_quota_alarm() && request.cost_bytes() > 0, Status::DiskFull)
+        fail_if(is_full && has_quota_alarm(&self.ctx, &self.store) && request.cost_bytes() > 0, Status::DiskFull)
     }
 
     /// An older member would misread an entry of a newer cluster version. Changes of users or members wait for as long
@@ -162,7 +162,7 @@ impl Member {
 
     /// A member that is low on memory rejects writes that add data, even before its NOMEMORY alarm is applied.
     fn check_memory(&self, cost_bytes: i64) -> Result<(), Blocked> {
-        fail_if(cost_bytes > 0 && self.store.memory.is_low(), Status::NoMemory)
+        fail_if(cost_bytes > 0 && self.maintenance.memory.is_low(), Status::NoMemory)
     }
 
     /// A write that would reach the quota fails only once the NOSPACE alarm is applied. A lagging member may have a
@@ -174,10 +174,10 @@ impl Member {
         keeps_values: bool,
         out: &mut Outputs,
     ) -> Result<(), Blocked> {
-        if cost_bytes <= 0 || !self.store.reaches_quota(&self.ctx, cost_bytes) {
+        if cost_bytes <= 0 || !reaches_quota(&self.ctx, &self.store, cost_bytes) {
             return Ok(());
         }
-        let has_alarm = self.has_quota_alarm();
+        let has_alarm = has_quota_alarm(&self.ctx, &self.store);
         if (has_alarm || keeps_values) && !self.clients.calls.confirms_alarm(call) {
             self.clients.calls.confirm_alarm(call);
             return Err(Blocked::Wait(Reason::ReadIndex));
@@ -186,12 +186,8 @@ impl Member {
             out.mark(Mark::QuotaReached);
             return Err(Blocked::Fail(Status::NoSpace));
         }
-        self.store.propose_quota_alarm(&self.ctx, &mut self.clients, cost_bytes, out);
+        self.maintenance.quota.propose_alarm(&self.ctx, &mut self.clients, &self.store, cost_bytes, out);
         Err(Blocked::Wait(Reason::QuotaAlarm))
-    }
-
-    fn has_quota_alarm(&self) -> bool {
-        self.store.state.as_view().has_alarm(AlarmType::Nospace, self.ctx.config.node_id)
     }
 
     /// Admits a waiting call again, unless it has been canceled or has timed out.
@@ -239,7 +235,9 @@ impl Member {
     /// Resumes the writes that wait for the NOSPACE alarm, once it is applied or presumed lost. They may then pass,
     /// because the store may have shrunk.
     pub(super) fn resume_after_quota_alarm(&mut self, out: &mut Outputs) {
-        if !self.clients.waiting.quota_alarm.is_empty() && self.store.may_propose_alarm(&self.ctx, &self.clients) {
+        if !self.clients.waiting.quota_alarm.is_empty()
+            && self.maintenance.quota.may_propose_alarm(&self.ctx, &self.clients, &self.store)
+        {
             let calls = std::mem::take(&mut self.clients.waiting.quota_alarm);
             self.resume_all(calls, out);
         }

@@ -44,7 +44,7 @@ impl Member {
             return Ok(());
         }
         let caller = self.clients.calls.caller(call);
-        self.store.token_clock.record_use(view, &caller);
+        self.maintenance.tokens.record_use(view, &caller);
         view.permits(&caller, request)
     }
 

@@ -54,9 +54,14 @@ impl Member {
                 self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
             }
             Body::Hello(pb::Hello { cluster_version: version @ 1.., .. }) => self.halt_if_too_old(version),
-            Body::Hello(hello) => self.store.compare_state(from, &hello),
+            Body::Hello(hello) => {
+                if hello.differs {
+                    self.maintenance.comparison.wanted_by = Some(from);
+                }
+                self.store.compare_state(from, &hello);
+            }
             Body::HashRequest(request) => self.store.hashes.request(HashRequester::Member(from), request.revision),
-            Body::HashReply(reply) => self.store.comparison.on_reply(from, reply),
+            Body::HashReply(reply) => self.maintenance.comparison.on_reply(from, reply),
         }
     }
 

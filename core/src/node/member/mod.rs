@@ -2,10 +2,11 @@
 
 pub(super) mod abstention;
 mod admit;
+mod apply;
 mod authorization;
-mod corruption_check;
 mod dispatch;
 mod frames;
+mod hashes;
 mod leadership_transfer;
 mod reconfiguration;
 pub(super) mod rekeying;
@@ -29,9 +30,9 @@ use crate::mark::Mark;
 use crate::node::budget::StepBudget;
 use crate::node::clients::Clients;
 use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
-use crate::node::clients::propose::InternalProposal;
 use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
+use crate::node::maintenance::Maintenance;
 use crate::node::member::abstention::AbstentionMarker;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
 use crate::node::member::rekeying::Rekeying;
@@ -85,13 +86,12 @@ pub(super) struct Member {
     pub(super) log: Log,
     pub(super) store: Store,
     pub(super) snapshots: Snapshots,
+    pub(super) maintenance: Maintenance,
     peers: Peers,
     transfers: Vec<LeadershipTransfer>,
     /// The pending requests to finalize an upgrade, with their timeouts.
     finalizing: Vec<(CallId, Instant)>,
     rekeying: Rekeying,
-    /// The proposal by which this member, as a learner, requests its own promotion.
-    promotion: InternalProposal,
     abstention_marker: AbstentionMarker,
     /// The soft state that `observe_soft_state` last saw.
     soft_state: SoftState,
@@ -114,7 +114,8 @@ impl Member {
         let mut member = Member {
             clients: Clients::new(DeferredQueue::new(start.read_barrier, config.compares_itself)),
             log: Log::new(Consensus::open(&config, consensus), writer, disk),
-            store: Store::new(&config, state, now),
+            store: Store::new(&config, state),
+            maintenance: Maintenance::new(&config, now),
             snapshots: Snapshots::new(checkpoints, start.damaged_files),
             soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
             next_tick: now + config.heartbeat_interval,
@@ -134,7 +135,6 @@ impl Member {
             transfers: Vec::new(),
             finalizing: Vec::new(),
             rekeying: start.rekeying,
-            promotion: InternalProposal::default(),
             abstention_marker: start.abstention_marker,
         };
         member.resume_abstention(start.is_directory_published, out);
@@ -181,7 +181,7 @@ impl Member {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
             Input::Memory(memory) => {
-                self.store.memory_measured(&self.ctx, &mut self.clients, memory, self.clients.deferred.readiness(), out)
+                self.maintenance.memory.on_measurement(&self.ctx, &mut self.clients, &self.store, memory, out)
             }
             Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.transfer_to_successor(),
@@ -312,8 +312,9 @@ impl Member {
         let was_repairing = self.log.consensus.is_repairing();
         self.log.on_durable(write);
         self.snapshots.on_snapshot_record_durable(&mut self.log, write, out);
-        if !self.snapshots.install_durable(&self.ctx, &mut self.log, &mut self.store, write, out) {
-            self.log.consensus.persisted(write);
+        match self.snapshots.install_durable(&self.ctx, &mut self.log, &mut self.store, write, out) {
+            Some(before) => self.maintenance.quota.installed(before.as_view(), self.store.state.as_view()),
+            None => self.log.consensus.persisted(write),
         }
         let (index, durable_term, durable_vote) = self.log.consensus.durable();
         out.notes.push(Note::Durable { index, term: durable_term, vote: durable_vote });

@@ -5,7 +5,7 @@
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::clients::member_changes::quorum;
-use crate::node::context::{NodeContext, request_id};
+use crate::node::context::request_id;
 use crate::node::member::Member;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
@@ -71,20 +71,5 @@ impl Member {
             Ok(()) => self.clients.proposals.insert_change(sequence, Some(call), data),
             Err(status) => self.clients.reply(call, Err(status), out),
         }
-    }
-
-    /// On an auto-promoting learner, proposes its own promotion. It is repeated until the leader accepts it.
-    pub(super) fn request_own_promotion(&mut self) {
-        let NodeContext { config, is_stopping, .. } = &self.ctx;
-        let leader = self.log.consensus.soft_state().leader;
-        let wants_promotion =
-            config.seeks_promotion && !is_stopping && self.log.consensus.is_learner() && leader != NodeId(0);
-        if !wants_promotion || self.clients.is_under_way(&self.ctx, self.promotion) {
-            return;
-        }
-        let (proposer, action) = (config.node_id, MemberAction::Promote);
-        let caller = self.store.state.as_view().member_as_caller();
-        let change = MemberChange { proposer, id: 0, node_id: proposer, action, caller };
-        self.promotion = self.clients.queue_internal_change(&self.ctx, self.promotion, change);
     }
 }

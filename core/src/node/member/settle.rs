@@ -1,8 +1,9 @@
 //! The last phase of a step, which carries out the work that the input and the timers have queued.
 
 use crate::consensus::{Outgoing, SoftState};
-use crate::effect::{Effect, HaltReason, Note, Outputs};
+use crate::effect::{Effect, Note, Outputs};
 use crate::mark::Mark;
+use crate::node::maintenance::attributes::has_published_directory;
 use crate::node::member::Member;
 use crate::node_status::Role;
 use crate::peer::{self, Body};
@@ -30,7 +31,7 @@ impl Member {
             }
             if !self.clients.waiting.read_index.is_empty() {
                 self.resume_after_read_index(out);
-            } else if !self.log.consensus.has_work() && !self.store.quota.is_confirmed {
+            } else if !self.log.consensus.has_work() && !self.clients.is_quota_confirmed {
                 break;
             }
         }
@@ -60,8 +61,8 @@ impl Member {
     /// Runs one pass over Raft's output, the state machine and the pending requests. The order is:
     ///
     /// 1. `drain_consensus` comes first: it supplies the committed entries and ReadIndex results that the rest uses.
-    /// 2. `apply_some` precedes everything that reads the applied state: the divergence report, the incarnation ID,
-    ///    deferred requests, the quota, the sweep, hashes and reads. It also requeues proposals that an old leader
+    /// 2. `apply_committed` precedes everything that reads the applied state: the divergence report, the incarnation
+    ///    ID, waiting calls, the quota, the sweep, hashes and reads. It also requeues proposals that an old leader
     ///    lost.
     /// 3. `observe_soft_state` follows it, because applying a membership change can make a leader step down. It
     ///    precedes proposals and lease operations, which must not use the state of a former leadership.
@@ -74,11 +75,7 @@ impl Member {
     #[inline(never)]
     fn settle_round(&mut self, out: &mut Outputs) {
         self.drain_consensus(out);
-        let Member { ctx, clients, log, store, snapshots, .. } = self;
-        match store.apply_some(ctx, clients, log, out) {
-            Ok(applied) => snapshots.checkpoints.applied(applied),
-            Err(index) => self.halt(HaltReason::Unknown { index }),
-        }
+        self.apply_committed(out);
         self.halt_if_too_old(self.store.state.as_view().version());
         if let Some(leader) = self.store.divergence.take_diverged() {
             out.mark(Mark::OtherState);
@@ -94,11 +91,12 @@ impl Member {
             self.advance_transfers(false, out);
         }
         self.resume_after_scan_budget(out);
-        self.store.enforce_quota(&self.ctx, &mut self.clients, out);
+        self.maintenance.quota.enforce(&self.ctx, &mut self.clients, &self.store, out);
         self.resume_after_quota_alarm(out);
+        let Member { ctx, clients, log, store, maintenance, .. } = self;
+        maintenance.sweep.advance(ctx, clients, log, store, maintenance.memory.is_scarce, out);
+        self.advance_hashes(out);
         let Member { ctx, clients, log, store, peers, .. } = self;
-        store.advance_sweep(ctx, clients, log, out);
-        store.advance_hashes(ctx, clients, log, out);
         clients.answer_swept(store, out);
         clients.propose_all(ctx, log, store, peers, out);
         log.append_proposed(ctx);
@@ -109,11 +107,11 @@ impl Member {
 
     /// Publishes this member's attributes if necessary, and records how far it has caught up since its restart.
     fn update_readiness(&mut self, out: &mut Outputs) {
-        self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
-        let is_listed = self.store.listed_in() > 0;
+        self.maintenance.attributes.publish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
+        let is_listed = self.maintenance.attributes.listed_in() > 0;
         // An added member may have served any revision from an earlier directory, until it has published this one.
         let may_have_served_more =
-            self.ctx.config.joins && !is_listed && !self.store.has_published_directory(&self.ctx);
+            self.ctx.config.joins && !is_listed && !has_published_directory(&self.ctx, &self.store);
         // Clients see a snapshot's state only after its installation.
         if !self.log.consensus.is_installing() && !may_have_served_more {
             self.clients.deferred.update_progress(self.log.consensus.applied(), is_listed);

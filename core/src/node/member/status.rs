@@ -24,7 +24,7 @@ impl Member {
             durable: self.log.consensus.durable().0,
             state: self.store.state.digest(),
             unheard: self.peers.rejected_peer(self.ctx.now, self.ctx.config.election_timeout),
-            version: self.store.listed_in(),
+            version: self.maintenance.attributes.listed_in(),
             readiness: self.clients.deferred.readiness(),
             members: self.store.state.as_view().members_digest(),
             is_disk_full: self.log.is_disk_full(),

@@ -65,7 +65,7 @@ impl Member {
                 && !consensus.applied().conf_state.is_alone()
                 && (consensus.is_leader() || leader != NodeId(0) && consensus.applied().index < stopping.logged);
             let has_tokens = self.store.state.as_view().auth().is_enabled();
-            let has_work = self.clients.calls.len() > 0 || has_tokens && self.store.token_clock.has_unreported_uses();
+            let has_work = self.clients.calls.len() > 0 || has_tokens && self.maintenance.tokens.has_unreported_uses();
             let waits_for_answers = has_work && self.ctx.now < stopping.answers_until;
             if waits_for_successor || waits_for_answers || self.log.consensus.is_installing() {
                 return;

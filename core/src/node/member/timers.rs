@@ -2,6 +2,7 @@
 
 use crate::effect::Outputs;
 use crate::node::budget::Scan;
+use crate::node::maintenance::leases::{checkpoint_leases, expire_leases};
 use crate::node::member::Member;
 use crate::node_status::Wakeup;
 use crate::time::Instant;
@@ -38,20 +39,27 @@ impl Member {
             if !self.transfers.is_empty() {
                 self.advance_transfers(true, out);
             }
-            self.store.publish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+            self.maintenance.attributes.publish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
             if self.rewrite_needs_entry() {
-                self.store.republish_attributes(&self.ctx, &mut self.clients, &self.log, out);
+                self.maintenance.attributes.republish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
             }
             self.poll_removal_status(out);
             if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
                 self.store.send_state_digest(&self.ctx, &self.log, None, out);
             }
             self.resume_after_cluster_version(out);
-            self.store.maintain_tokens(&self.ctx, &mut self.clients, &self.log, out);
-            self.store.clear_abandoned_memory_alarm(&self.ctx, &mut self.clients, &self.log, &self.peers, out);
-            self.request_own_promotion();
+            self.maintenance.tokens.advance(&self.ctx, &mut self.clients, &self.log, &self.store, out);
+            self.maintenance.memory.clear_abandoned(
+                &self.ctx,
+                &mut self.clients,
+                &self.log,
+                &self.store,
+                &self.peers,
+                out,
+            );
+            self.maintenance.promotion.request(&self.ctx, &mut self.clients, &self.log, &self.store);
             self.advance_upgrade(out);
-            self.store.raise_version(&mut self.ctx, &mut self.clients, &mut self.log, &self.peers);
+            self.maintenance.version.advance(&mut self.ctx, &mut self.clients, &mut self.log, &self.store, &self.peers);
             self.compare_data(out);
         }
         self.clients.end_overdue(&self.ctx, &self.log, out);
@@ -59,9 +67,9 @@ impl Member {
         if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
             out.activity.events.push(event);
         }
-        self.store.expire_leases(&mut self.ctx, &mut self.clients, &mut self.log, out);
-        self.store.checkpoint_leases(&mut self.ctx, &mut self.clients, &mut self.log, out);
-        self.store.compact_automatically(&self.ctx, &mut self.clients, &self.log, out);
+        expire_leases(&mut self.ctx, &mut self.clients, &mut self.log, &mut self.store, out);
+        checkpoint_leases(&mut self.ctx, &mut self.clients, &mut self.log, &mut self.store, out);
+        self.maintenance.compactor.advance(&self.ctx, &mut self.clients, &self.log, &self.store, out);
         let header = self.store.header(&self.ctx, &self.log);
         self.store.watches.wake(self.ctx.now, self.store.state.as_view(), &header, out);
         self.snapshots.receiving_wakeup(&self.ctx, &mut self.log, out);
@@ -100,9 +108,9 @@ impl Member {
                 never(self.store.leases.next_wakeup().filter(|_| self.log.is_active_leader(&self.ctx))),
                 "lease deadline",
             )
-            .or(never(self.store.next_sweep(&self.ctx, &self.clients, &self.log)), "sweep")
+            .or(never(self.maintenance.sweep.due_at(&self.ctx, &self.clients, &self.log, &self.store)), "sweep")
             .or(never(self.store.next_compression(&self.ctx)), "compression")
-            .or(self.store.compactor.next_at(), "automatic compaction")
+            .or(self.maintenance.compactor.next_at(), "automatic compaction")
             .or(never(self.store.watches.next_wakeup()), "watch progress")
             .or(never(self.snapshots.receiving.next_wakeup()), "snapshot to fetch")
     }

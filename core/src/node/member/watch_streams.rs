@@ -4,6 +4,7 @@ use crate::contract::{Caller, Status};
 use crate::effect::{Effect, Outputs};
 use crate::input::StreamOp;
 use crate::node::clients::deferred::Deferred;
+use crate::node::clients::reads::Waiter;
 use crate::node::member::Member;
 use crate::proto::etcdserverpb::WatchRequest;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -68,11 +69,13 @@ impl Member {
             && create.start_revision >= 0
             && self.store.watches.is_open(stream)
         {
-            self.store.token_clock.record_use(view, caller);
+            self.maintenance.tokens.record_use(view, caller);
             if let Err(refusal) = view.permits_watcher(caller, create) {
                 return self.store.watches.forbid(stream, refusal, view, &header, out);
             }
-            self.store.unverified_watchers.begin(stream, caller, create, &mut self.clients.reads);
+            if self.store.unverified_watchers.begin(stream, caller, create) {
+                self.clients.reads.enqueue(Waiter::Watchers);
+            }
         }
         self.store.watches.request(stream, request, view, &header, self.ctx.now, out);
     }

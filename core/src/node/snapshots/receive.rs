@@ -504,7 +504,7 @@ impl Snapshots {
     }
 
     /// Called when the WAL is durable up to `write`. If that includes the record of the snapshot that is being
-    /// installed, replaces the state machine, resumes consensus and returns true.
+    /// installed, replaces the state machine, resumes consensus and returns the former state.
     pub(crate) fn install_durable(
         &mut self,
         ctx: &NodeContext,
@@ -512,16 +512,15 @@ impl Snapshots {
         store: &mut Store,
         write: WriteId,
         out: &mut Outputs,
-    ) -> bool {
+    ) -> Option<StateMachine> {
         let installed = self.receiving.installing.take_if(|installing| installing.write <= write);
-        let Some(Installing { hard_state, meta, state, .. }) = installed else { return false };
+        let Installing { hard_state, meta, state, .. } = installed?;
         store.hashes.forget(out);
         store.compression = Compression::new(&ctx.config);
         let before = std::mem::replace(&mut store.state, *state);
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
-        store.quota.installed(before.as_view(), store.state.as_view());
         store.divergence.applied(meta.index, state);
         out.notes.push(Note::Configured { index: meta.index, conf: meta.conf_state });
         log.consensus.installed(hard_state);
@@ -529,6 +528,6 @@ impl Snapshots {
         store.reauthorize_watchers(out);
         store.watches.applied(store.state.as_view(), &header, ctx.now, out);
         self.receiving_begin_announced(ctx, log, out);
-        true
+        Some(before)
     }
 }

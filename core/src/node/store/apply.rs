@@ -1,20 +1,19 @@
-//! Applies committed entries to the state machine in order, and answers the calls that wait for them.
+//! Applies committed entries to the state machine, as far as the step's budget allows. `member/apply.rs` has the loop.
 
+use crate::contract::{ReadRequest, Response, Status};
 use crate::effect::{Effect, Garbage, Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
 use crate::node::budget::{Scan, StepBudget};
-use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::store::Store;
-use crate::seed;
-use crate::state_machine::footprint::{long_read, response_cost};
+use crate::state_machine::footprint::long_read;
 use crate::state_machine::txn::SCAN_BYTES_PER_KEY;
-use crate::state_machine::{Asker, Command, LeaseChange};
-use crate::types::{LeaseId, LogIndex, NodeId};
+use crate::state_machine::{Asker, Command, LeaseChange, StoreView};
+use crate::types::{LogIndex, NodeId, Term};
 
-/// The approximate number of entry bytes that one call of `apply_some` applies.
+/// The approximate number of entry bytes in one [`Batch`].
 const APPLY_BYTES_PER_STEP: usize = 256 << 10;
 
 /// The overhead that each entry adds to that budget.
@@ -26,19 +25,27 @@ const SWEPT_RECORD_BYTES: usize = 64;
 /// An entry's ranges and previous values are read in place only if this many like it fit into the scan limit of a step.
 const SHORT_TXNS_PER_STEP: u64 = 1_000;
 
-impl Store {
-    /// Returns a random positive lease ID that is not in use in the local state.
-    pub(crate) fn draw_lease(&self, ctx: &NodeContext, sequence: u64) -> LeaseId {
-        for attempt in 0.. {
-            let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, sequence, attempt]);
-            let id = LeaseId(i64::try_from(drawn >> 1).expect("63 bits"));
-            if id.0 > 0 && self.state.as_view().lease(id).is_none() {
-                return id;
-            }
-        }
-        unreachable!("there are more ids than leases")
-    }
+/// The entries that one round of a step applies.
+#[derive(Default)]
+pub(crate) struct Batch {
+    /// How much of `APPLY_BYTES_PER_STEP` they have used.
+    cost_bytes: usize,
+    /// The last of them, until Raft and the watchers are informed of it.
+    pub(crate) last: Option<(LogIndex, Term)>,
+}
 
+/// The outcome of applying an entry.
+pub(crate) struct Outcome {
+    /// The response, whose header has only the revision. It is complete only if a call waits and `read` is `None`.
+    pub(crate) result: Result<Response, Status>,
+    /// A read that computes the response from the state before the entry. It replaces long scans and large copies,
+    /// which could block the node for seconds.
+    pub(crate) read: Option<(ReadRequest, StoreView)>,
+    /// Whether the entry cleared the checkpoint of a lease, for which keepalives may be waiting.
+    pub(crate) clears_checkpoint: bool,
+}
+
+impl Store {
     /// Returns whether apply does not keep up: it has used up the step's slice, it waits for compression, or a wakeup
     /// has left entries unapplied. A compaction may wait for watchers, and a membership change for an fsync.
     pub(crate) fn is_apply_behind(&self, budget: &StepBudget) -> bool {
@@ -55,72 +62,44 @@ impl Store {
         }
     }
 
-    /// Applies committed entries, up to a budget of bytes and of visited keys. Stops before a membership change until
-    /// its commit index is durable. Returns the number of applied entries and the size of their data.
-    ///
-    /// # Errors
-    /// Returns the index of an entry that this version cannot interpret. Neither it nor any later entry is applied.
-    pub(crate) fn apply_some(
-        &mut self,
-        ctx: &mut NodeContext,
-        clients: &mut Clients,
-        log: &mut Log,
-        out: &mut Outputs,
-    ) -> Result<(u64, u64), LogIndex> {
-        let (mut entries, mut payload_bytes) = (0, 0);
-        let mut budget = APPLY_BYTES_PER_STEP;
-        let mut last = None;
-        while (ctx.budget.is_wakeup() || !self.state.is_applying())
-            && !ctx.budget.is_slice_spent()
-            && (self.state.is_applying() || !self.compression.is_behind)
-            && let Some(entry) = self.unapplied.pop_front()
-        {
-            let command = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known);
-            let Some(command) = command else {
-                let index = entry.index;
-                self.unapplied.push_front(entry);
-                self.publish_applied(ctx, log, last, out);
-                return Err(index);
-            };
-            let cost = entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
-            if cost > budget && last.is_some() || ctx.budget.is_spent(Scan::Apply) {
-                self.unapplied.push_front(entry);
-                break;
-            }
-            budget = budget.saturating_sub(cost);
-            if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(ctx, entry.index) {
-                self.unapplied.push_front(entry);
-                break;
-            }
-            if !self.prepare(ctx, &command, out) {
-                self.unapplied.push_front(entry);
-                break;
-            }
-            if command.compaction().is_some() {
-                // Watchers see what the compaction makes unreadable first, as far as a slice of their work goes; who
-                // is not served by then is canceled, as one whose client reads too slowly.
-                self.publish_applied(ctx, log, last.take(), out);
-                if self.watches.is_collecting_revision() {
-                    self.unapplied.push_front(entry);
-                    break;
-                }
-            }
-            let swept_before = self.state.as_view().swept_bytes();
-            self.apply(ctx, clients, log, &entry, &command, out);
-            // Any entry may sweep compacted records, which hashes their plain values.
-            let swept_bytes = self.state.as_view().swept_bytes() - swept_before;
-            ctx.budget.spend_slice(swept_bytes / SCAN_BYTES_PER_KEY);
-            self.unapplied_bytes -= entry.data.len() as u64;
-            entries += 1;
-            payload_bytes += entry.data.len() as u64;
-            last = Some((entry.index, entry.term));
-        }
-        self.publish_applied(ctx, log, last, out);
-        Ok((entries, payload_bytes))
+    /// Takes the next committed entry, unless this step must apply no more.
+    pub(crate) fn pop_committed(&mut self, budget: &StepBudget) -> Option<Entry> {
+        let may_apply = if self.state.is_applying() { budget.is_wakeup() } else { !self.compression.is_behind };
+        if may_apply && !budget.is_slice_spent() { self.unapplied.pop_front() } else { None }
     }
 
-    /// Does the next slice of an entry's work, and returns whether the entry can be applied now.
-    fn prepare(&mut self, ctx: &mut NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
+    /// Does what must precede an entry, and returns whether it can be applied now, as a part of `batch`. If not, the
+    /// caller puts it back for a later step.
+    pub(crate) fn prepare(
+        &mut self,
+        ctx: &mut NodeContext,
+        log: &mut Log,
+        batch: &mut Batch,
+        entry: &Entry,
+        command: &Command<'_>,
+        out: &mut Outputs,
+    ) -> bool {
+        batch.cost_bytes += entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
+        if batch.cost_bytes > APPLY_BYTES_PER_STEP && batch.last.is_some() || ctx.budget.is_spent(Scan::Apply) {
+            return false;
+        }
+        if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(ctx, entry.index) {
+            return false;
+        }
+        if !self.prepare_slice(ctx, command, out) {
+            return false;
+        }
+        if command.compaction().is_none() {
+            return true;
+        }
+        // Watchers first get the events that the compaction removes, as far as one slice of their work allows. Those
+        // that still lag are then canceled as compacted, like a watcher whose client reads too slowly.
+        self.publish_applied(ctx, log, batch.last.take(), out);
+        !self.watches.is_collecting_revision()
+    }
+
+    /// Does the next slice of an entry's work, and returns whether it was the last.
+    fn prepare_slice(&mut self, ctx: &mut NodeContext, command: &Command<'_>, out: &mut Outputs) -> bool {
         let is_first = !self.state.is_applying();
         let slice = self.state.prepare(command, ctx.config.apply_slice_keys);
         ctx.budget.spend_slice(slice.cost_keys);
@@ -131,37 +110,32 @@ impl Store {
         slice.is_last
     }
 
-    /// Applies one committed entry, of which `command` is the decoded data.
+    /// Applies one prepared entry, of which `command` is the decoded data. `is_awaited` says whether a local call
+    /// waits for its response.
     ///
     /// The replicated state changes in a single call, `StateMachine::apply_for`. Everything else is local to this
     /// member:
     ///
-    /// 1. Before it, a new leader's first entry starts the lease clock, and proposals that were lost with an earlier
-    ///    term are requeued. The values that later steps compare against are saved.
+    /// 1. Before it, a new leader's first entry starts the lease clock. The values that later steps compare against are
+    ///    saved.
     /// 2. After it, new watchers are reauthorized if the auth state changed, and an accepted membership change is
-    ///    passed to Raft. The quota, tokens, divergence check, compaction hashes and lease clock are updated.
-    /// 3. Last, if a local call proposed the entry, it gets its response. If that needs long scans or many values,
-    ///    which could block the node for seconds, the driver computes it instead, like a read.
+    ///    passed to Raft. The divergence check, compaction hashes and lease clock are updated.
     ///
-    /// The caller must then call `publish_applied`, which informs Raft and the watchers.
+    /// After the last entry of a batch, the caller must call `publish_applied`, which informs Raft and the watchers.
     pub(crate) fn apply(
         &mut self,
         ctx: &mut NodeContext,
-        clients: &mut Clients,
         log: &mut Log,
         entry: &Entry,
         command: &Command<'_>,
+        is_awaited: bool,
         out: &mut Outputs,
-    ) {
+    ) -> Outcome {
         if ctx.config.notes_entries {
             out.notes.push(Note::Applying(entry.clone()));
         }
-        let keys_before = self.state.as_view().key_count();
+        let (keys_before, swept_before) = (self.state.as_view().key_count(), self.state.as_view().swept_bytes());
         self.begin_lease_clock(ctx, entry);
-        clients.proposals.requeue_lost(entry.term, &mut clients.calls);
-        let proposal = ctx.sequence_of(command);
-        let waits = |sequence: &u64| clients.proposals.get(*sequence).is_some_and(|proposal| proposal.call.is_some());
-        let is_awaited = proposal.as_ref().is_some_and(waits);
         let (keys_max, is_sliced) = (ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP, self.state.is_applying());
         let read = if is_awaited { long_read(command, self.state.as_view(), keys_max, is_sliced) } else { None };
         let read = read.map(|request| (request, self.state.view()));
@@ -186,8 +160,6 @@ impl Store {
         if applied.result.is_ok() {
             self.reconfigure(log, entry, out);
         }
-        self.quota.applied(command);
-        self.token_clock.applied(command, proposal);
         let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
         report_work(&mut ctx.budget, applied.scanned_keys, if is_sliced { 0 } else { deleted_keys }, out);
         out.activity.count_applied(entry, command, &applied.result, applied.scanned_keys + deleted_keys);
@@ -200,30 +172,34 @@ impl Store {
             let (proposer, request) = command.origin();
             out.notes.push(Note::Compacted { revision, proposer, request });
         }
-        self.update_lease_clock(ctx, clients, log, (entry.index, applied.leases), out);
-        let proposal = proposal.and_then(|sequence| clients.proposals.remove(sequence));
-        let Some(call) = proposal.and_then(|proposal| proposal.call) else { return };
-        match read {
-            Some((request, view)) if applied.result.is_ok() && clients.calls.finish(call) => {
-                out.effects.push(Effect::Read { call, request, view, header: self.header(ctx, log) });
-            }
-            _ => {
-                ctx.budget.spend_slice(applied.result.as_ref().map_or(0, response_cost));
-                let stamped = applied.result.map(|response| self.stamp(ctx, log, response));
-                clients.answer_applied(self, call, command, stamped, out);
-            }
+        // Any entry may sweep compacted records, which hashes their plain values.
+        ctx.budget.spend_slice((self.state.as_view().swept_bytes() - swept_before) / SCAN_BYTES_PER_KEY);
+        self.unapplied_bytes -= entry.data.len() as u64;
+        let clears_checkpoint = self.update_lease_clock(ctx, entry.index, applied.leases, out);
+        Outcome { result: applied.result, read, clears_checkpoint }
+    }
+
+    /// Starts the lease clock if `entry`, which is about to be applied, is the first of this leader's term. At that
+    /// point the state contains everything from earlier leaders, and no lease request has been answered in this term. A
+    /// lease that was granted in an earlier term, even if its response is sent only now, counts from now like all
+    /// others.
+    fn begin_lease_clock(&mut self, ctx: &NodeContext, entry: &Entry) {
+        if self.leads_in == Some(entry.term) {
+            self.leases.lead(ctx.now);
+            self.leads_in = None;
         }
     }
 
-    /// Passes the lease changes of the entry at `index` to the lease clock, and reports them.
+    /// Passes the lease changes of the entry at `index` to the lease clock, and reports them. Returns whether one of
+    /// them clears a checkpoint.
     fn update_lease_clock(
         &mut self,
         ctx: &NodeContext,
-        clients: &mut Clients,
-        log: &Log,
-        (index, changes): (LogIndex, Vec<LeaseChange>),
+        index: LogIndex,
+        changes: Vec<LeaseChange>,
         out: &mut Outputs,
-    ) {
+    ) -> bool {
+        let mut clears_checkpoint = false;
         for change in changes {
             match change {
                 LeaseChange::Granted { id, ttl_s } => {
@@ -231,7 +207,8 @@ impl Store {
                     out.notes.push(Note::LeaseGranted { lease: id, index });
                 }
                 LeaseChange::Checkpointed { id, remaining_s } => {
-                    self.lease_checkpointed(ctx, clients, log, id, remaining_s);
+                    self.leases.checkpointed(id, remaining_s, ctx.now);
+                    clears_checkpoint |= remaining_s == 0;
                     out.notes.push(Note::LeaseCheckpointed { lease: id, remaining_s, index });
                 }
                 LeaseChange::Gone { id } => {
@@ -240,6 +217,7 @@ impl Store {
                 }
             }
         }
+        clears_checkpoint
     }
 
     /// Returns whether the authorization result of this entry is reported to observers in a note.

@@ -46,12 +46,8 @@ impl DivergenceCheck {
 }
 
 impl Store {
-    /// Handles a hello from the peer `by`. It may carry a state digest to compare, or report that the peer's digest
-    /// differs from this member's, which schedules a corruption check.
+    /// Compares the state digest in a hello from the peer `by`, if it has one, once its index is applied here.
     pub(crate) fn compare_state(&mut self, by: NodeId, hello: &pb::Hello) {
-        if hello.differs {
-            self.comparison.wanted_by = Some(by);
-        }
         let state = Digest(u128::from(hello.state_high) << 64 | u128::from(hello.state_low));
         let applied = LogIndex(hello.applied);
         // An earlier digest from the same peer, whose index is not applied yet, takes precedence.

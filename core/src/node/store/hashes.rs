@@ -8,16 +8,8 @@
 
 use std::collections::VecDeque;
 
-use crate::contract::{Response, Status};
 use crate::effect::{Effect, Garbage, HashWork, Outputs};
-use crate::mark::Mark;
-use crate::node::clients::Clients;
-use crate::node::context::NodeContext;
-use crate::node::log::Log;
-use crate::node::store::Store;
-use crate::peer::Body;
 use crate::proto::detcdpeer::HashReply;
-use crate::proto::etcdserverpb as etcd;
 use crate::state_machine::StoreView;
 use crate::types::{CallId, HashId, NodeId, Revision};
 
@@ -109,7 +101,13 @@ impl Hashes {
         self.compactions.back().is_some_and(|last| matches!(last.hash, OfCompaction::Due(_)))
     }
 
-    fn has_work(&self) -> bool {
+    /// See [`crate::Node::is_hash_urgent`].
+    pub(crate) fn is_urgent(&self, is_memory_scarce: bool) -> bool {
+        self.begun.is_some() && (!self.requesters.is_empty() || self.is_compaction_due() || is_memory_scarce)
+    }
+
+    /// Returns whether a request waits, or a computation can start.
+    pub(crate) fn has_work(&self) -> bool {
         let waits = self.begun.is_none() && self.is_compaction_due();
         waits || !self.requesters.is_empty() || self.taken.is_some()
     }
@@ -128,7 +126,7 @@ impl Hashes {
     }
 
     /// Removes and returns the requests that can be answered now, each with its reply.
-    fn take_answerable(&mut self, view: &StoreView) -> Vec<(HashRequester, HashReply)> {
+    pub(crate) fn take_answerable(&mut self, view: &StoreView) -> Vec<(HashRequester, HashReply)> {
         let mut answerable = Vec::new();
         for (requester, revision) in std::mem::take(&mut self.requesters) {
             match self.known(view, revision) {
@@ -141,7 +139,7 @@ impl Hashes {
     }
 
     /// Asks the driver for the next hash. Compactions go first, because their views keep deleted records in memory.
-    fn begin(&mut self, view: &StoreView, out: &mut Outputs) {
+    pub(crate) fn begin(&mut self, view: &StoreView, out: &mut Outputs) {
         if self.begun.is_some() {
             return;
         }
@@ -168,40 +166,5 @@ impl Hashes {
 fn discard(compaction: Compaction, out: &mut Outputs) {
     if let OfCompaction::Due(before) = compaction.hash {
         out.effects.push(Effect::Discard(Garbage(before)));
-    }
-}
-
-impl Store {
-    /// See [`crate::Node::is_hash_urgent`].
-    pub(crate) fn is_hash_urgent(&self) -> bool {
-        self.hashes.begun.is_some()
-            && (!self.hashes.requesters.is_empty() || self.hashes.is_compaction_due() || self.memory.is_scarce)
-    }
-
-    /// Answers the requests whose hash is ready, and starts the next computation.
-    pub(crate) fn advance_hashes(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, out: &mut Outputs) {
-        if !self.hashes.has_work() {
-            return;
-        }
-        for (requester, known) in self.hashes.take_answerable(self.state.as_view()) {
-            match requester {
-                HashRequester::Client(call) => {
-                    let HashReply { revision: hash_revision, compacted: compact_revision, hash } = known;
-                    if compact_revision > hash_revision {
-                        clients.reply(call, Err(Status::Compacted), out);
-                        continue;
-                    }
-                    let header = Some(self.header(ctx, log));
-                    let response = etcd::HashKvResponse { header, hash, compact_revision, hash_revision };
-                    out.mark(Mark::HashOfCompaction);
-                    clients.reply(call, Ok(Response::HashKv(response)), out);
-                }
-                HashRequester::Member(member) if member == ctx.config.node_id => {
-                    self.comparison.on_reply(member, known)
-                }
-                HashRequester::Member(member) => ctx.send_peer(member, Body::HashReply(known), out),
-            }
-        }
-        self.hashes.begin(self.state.as_view(), out);
     }
 }

@@ -1,7 +1,6 @@
 //! A member's store: the replicated state machine, with the local watch hub and lease clock that follow it.
 //!
-//! The submodules also make the internal proposals that the state calls for, such as revoking expired leases, deleting
-//! compacted records and publishing the member's attributes.
+//! The store knows nothing of pending calls, and proposes nothing: `apply` returns its results to the member.
 
 pub(crate) mod apply;
 pub(crate) mod compression;
@@ -18,22 +17,15 @@ use crate::lease_clock::LeaseClock;
 use crate::log::{Entry, SnapshotMeta};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::maintenance::attributes::Attributes;
-use crate::node::maintenance::auto_compaction::Compactor;
-use crate::node::maintenance::corruption_check::Comparison;
-use crate::node::maintenance::memory::MemoryAlarm;
-use crate::node::maintenance::quota::Quota;
-use crate::node::maintenance::sweep::Sweep;
-use crate::node::maintenance::tokens::TokenClock;
 use crate::node::store::compression::Compression;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
 use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
+use crate::seed;
 use crate::state_machine::StateMachine;
-use crate::time::Instant;
-use crate::types::{LogIndex, Term};
+use crate::types::{LeaseId, LogIndex, Term};
 use crate::watch::WatchHub;
 
 /// The replicated state machine, and the local state that depends on it. The MVCC data itself is in `state`.
@@ -47,24 +39,15 @@ pub(crate) struct Store {
     pub(crate) leases: LeaseClock,
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
-    pub(crate) attributes: Attributes,
-    pub(crate) quota: Quota,
-    pub(crate) memory: MemoryAlarm,
-    pub(crate) sweep: Sweep,
-    /// The earliest time at which to propose a newer cluster version.
-    pub(crate) next_raise: Instant,
-    pub(crate) compactor: Compactor,
     pub(crate) compression: Compression,
     pub(crate) hashes: Hashes,
-    pub(crate) comparison: Comparison,
     pub(crate) divergence: DivergenceCheck,
-    pub(crate) token_clock: TokenClock,
     pub(crate) unverified_watchers: UnverifiedWatchers,
 }
 
 impl Store {
     /// Creates a store around the recovered state machine.
-    pub(crate) fn new(config: &NodeConfig, state: StateMachine, now: Instant) -> Store {
+    pub(crate) fn new(config: &NodeConfig, state: StateMachine) -> Store {
         Store {
             state,
             unapplied: VecDeque::new(),
@@ -74,17 +57,9 @@ impl Store {
                 .with_slice_events(config.watch_slice_events),
             leases: LeaseClock::new(config.election_timeout, config.lease_checkpoint_interval),
             leads_in: None,
-            attributes: Attributes::default(),
-            quota: Quota::default(),
-            memory: MemoryAlarm::default(),
-            sweep: Sweep::default(),
-            next_raise: Instant::default(),
-            compactor: Compactor::new(config.auto_compaction, now),
             compression: Compression::new(config),
             hashes: Hashes::default(),
-            comparison: Comparison::new(config, now),
             divergence: DivergenceCheck::default(),
-            token_clock: TokenClock::default(),
             unverified_watchers: UnverifiedWatchers::default(),
         }
     }
@@ -119,6 +94,26 @@ impl Store {
         let header = response.header_mut().get_or_insert_default();
         *header = etcd::ResponseHeader { revision: header.revision, ..here };
         response
+    }
+
+    /// Returns a random positive lease ID that is not in use in the local state.
+    pub(crate) fn draw_lease(&self, ctx: &NodeContext, sequence: u64) -> LeaseId {
+        for attempt in 0.. {
+            let drawn = seed::draw(ctx.config.seed, &[ctx.config.node_id.0, ctx.boot, sequence, attempt]);
+            let id = LeaseId(i64::try_from(drawn >> 1).expect("63 bits"));
+            if id.0 > 0 && self.state.as_view().lease(id).is_none() {
+                return id;
+            }
+        }
+        unreachable!("there are more ids than leases")
+    }
+
+    /// Ensures that the lease clock tracks the lease `id`, if it exists, even while a new leader is still loading
+    /// leases.
+    pub(crate) fn adopt_lease(&mut self, ctx: &NodeContext, id: LeaseId) {
+        if let Some(time) = self.state.as_view().lease_time(id) {
+            self.leases.adopt(id, time, ctx.now);
+        }
     }
 
     /// Informs Raft and the watchers that entries up to `last` are applied. Does nothing if `last` is `None`.

@@ -12,7 +12,6 @@ use super::Store;
 use crate::contract::{Caller, Status};
 use crate::effect::Outputs;
 use crate::mark::Mark;
-use crate::node::clients::reads::{Reads, Waiter};
 use crate::proto::etcdserverpb::{AuthChange, WatchCreateRequest};
 use crate::state_machine::Command;
 use crate::types::StreamId;
@@ -33,23 +32,22 @@ pub(crate) struct UnverifiedWatchers {
 }
 
 impl UnverifiedWatchers {
-    /// Starts tracking a newly authorized watcher, and requests a ReadIndex round unless one is pending.
-    pub(crate) fn begin(&mut self, stream: StreamId, caller: &Caller, create: &WatchCreateRequest, reads: &mut Reads) {
+    /// Starts tracking a newly authorized watcher. Returns whether the caller must request a ReadIndex round.
+    #[must_use]
+    pub(crate) fn begin(&mut self, stream: StreamId, caller: &Caller, create: &WatchCreateRequest) -> bool {
         let watchers = self.next.entry(stream).or_default();
         if watchers.len() < WATCHERS_PER_STREAM_MAX {
             watchers.push((caller.clone(), create.clone()));
         }
-        if self.in_round.is_none() {
-            self.start_next_round(reads);
-        }
+        self.in_round.is_none() && self.start_next_round()
     }
 
-    /// Releases the watchers whose round has completed, and requests a round for those that were created since.
-    pub(crate) fn start_next_round(&mut self, reads: &mut Reads) {
+    /// Releases the watchers whose round has completed. Returns whether others were created since, for which the caller
+    /// must request another round.
+    #[must_use]
+    pub(crate) fn start_next_round(&mut self) -> bool {
         self.in_round = Some(std::mem::take(&mut self.next)).filter(|next| !next.is_empty());
-        if self.in_round.is_some() {
-            reads.enqueue(Waiter::Watchers);
-        }
+        self.in_round.is_some()
     }
 
     /// Drops the watchers of a closed stream.
