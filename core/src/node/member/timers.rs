@@ -1,4 +1,4 @@
-//! A member's timers: when each is due, and what it does.
+//! A member's timers. One table says when each is due and what it does, for both `next_wakeup` and `run_timers`.
 
 use crate::effect::Outputs;
 use crate::node::budget::Scan;
@@ -10,108 +10,179 @@ use crate::time::Instant;
 /// The interval, in ticks, at which a leader sends its state digest to the other members.
 const STATE_INTERVAL_TICKS: u64 = 10;
 
-impl Member {
-    /// Runs the Raft tick and the periodic work if a heartbeat interval has passed, then fires the expired deadlines.
-    ///
-    /// Most of these calls are independent, but their order is the order of the effects, so changing it changes the
-    /// simulator's digests. The real dependencies are:
-    ///
-    /// - Proposals, Raft messages and disk actions are only queued here, and `settle` carries them out afterwards.
-    /// - `advance_ticks` follows `write_watermark`, so that the first tick syncs the watermark, and precedes the test
-    ///   of `STATE_INTERVAL_TICKS`.
-    /// - The Raft tick precedes everything that tests for leadership or reads the term, because it can make a leader
-    ///   step down.
-    pub(super) fn run_timers(&mut self, out: &mut Outputs) {
-        if self.ctx.now >= self.next_tick {
-            // A late member does not tick twice for what it missed: others waited only once.
-            self.next_tick = self.ctx.now + self.ctx.config.heartbeat_interval;
-            self.log.tick(&self.ctx);
-            self.log.step_down_if_blocked(&self.ctx, &self.peers, out);
-            self.log.report_disk_space(&self.ctx, true, out);
-            self.clients.reads.unpark();
-            self.log.transfer_leadership_if_stalled(&self.ctx, out);
-            // Room for small proposals may be left when larger ones are refused: it is asked for more in any case.
-            self.log.writer.retry_allocate(&mut self.log.disk);
-            self.log.write_watermark();
-            self.log.advance_ticks();
-            self.snapshots.sending_tick(&self.ctx, &mut self.log, out);
-            self.clients.forget_unwanted(&self.ctx);
-            if !self.transfers.is_empty() {
-                self.advance_transfers(true, out);
-            }
-            self.maintenance.attributes.publish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
-            if self.rewrite_needs_entry() {
-                self.maintenance.attributes.republish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
-            }
-            self.poll_removal_status(out);
-            if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
-                self.store.send_state_digest(&self.ctx, &self.log, None, out);
-            }
-            self.resume_after_cluster_version(out);
-            self.maintenance.tokens.advance(&self.ctx, &mut self.clients, &self.log, &self.store, out);
-            self.maintenance.memory.clear_abandoned(
-                &self.ctx,
-                &mut self.clients,
-                &self.log,
-                &self.store,
-                &self.peers,
-                out,
-            );
-            self.maintenance.promotion.request(&self.ctx, &mut self.clients, &self.log, &self.store);
-            self.advance_upgrade(out);
-            self.maintenance.version.advance(&mut self.ctx, &mut self.clients, &mut self.log, &self.store, &self.peers);
-            self.compare_data(out);
-        }
-        self.clients.end_overdue(&self.ctx, &self.log, out);
-        let term = self.log.consensus.soft_state().term;
-        if let Some(event) = self.clients.reads.give_up_stale(self.ctx.now, term) {
-            out.activity.events.push(event);
-        }
-        expire_leases(&mut self.ctx, &mut self.clients, &mut self.log, &mut self.store, out);
-        checkpoint_leases(&mut self.ctx, &mut self.clients, &mut self.log, &mut self.store, out);
-        self.maintenance.compactor.advance(&self.ctx, &mut self.clients, &self.log, &self.store, out);
-        let header = self.store.header(&self.ctx, &self.log);
-        self.store.watches.wake(self.ctx.now, self.store.state.as_view(), &header, out);
-        self.snapshots.receiving_wakeup(&self.ctx, &mut self.log, out);
-    }
+/// Something that a member must do at a certain time.
+struct Timer {
+    /// The reason of the wakeup, for traces.
+    why: &'static str,
+    /// Returns when the timer is next due, or `None` if it is not set.
+    due_at: fn(&Member) -> Option<Instant>,
+    /// Does the work that is due, if any. It is called in every step, because some timers also react to a change of
+    /// state. `None` if the work has its place elsewhere in every step.
+    run: Option<fn(&mut Member, &mut Outputs)>,
+}
 
+/// All timers. The Raft tick comes first, because it can make a leader step down. The others are independent, but their
+/// order is the order of the effects, so changing it changes the simulator's digests.
+const TIMERS: [Timer; 11] = [
+    Timer { why: "raft tick", due_at: |member| Some(member.next_tick), run: Some(Member::tick) },
+    Timer {
+        why: "deadline of a call",
+        due_at: |member| member.clients.calls.next_deadline(),
+        run: Some(|Member { ctx, clients, log, .. }, out| clients.end_overdue(ctx, log, out)),
+    },
+    Timer {
+        why: "read round",
+        due_at: |member| member.clients.reads.next_wakeup(),
+        run: Some(|Member { ctx, clients, log, .. }, out| {
+            if let Some(event) = clients.reads.give_up_stale(ctx.now, log.consensus.soft_state().term) {
+                out.activity.events.push(event);
+            }
+        }),
+    },
+    Timer {
+        why: "forwarded proposal",
+        due_at: |member| member.clients.proposals.next_again().filter(|_| member.log.follows(&member.ctx)),
+        run: None, // `settle_round` resends it, in one message with the new ones.
+    },
+    Timer {
+        why: "forwarded lease operation",
+        due_at: |member| member.clients.forwarded_lease_ops.next_again(),
+        run: None, // `settle_round` resends it.
+    },
+    Timer {
+        why: "lease deadline",
+        due_at: |member| member.store.leases.next_wakeup().filter(|_| member.log.is_active_leader(&member.ctx)),
+        run: Some(|Member { ctx, clients, log, store, .. }, out| {
+            expire_leases(ctx, clients, log, store, out);
+            checkpoint_leases(ctx, clients, log, store, out);
+        }),
+    },
+    Timer {
+        why: "sweep",
+        due_at: |Member { ctx, clients, log, store, maintenance, .. }| {
+            maintenance.sweep.due_at(ctx, clients, log, store)
+        },
+        run: None, // `settle_round` proposes a slice, after it has applied the previous one.
+    },
+    Timer {
+        why: "compression",
+        due_at: |member| member.store.next_compression(&member.ctx),
+        run: None, // `step` begins with a slice.
+    },
+    Timer {
+        why: "automatic compaction",
+        due_at: |member| Some(member.maintenance.compactor.next_at()),
+        run: Some(|Member { ctx, clients, log, store, maintenance, .. }, out| {
+            maintenance.compactor.advance(ctx, clients, log, store, out);
+        }),
+    },
+    Timer {
+        why: "watch progress",
+        due_at: |member| member.store.watches.next_wakeup(),
+        run: Some(|Member { ctx, log, store, .. }, out| {
+            let header = store.header(ctx, log);
+            store.watches.wake(ctx.now, store.state.as_view(), &header, out);
+        }),
+    },
+    Timer {
+        why: "snapshot to fetch",
+        due_at: |member| member.snapshots.receiving.next_wakeup(),
+        run: Some(|Member { ctx, log, snapshots, .. }, out| snapshots.receiving_wakeup(ctx, log, out)),
+    },
+];
+
+impl Member {
     /// Returns the time of the next timer, or `now` if work is left over from the last step.
     pub(crate) fn next_wakeup(&self, now: Instant) -> Wakeup {
         if self.log_is_stopped() {
             return Wakeup { at: Instant::NEVER, why: "the last writes" };
         }
+        if let Some(why) = self.leftover_work() {
+            return Wakeup { at: now, why };
+        }
+        let mut earliest = Wakeup { at: Instant::NEVER, why: TIMERS[0].why };
+        for timer in &TIMERS {
+            earliest = earliest.or((timer.due_at)(self).unwrap_or(Instant::NEVER), timer.why);
+        }
+        earliest
+    }
+
+    /// Runs the timers that are due. They only queue proposals, Raft messages and disk actions, which `settle` then
+    /// carries out.
+    pub(super) fn run_timers(&mut self, out: &mut Outputs) {
+        for timer in &TIMERS {
+            if let Some(run) = timer.run {
+                run(self, out);
+            }
+        }
+    }
+
+    /// Names the work that did not fit into the last step, if there is any. The next `settle` continues it.
+    fn leftover_work(&self) -> Option<&'static str> {
         if !self.store.unapplied.is_empty() && !self.log.is_syncing_commit() {
-            return Wakeup { at: now, why: "entries to apply" };
+            Some("entries to apply")
+        } else if self.store.watches.has_work() {
+            Some("events to deliver")
+        } else if self.store.leases.has_work() {
+            Some("leases of a leadership")
+        } else if self.clients.deferred.has_work() {
+            Some("clients who came early")
+        } else if self.ctx.budget.is_spent(Scan::Propose) || !self.clients.waiting.scan_budget.is_empty() {
+            Some("proposals to admit")
+        } else {
+            None
         }
-        if self.store.watches.has_work() {
-            return Wakeup { at: now, why: "events to deliver" };
+    }
+
+    /// Runs the Raft tick and all other periodic work, if a heartbeat interval has passed.
+    fn tick(&mut self, out: &mut Outputs) {
+        if self.ctx.now >= self.next_tick {
+            // Missed ticks are not made up for, so a pause of this member does not count towards its timeouts.
+            self.next_tick = self.ctx.now + self.ctx.config.heartbeat_interval;
+            self.tick_log(out);
+            self.tick_requests(out);
+            self.tick_maintenance(out);
         }
-        if self.store.leases.has_work() {
-            return Wakeup { at: now, why: "leases of a leadership" };
+    }
+
+    fn tick_log(&mut self, out: &mut Outputs) {
+        let Member { ctx, log, snapshots, peers, .. } = self;
+        log.tick(ctx);
+        log.step_down_if_blocked(ctx, peers, out);
+        log.report_disk_space(ctx, true, out);
+        log.transfer_leadership_if_stalled(ctx, out);
+        // Retry even if small proposals still fit, because larger ones may be rejected.
+        log.writer.retry_allocate(&mut log.disk);
+        // Before the count advances, so that the first tick syncs the watermark.
+        log.write_watermark();
+        log.advance_ticks();
+        snapshots.sending_tick(ctx, log, out);
+    }
+
+    fn tick_requests(&mut self, out: &mut Outputs) {
+        self.clients.reads.unpark();
+        self.clients.forget_unwanted(&self.ctx);
+        self.advance_transfers(true, out);
+    }
+
+    fn tick_maintenance(&mut self, out: &mut Outputs) {
+        let needs_entry = self.rewrite_needs_entry();
+        let Member { ctx, clients, log, store, maintenance, .. } = self;
+        maintenance.attributes.publish(ctx, clients, log, store, out);
+        if needs_entry {
+            maintenance.attributes.republish(ctx, clients, log, store, out);
         }
-        if self.clients.deferred.has_work() {
-            return Wakeup { at: now, why: "clients who came early" };
+        self.poll_removal_status(out);
+        if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
+            self.store.send_state_digest(&self.ctx, &self.log, None, out);
         }
-        if self.ctx.budget.is_spent(Scan::Propose) || !self.clients.waiting.scan_budget.is_empty() {
-            return Wakeup { at: now, why: "proposals to admit" };
-        }
-        let never = |at: Option<Instant>| at.unwrap_or(Instant::NEVER);
-        Wakeup { at: self.next_tick, why: "raft tick" }
-            .or(never(self.clients.calls.next_deadline()), "deadline of a call")
-            .or(never(self.clients.reads.next_wakeup()), "read round")
-            .or(
-                never(self.clients.proposals.next_again().filter(|_| self.log.follows(&self.ctx))),
-                "forwarded proposal",
-            )
-            .or(never(self.clients.forwarded_lease_ops.next_again()), "forwarded lease operation")
-            .or(
-                never(self.store.leases.next_wakeup().filter(|_| self.log.is_active_leader(&self.ctx))),
-                "lease deadline",
-            )
-            .or(never(self.maintenance.sweep.due_at(&self.ctx, &self.clients, &self.log, &self.store)), "sweep")
-            .or(never(self.store.next_compression(&self.ctx)), "compression")
-            .or(self.maintenance.compactor.next_at(), "automatic compaction")
-            .or(never(self.store.watches.next_wakeup()), "watch progress")
-            .or(never(self.snapshots.receiving.next_wakeup()), "snapshot to fetch")
+        self.resume_after_cluster_version(out);
+        let Member { ctx, clients, log, store, maintenance, peers, .. } = self;
+        maintenance.tokens.advance(ctx, clients, log, store, out);
+        maintenance.memory.clear_abandoned(ctx, clients, log, store, peers, out);
+        maintenance.promotion.request(ctx, clients, log, store);
+        self.advance_upgrade(out);
+        self.maintenance.version.advance(&mut self.ctx, &mut self.clients, &mut self.log, &self.store, &self.peers);
+        self.compare_data(out);
     }
 }
