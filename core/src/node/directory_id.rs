@@ -6,6 +6,7 @@
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason};
 use crate::input::{DiskError, DiskReply, Listing};
+use crate::node::marker_file::{MarkerChange, MarkerProgress};
 use crate::types::DiskOp;
 use crate::wal::WAL_DIR;
 
@@ -17,13 +18,7 @@ pub(super) struct DirectoryId {
     number: u64,
     /// Whether the ID is in the replicated state or the log, so that a restart can recover it without the file.
     is_known: bool,
-    stage: Stage,
-}
-
-enum Stage {
-    Creating(DiskOp),
-    Syncing(DiskOp),
-    Done,
+    file: MarkerChange,
 }
 
 impl DirectoryId {
@@ -34,10 +29,9 @@ impl DirectoryId {
             disk.issue(DiskAction::Remove { file: file_of(*other) });
         }
         if number == 0 || found.contains(&number) {
-            return DirectoryId { number, is_known, stage: Stage::Done };
+            return DirectoryId { number, is_known, file: MarkerChange::Idle };
         }
-        let op = disk.issue(DiskAction::Allocate { file: file_of(number), size_bytes: 0 });
-        DirectoryId { number, is_known, stage: Stage::Creating(op) }
+        DirectoryId { number, is_known, file: MarkerChange::create(file_of(number), disk) }
     }
 
     /// Returns the ID, or 0 if the disk had no space for the file and a restart could not recover the ID.
@@ -52,7 +46,7 @@ impl DirectoryId {
 
     /// Returns whether no disk operation is outstanding: the ID file is durable, or none will be written.
     pub(super) fn is_done(&self) -> bool {
-        matches!(self.stage, Stage::Done)
+        self.file == MarkerChange::Idle
     }
 
     /// Handles a completed disk operation. Returns false if the operation belongs to another component.
@@ -65,24 +59,13 @@ impl DirectoryId {
         result: &Result<DiskReply, DiskError>,
         disk: &mut DiskQueue,
     ) -> Result<bool, HaltReason> {
-        let is_creating = match self.stage {
-            Stage::Creating(awaited) if awaited == op => true,
-            Stage::Syncing(awaited) if awaited == op => false,
-            Stage::Creating(_) | Stage::Syncing(_) | Stage::Done => return Ok(false),
-        };
-        self.stage = match result {
-            Ok(_) if is_creating => Stage::Syncing(disk.issue(DiskAction::SyncDir { dir: WAL_DIR.into() })),
-            Ok(_) => Stage::Done,
-            Err(DiskError::NoSpace) => {
-                self.number = if self.is_known { self.number } else { 0 };
-                Stage::Done
-            }
-            Err(DiskError::Io(error)) => {
-                let what = "create the ID file of the data directory".to_string();
-                return Err(HaltReason::Disk { what, error: error.clone() });
-            }
-        };
-        Ok(true)
+        let progress = self.file.disk_done(op, result, disk);
+        let progress =
+            progress.map_err(|error| HaltReason::of_disk("create the ID file of the data directory".into(), error))?;
+        if progress == MarkerProgress::NoSpace && !self.is_known {
+            self.number = 0;
+        }
+        Ok(progress != MarkerProgress::NotOurs)
     }
 }
 

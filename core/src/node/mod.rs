@@ -32,6 +32,7 @@ mod directory_owner;
 mod dry_run;
 mod log;
 mod maintenance;
+mod marker_file;
 mod member;
 mod opening;
 mod peers;

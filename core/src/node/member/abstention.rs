@@ -4,70 +4,73 @@
 //! of any lagging member, so the marker must be durable before the first entry is written. It is removed when the
 //! member has caught up. Older versions of detcd ignore it.
 
-use crate::disk_queue::DiskQueue;
-use crate::effect::{DiskAction, HaltReason};
+use crate::activity::Event;
+use crate::effect::{HaltReason, Outputs};
 use crate::input::{DiskError, DiskReply, Listing};
+use crate::node::marker_file::{MarkerChange, MarkerProgress};
+use crate::node::member::Member;
 use crate::types::DiskOp;
-use crate::wal::{ABSTENTION_FILE, WAL_DIR};
+use crate::wal::ABSTENTION_FILE;
 
-/// Creates and removes the marker file.
+/// The state of the marker file.
 pub(crate) struct AbstentionMarker {
     /// Whether the file existed after the last completed change.
     exists: bool,
-    stage: Stage,
-}
-
-enum Stage {
-    /// The file is being created or removed.
-    Changing(DiskOp),
-    Syncing(DiskOp),
-    Idle,
+    change: MarkerChange,
 }
 
 impl AbstentionMarker {
     /// Looks for the marker in the listing of a data directory.
     pub(crate) fn find(listing: &Listing) -> AbstentionMarker {
-        AbstentionMarker { exists: listing.files.iter().any(|(name, _)| name == ABSTENTION_FILE), stage: Stage::Idle }
+        let exists = listing.files.iter().any(|(name, _)| name == ABSTENTION_FILE);
+        AbstentionMarker { exists, change: MarkerChange::Idle }
     }
 
     /// Returns whether the marker exists, and is not being removed.
     pub(super) fn is_set(&self) -> bool {
-        self.exists && matches!(self.stage, Stage::Idle)
+        self.exists && self.change == MarkerChange::Idle
     }
+}
 
-    /// Starts creating or removing the marker if it disagrees with `abstains`, unless a change is in progress.
-    pub(super) fn update(&mut self, abstains: bool, disk: &mut DiskQueue) {
-        if self.exists != abstains && matches!(self.stage, Stage::Idle) {
-            let file = ABSTENTION_FILE.into();
-            let action =
-                if abstains { DiskAction::Allocate { file, size_bytes: 0 } } else { DiskAction::Remove { file } };
-            self.stage = Stage::Changing(disk.issue(action));
+impl Member {
+    /// Continues an abstention from before the restart. The marker is stale if the log has reached this directory's own
+    /// publication, which follows everything from before a wipe, or if the member was forced into a new cluster.
+    pub(super) fn resume_abstention(&mut self, is_directory_published: bool, out: &mut Outputs) {
+        let is_stale = is_directory_published || self.log.consensus.applied().conf_state.is_alone();
+        if self.abstention_marker.is_set() && !is_stale {
+            self.abstain(out);
         }
     }
 
-    /// Handles a completed disk operation. Returns false if the operation belongs to another component. A change that
-    /// finds the disk full is retried by the next update.
+    /// Stops voting until this member has caught up with a leader.
+    pub(super) fn abstain(&mut self, out: &mut Outputs) {
+        if !self.log.consensus.is_newcomer() {
+            self.log.consensus.abstain_as_newcomer();
+            out.activity.events.push(Event::Abstaining);
+        }
+    }
+
+    /// Starts creating or removing the marker if it disagrees with the abstention, unless a change is in progress.
     ///
-    /// # Errors
-    /// Returns the reason to halt if the operation failed with an I/O error.
-    pub(super) fn disk_done(
-        &mut self,
-        op: DiskOp,
-        result: &Result<DiskReply, DiskError>,
-        disk: &mut DiskQueue,
-    ) -> Result<bool, HaltReason> {
-        if !matches!(self.stage, Stage::Changing(awaited) | Stage::Syncing(awaited) if awaited == op) {
-            return Ok(false);
+    /// Call this when a frame arrives or a WAL write becomes durable, but not from `settle`. That also runs in the step
+    /// in which a change finds the disk full, so it would retry without a pause for as long as the disk stays full.
+    pub(super) fn update_abstention_marker(&mut self) {
+        let (marker, abstains) = (&mut self.abstention_marker, self.log.consensus.is_newcomer());
+        if marker.exists != abstains && marker.change == MarkerChange::Idle {
+            let begin = if abstains { MarkerChange::create } else { MarkerChange::remove };
+            marker.change = begin(ABSTENTION_FILE.into(), &mut self.log.disk);
         }
-        self.stage = match (result, &self.stage) {
-            (Ok(_), Stage::Changing(_)) => Stage::Syncing(disk.issue(DiskAction::SyncDir { dir: WAL_DIR.into() })),
-            (Ok(_), _) => {
-                self.exists = !self.exists;
-                Stage::Idle
-            }
-            (Err(DiskError::NoSpace), _) => Stage::Idle,
-            (Err(error), _) => return Err(HaltReason::of_disk(format!("create or remove {ABSTENTION_FILE}"), error)),
-        };
-        Ok(true)
+    }
+
+    /// Handles a completed disk operation, and returns whether it was the marker's. Halts the member on an I/O error. A
+    /// change that finds the disk full is retried by the next update.
+    pub(super) fn abstention_disk_done(&mut self, op: DiskOp, result: &Result<DiskReply, DiskError>) -> bool {
+        match self.abstention_marker.change.disk_done(op, result, &mut self.log.disk) {
+            Ok(MarkerProgress::NotOurs) => return false,
+            Ok(MarkerProgress::Busy | MarkerProgress::NoSpace) => {}
+            Ok(MarkerProgress::Durable) => self.abstention_marker.exists = !self.abstention_marker.exists,
+            Err(error) => self.halt(HaltReason::of_disk(format!("create or remove {ABSTENTION_FILE}"), error)),
+        }
+        true
     }
 }

@@ -18,7 +18,6 @@ mod timers;
 mod upgrade;
 mod watch_streams;
 
-use crate::activity::Event;
 use crate::config::NodeConfig;
 use crate::consensus::{Consensus, SoftState, Start};
 use crate::contract::{Caller, Status};
@@ -231,26 +230,6 @@ impl Member {
         self.store.state.view()
     }
 
-    /// Continues an abstention from before the restart. The marker is stale if the log has reached this directory's own
-    /// publication, which follows everything from before a wipe, or if the member was forced into a new cluster.
-    fn resume_abstention(&mut self, is_directory_published: bool, out: &mut Outputs) {
-        let is_stale = is_directory_published || self.log.consensus.applied().conf_state.is_alone();
-        if self.abstention_marker.is_set() && !is_stale {
-            self.abstain(out);
-        }
-    }
-
-    fn abstain(&mut self, out: &mut Outputs) {
-        if !self.log.consensus.is_newcomer() {
-            self.log.consensus.abstain_as_newcomer();
-            out.activity.events.push(Event::Abstaining);
-        }
-    }
-
-    fn update_abstention_marker(&mut self) {
-        self.abstention_marker.update(self.log.consensus.is_newcomer(), &mut self.log.disk);
-    }
-
     /// Copies the cluster incarnation ID from the applied state into the identity that outgoing frames carry.
     fn refresh_incarnation_id(&mut self) {
         let founding = self.store.state.as_view().founding();
@@ -297,10 +276,9 @@ impl Member {
                 if result.is_ok() {
                     self.rekeying.succeeded(op);
                 }
-                let done = self.abstention_marker.disk_done(op, result, &mut self.log.disk).and_then(|is_marker| {
-                    if is_marker { Ok(()) } else { self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out) }
-                });
-                if let Err(reason) = done {
+                if !self.abstention_disk_done(op, result)
+                    && let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out)
+                {
                     self.halt(reason);
                 }
             }
