@@ -56,9 +56,8 @@ impl Consensus {
         let votes = conf_state.voters.contains(&self.node);
         self.raw.mut_store().reconfigured(conf_state);
         if self.is_leader() && !votes {
-            // raft-rs would go on leading without a place in its own tables, and panic at its next write.
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, 0);
+            // raft-rs would remain leader without a `Progress` of its own, and panic at its next write.
+            self.step_down();
         }
         self.fix_election_timeout();
     }

@@ -8,16 +8,12 @@ use crate::log::{Entry, EntryKind};
 use crate::state_machine::{Command, MemberAction, MemberChange};
 use crate::types::NodeId;
 
-/// Checks the configured `name` against the member list: `config.members`, updated by the committed entries `later`.
+/// Checks the configured name against the member list: `config.members`, updated by the committed entries `later`.
 /// Names are reused, so an older list may still show a member's name as that of the member it replaced.
 ///
 /// # Errors
-/// Fails if the owner of the directory has published a different name, and `name` is that of another member.
-pub(super) fn check_name<'a>(
-    config: &NodeConfig,
-    later: impl Iterator<Item = &'a Entry>,
-    name: &str,
-) -> Result<(), HaltReason> {
+/// Fails if the owner of the directory has published a different name, and the configured one is another member's.
+pub(super) fn check_name<'a>(config: &NodeConfig, later: impl Iterator<Item = &'a Entry>) -> Result<(), HaltReason> {
     let mut names: BTreeMap<NodeId, String> =
         config.members.iter().map(|member| (member.id, member.name.clone())).collect();
     for entry in later {
@@ -29,6 +25,7 @@ pub(super) fn check_name<'a>(
             names.remove(&node_id);
         }
     }
+    let name = config.name.as_deref().unwrap_or_default();
     match names.remove(&config.node_id) {
         Some(own) if !own.is_empty() && own != name && names.values().any(|other| other == name) => {
             Err(HaltReason::Foreign { what: format!("it belongs to member {own:?}, and {name:?} is another member") })

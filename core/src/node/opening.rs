@@ -44,8 +44,6 @@ struct Reading {
     /// The entropy of a node with a keyring, until the WAL writer takes it.
     entropy: Option<Entropy>,
     rekeying: Rekeying,
-    /// This member's configured name.
-    own_name: String,
     /// The name check for a rebuild, once the WAL's initial members have replaced the configured ones.
     rebuild_name_check: Option<Result<(), HaltReason>>,
     /// The IDs of the directory's ID files.
@@ -122,14 +120,15 @@ const READ_BYTES: u64 = 256 << 10;
 impl Opening {
     /// Starts recovery from the names and sizes of the files in the data directory.
     pub(super) fn begin(
-        config: NodeConfig,
+        mut config: NodeConfig,
         encryption: Option<Encryption>,
         listing: &Listing,
         out: &mut Outputs,
     ) -> Result<Opened, HaltReason> {
         let own = config.members.iter().find(|member| member.id == config.node_id);
         let listed_name = &own.expect("a node is one of the members that it is told of").name;
-        let own_name = config.name.as_ref().unwrap_or(listed_name).clone();
+        // The member list is about to be replaced by the one in the data, which may lack this member.
+        config.name.get_or_insert_with(|| listed_name.clone());
         let rekeying = encryption.as_ref().map(|it| Rekeying::to(it.keyring.active.clone())).unwrap_or_default();
         let (keyring, entropy) = encryption.map(|it| (it.keyring, Some(it.entropy))).unwrap_or_default();
         let recovery = Recovery::new(WalConfig::with_keyring(&config, &keyring), listing);
@@ -151,7 +150,6 @@ impl Opening {
             keyring,
             entropy,
             rekeying,
-            own_name,
             rebuild_name_check: None,
             directories: directory_id::numbers_of(listing),
         };
@@ -247,9 +245,7 @@ impl Opening {
         }
     }
 
-    fn member_start(mut self) -> MemberStart {
-        // The member list now comes from the data, and may lack this member. The name is always the configured one.
-        self.reading.config.name = Some(self.reading.own_name);
+    fn member_start(self) -> MemberStart {
         let Stage::Writer(opening) = self.stage else { unreachable!("the last stage") };
         MemberStart {
             config: self.reading.config,
@@ -487,12 +483,12 @@ impl Reading {
     fn check_name(&self, recovered: &Recovered, index: LogIndex) -> Result<(), HaltReason> {
         let committed = |entry: &&Entry| entry.index > index && entry.index <= recovered.hard_state.commit;
         let later = recovered.entries.iter().filter(committed);
-        directory_owner::check_name(&self.config, later, &self.own_name)
+        directory_owner::check_name(&self.config, later)
     }
 
     /// Like [`Reading::check_name`], but by the configured members alone.
     fn check_configured_name(&self) -> Result<(), HaltReason> {
-        directory_owner::check_name(&self.config, std::iter::empty(), &self.own_name)
+        directory_owner::check_name(&self.config, std::iter::empty())
     }
 
     /// Checks that the member may start after the WAL's tail was truncated. A torn tail is assumed to be

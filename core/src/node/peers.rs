@@ -143,6 +143,11 @@ impl Peers {
     }
 }
 
+/// Returns the size of a majority of `voters`.
+pub(crate) fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// Returns the reason to reject a peer with this identity, if there is one.
 fn rejection_reason(view: &StoreView, speaker: &Speaker) -> Option<PeerRejection> {
     let Speaker { version, founding, directory, .. } = *speaker;

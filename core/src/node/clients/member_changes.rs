@@ -25,7 +25,7 @@ use crate::contract::Status;
 use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::{Log, ProposeError};
-use crate::node::peers::Peers;
+use crate::node::peers::{Peers, quorum};
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{MemberAction, MemberChange, StoreView};
@@ -133,7 +133,7 @@ impl ChangeCheck<'_> {
         if !self.is_strict || voters == 1 {
             return Ok(());
         }
-        self.unhealthy_if(self.connected(None) < quorum(voters + 1))
+        self.reject_if_unreachable(self.connected(None) < quorum(voters + 1), Status::Unhealthy)
     }
 
     /// Checks that the reachable voters are still a quorum once `learner` is one of the voters. A learner that has
@@ -141,10 +141,8 @@ impl ChangeCheck<'_> {
     fn may_promote(&self, learner: NodeId) -> Result<(), ProposeError> {
         let voters = || self.voters().map(|member| NodeId(member.id)).chain([learner]);
         let lacks_quorum = self.is_strict && self.reachable(voters()) < quorum(voters().count());
-        if lacks_quorum && self.is_new_leader() {
-            return Err(ProposeError::Later);
-        }
-        reject_if(lacks_quorum, if self.is_active(learner) { Status::Unhealthy } else { Status::LearnerNotReady })
+        let status = if self.is_active(learner) { Status::Unhealthy } else { Status::LearnerNotReady };
+        self.reject_if_unreachable(lacks_quorum, status)
     }
 
     fn may_remove(&self, leaving: NodeId) -> Result<(), ProposeError> {
@@ -153,9 +151,9 @@ impl ChangeCheck<'_> {
         if leaving != self.ctx.config.node_id && !self.is_active(leaving) {
             // It may only be partitioned, and return to commit its removal while another voter is down for good.
             let remaining = self.voters().map(|member| NodeId(member.id)).filter(|id| *id != leaving);
-            return self.unhealthy_if(self.reachable(remaining) < quorum(voters));
+            return self.reject_if_unreachable(self.reachable(remaining) < quorum(voters), Status::Unhealthy);
         }
-        self.unhealthy_if(self.connected(Some(leaving)) < quorum(voters))
+        self.reject_if_unreachable(self.connected(Some(leaving)) < quorum(voters), Status::Unhealthy)
     }
 
     /// Returns whether this leader was elected too recently to know which members are reachable.
@@ -164,11 +162,12 @@ impl ChangeCheck<'_> {
         began.is_some_and(|began| self.ctx.now - began < self.ctx.config.election_timeout)
     }
 
-    fn unhealthy_if(&self, is_unhealthy: bool) -> Result<(), ProposeError> {
-        if is_unhealthy && self.is_new_leader() {
+    /// Rejects a change that `lacks_quorum` of reachable voters. A new leader cannot tell yet, and lets it wait.
+    fn reject_if_unreachable(&self, lacks_quorum: bool, status: Status) -> Result<(), ProposeError> {
+        if lacks_quorum && self.is_new_leader() {
             return Err(ProposeError::Later);
         }
-        reject_if(is_unhealthy, Status::Unhealthy)
+        reject_if(lacks_quorum, status)
     }
 
     fn voters(&self) -> impl Iterator<Item = &pb::Member> {
@@ -215,11 +214,6 @@ impl ChangeCheck<'_> {
         let is_linked = self.clients.timeout_causes.is_connected_for(member, config.healthy_after, *now);
         member == config.node_id || self.is_active(member) && is_linked
     }
-}
-
-/// Returns the size of a majority of `voters`.
-pub(crate) fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
 }
 
 fn reject_if(is_rejected: bool, status: Status) -> Result<(), ProposeError> {

@@ -10,6 +10,7 @@ use crate::node::clients::Clients;
 use crate::node::clients::calls::{CallState, Kind, Reason, needs_entry};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
+use crate::node::peers::quorum;
 use crate::time::Instant;
 use crate::types::NodeId;
 
@@ -103,7 +104,7 @@ impl Clients {
         let connected = if leader == ctx.config.node_id {
             let voters = &log.consensus.applied().conf_state.voters;
             let reached = |id: &&NodeId| **id == leader || self.timeout_causes.was_connected(**id, begun);
-            voters.iter().filter(reached).count() > voters.len() / 2
+            voters.iter().filter(reached).count() >= quorum(voters.len())
         } else {
             // Without a leader it is not known which link matters.
             leader == NodeId(0) || self.timeout_causes.was_connected(leader, begun)

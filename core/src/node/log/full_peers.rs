@@ -11,7 +11,7 @@ use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::peers::Peers;
+use crate::node::peers::{Peers, quorum};
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
@@ -91,7 +91,7 @@ impl Log {
         let knows_peers = leads_since.is_some_and(|since| ctx.now - since >= timeout);
         let is_down = |id: NodeId| knows_peers && !peers.is_active(id, ctx.now, timeout);
         let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
-        self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() <= voters.len() / 2;
+        self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() < quorum(voters.len());
     }
 
     /// Returns whether the full voters that have no uncommitted entry are a quorum. Only then can they elect a leader
@@ -100,7 +100,7 @@ impl Log {
         let (voters, commit) = (&self.consensus.applied().conf_state.voters, self.consensus.commit());
         let lacks_entries = |id: &&NodeId| self.consensus.matched(**id).is_some_and(|(matched, _)| matched <= commit);
         let full = voters.iter().filter(|id| self.full_peers.reported_at.contains_key(id));
-        full.filter(lacks_entries).count() > voters.len() / 2
+        full.filter(lacks_entries).count() >= quorum(voters.len())
     }
 
     /// Steps down if this leader has had entries for an election timeout that a quorum of full voters does not accept.

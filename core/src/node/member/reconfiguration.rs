@@ -4,9 +4,9 @@
 
 use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
-use crate::node::clients::member_changes::quorum;
 use crate::node::context::request_id;
 use crate::node::member::Member;
+use crate::node::peers::quorum;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::state_machine::{MemberAction, MemberAttributes, MemberChange};
