@@ -31,7 +31,7 @@ impl Consensus {
         entry.set_entry_type(EntryType::EntryConfChange);
         let mut proposal = eraftpb::Message { from: self.node.0, entries: vec![entry], ..Default::default() };
         proposal.set_msg_type(MessageType::MsgPropose);
-        self.raw.raft.step(proposal).expect("a leader that hands nothing on takes every proposal");
+        self.raw.raft.step(proposal).expect("a leader accepts every proposal unless it is transferring");
         assert!(self.raw.raft.has_pending_conf(), "raft-rs took the change");
         self.fix_election_timeout();
     }

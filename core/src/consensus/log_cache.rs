@@ -254,7 +254,7 @@ impl Storage for LogCache {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A member that has just been added would refuse a state in which it is none.
+        // A newly added member would reject a snapshot whose configuration does not include it.
         let knows = self.snapshot.conf_state.has(NodeId(to));
         if self.snapshot.index.0 < request_index || !knows {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));

@@ -198,7 +198,7 @@ impl Consensus {
         consensus
     }
 
-    // ---- looking ----
+    // ---- Queries ----
 
     /// Returns the member's current role, term and leader.
     pub(crate) fn soft_state(&self) -> SoftState {
@@ -219,7 +219,7 @@ impl Consensus {
     /// Returns whether this member is the leader and has committed an entry of its own term. Only then does its commit
     /// index cover everything that earlier leaders acknowledged (Raft thesis, section 6.4).
     pub(crate) fn leads_with_commit(&self) -> bool {
-        // What a leader commits was handed to the log before. What is committed and was not is of an earlier leader.
+        // A leader's own entries reach the log cache before they commit, so one that is missing is of an earlier term.
         self.is_leader() && self.term_of(self.commit()) == Some(Term(self.raw.raft.term))
     }
 
@@ -315,7 +315,7 @@ impl Consensus {
         peers.filter(|id| reach(id).is_some()).max_by_key(reach).copied()
     }
 
-    // ---- asking ----
+    // ---- Inputs ----
 
     /// Stops this member from voting and campaigning until it has caught up with a leader. Called when the cluster has
     /// run before but this log has only bootstrap entries: the member may have lost entries that it acknowledged.
@@ -463,7 +463,7 @@ impl Consensus {
     /// follower.
     pub(crate) fn transfer_leadership(&mut self, to: NodeId) {
         if self.installing.is_none() && self.is_leader() {
-            // The successor gets what was gathered before it is asked to campaign; later it would be lost.
+            // Replicate the batched proposals before the successor campaigns, or they would be lost.
             self.append_proposed();
             self.raw.transfer_leader(to.0);
             self.fix_election_timeout();
@@ -489,7 +489,7 @@ impl Consensus {
         }
     }
 
-    // ---- draining ----
+    // ---- Ready processing ----
 
     /// Returns whether [`Consensus::next_ready`] would return work.
     pub(crate) fn has_work(&self) -> bool {
@@ -527,8 +527,8 @@ impl Consensus {
         let term = self.soft_state().term;
         if self.outbox.is_vote_durable(term, NodeId(self.raw.raft.vote)) {
             self.send(immediate);
-            // A follower says with it that it follows, and nothing of its log. Were it to wait for a slow disk, the
-            // leader would take its followers for gone.
+            // A heartbeat response promises nothing about the log, so it does not wait for the fsync. With slow disks,
+            // the leader would otherwise fail its quorum check.
             let heard = ready.later.extract_if(.., |message| message.kind == "heartbeat-reply").collect();
             self.send(heard);
         } else {
@@ -626,7 +626,7 @@ impl Consensus {
         out.append(&mut self.outgoing);
     }
 
-    // ---- inside ----
+    // ---- Internals ----
 
     fn step(&mut self, message: eraftpb::Message) {
         let committed = self.raw.raft.raft_log.committed;
@@ -725,7 +725,7 @@ fn raft_config(config: &NodeConfig, start: &Start, election_ticks: usize) -> raf
         skip_bcast_commit: false,
         batch_append: false,
         priority: 0,
-        // It does not see the data: proposals are measured here, and what is committed by the log cache.
+        // raft-rs sees only stubs. `propose` limits the uncommitted data, and the log cache the committed data.
         max_uncommitted_size: raft::NO_LIMIT,
         max_committed_size_per_ready: raft::NO_LIMIT,
     }

@@ -24,7 +24,7 @@ impl Consensus {
             self.uncommitted = (term, 0);
             self.take_proposed();
         }
-        // One is always taken, however large: it was measured when it was accepted.
+        // With nothing uncommitted, a proposal of any size is accepted. The request size limit bounds it.
         if self.uncommitted.1 > 0 && self.uncommitted.1 + bytes > self.uncommitted_bytes_max {
             return Err(Refusal::Busy);
         }

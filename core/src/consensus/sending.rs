@@ -66,7 +66,7 @@ impl EncodedEntries {
     /// Encodes `entry` with `data` into the cache. The message's earlier entries must be cached already.
     fn put(&mut self, entry: &eraftpb::Entry, data: &[u8]) -> Kept {
         let offset = self.offset(entry.index).expect("the entries of a message have one index after the other");
-        // The log may have had others from there on.
+        // This entry replaces any cached entries from its index on.
         self.bytes.truncate(self.start_of(offset));
         self.kept.truncate(offset);
         wire::encode_entry(entry, data, &mut self.bytes);
@@ -132,8 +132,8 @@ impl Consensus {
                 None => encoded.put(entry, self.data(entry)?),
             };
             bytes += kept.data_bytes;
-            // What was not in the log when raft-rs made the message, it could not measure. What is left out is sent
-            // when the follower says how far it got.
+            // raft-rs could not measure the entries that were not in the log cache yet when it built the message. Those
+            // that do not fit are sent after the follower has responded.
             if bytes > self.message_bytes_max && end > start {
                 break;
             }

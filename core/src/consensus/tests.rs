@@ -23,7 +23,7 @@ fn conf(voters: &[u64], learners: &[u64]) -> ConfState {
     ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() }
 }
 
-/// A member with a founders' state at index 3, term 1.
+/// Returns a member with the bootstrap state at index 3, term 1.
 fn member(node: u64, voters: &[u64], learners: &[u64]) -> Consensus {
     let applied = SnapshotMeta { index: LogIndex(3), term: Term(1), conf_state: conf(voters, learners) };
     let hard_state = HardState { term: Term(1), vote: NodeId(0), commit: LogIndex(3) };
@@ -85,7 +85,7 @@ impl Bench {
         received
     }
 
-    /// Takes a message; what comes of it stays where it is.
+    /// Receives a message, without processing the resulting `Ready`.
     fn receive_undrained(&mut self, message: &eraftpb::Message) -> Result<(), Rejected> {
         self.consensus.receive(NodeId(message.from), &message.encode_to_vec())
     }
@@ -226,8 +226,8 @@ fn a_leader_sends_while_its_own_write_is_in_flight_and_its_entry_does_not_count_
 
 #[test]
 fn an_old_completion_does_not_make_a_rewritten_tail_durable() {
-    // Raft-rs compares (index, term) only: written as term 2, overwritten by term 3, brought back as term 2 of another
-    // write, the first completion would count although the disk may still pass through term 3.
+    // raft-rs identifies a persisted entry only by index and term. Here an entry of term 2 is overwritten in term 3 and
+    // then restored. Its first completion must not count, because the write of term 3 may still reach the disk.
     let state = HardState { term: Term(3), vote: NodeId(0), commit: LogIndex(0) };
     let mut outbox = Outbox::new(state, LogIndex(0));
     let write = |write, first, last| InFlight {
@@ -250,7 +250,7 @@ fn an_old_completion_does_not_make_a_rewritten_tail_durable() {
 }
 
 #[test]
-fn what_a_write_in_flight_overwrites_is_not_told_as_durable() {
+fn entries_that_a_write_in_flight_overwrites_are_not_reported_as_durable() {
     let state = HardState { term: Term(3), vote: NodeId(0), commit: LogIndex(0) };
     let mut outbox = Outbox::new(state, LogIndex(2));
     let write = |write, first, last| InFlight {
@@ -290,7 +290,7 @@ fn a_leader_that_is_removed_stops_leading_at_once() {
     leader.acknowledge(3, LogIndex(5));
     assert_eq!(leader.consensus.applied().conf_state.voters, vec![NodeId(2), NodeId(3)]);
     assert!(!leader.consensus.is_leader());
-    // Without stepping down raft-rs panics here: it has no progress of its own any more.
+    // raft-rs would panic here if the leader had not stepped down, because it has no `Progress` of its own.
     leader.sync();
     leader.tick(3 * ELECTION_TICKS);
     assert!(!leader.consensus.is_leader());
@@ -434,7 +434,7 @@ fn a_commit_index_from_a_pre_vote_does_not_make_a_stale_leader_a_split_brain() {
 }
 
 #[test]
-fn a_message_that_proves_loss_is_told_apart() {
+fn a_message_that_proves_loss_has_its_own_error() {
     let mut follower = Bench::new(member(1, &[1, 2, 3], &[]));
     let mut heartbeat = message(MessageType::MsgHeartbeat, 2, 1, Term(5));
     heartbeat.commit = 9;
@@ -474,7 +474,7 @@ fn follower_with_two_entries() -> Bench {
     follower
 }
 
-/// What a follower hands to its disk next.
+/// Returns the entries of the next write to the WAL.
 fn data_written(follower: &mut Bench) -> Vec<(u64, Vec<u8>)> {
     let batch = follower.consensus.next_ready().expect("there are entries to write");
     batch.entries.iter().map(|entry| (entry.index.0, entry.data.to_vec())).collect()
@@ -566,7 +566,8 @@ fn a_message_takes_along_no_more_data_than_a_message_may_have_and_the_rest_follo
     leader.sync();
     let first = leader.consensus.last();
     leader.sent.clear();
-    // Nothing is sent to a follower that was not heard of yet; what it says first comes when none of this is written.
+    // The leader sends a follower nothing until it has responded. Its first response arrives before any of this is
+    // written.
     for value in 1..=3 {
         leader.consensus.propose(Bytes::from(vec![value; 60])).unwrap();
     }

@@ -52,7 +52,7 @@ pub(super) fn check(here: &LocalState, from: NodeId, message: &Message) -> Resul
         | MessageType::MsgRequestVoteResponse
         | MessageType::MsgRequestPreVote
         | MessageType::MsgRequestPreVoteResponse => Ok(()),
-        // Proposals and reads have messages of their own; raft-rs loses its own silently.
+        // detcd forwards proposals and reads in its own messages, because raft-rs drops forwarded ones silently.
         MessageType::MsgPropose
         | MessageType::MsgReadIndex
         | MessageType::MsgReadIndexResp

@@ -35,7 +35,7 @@ const NUMBERS: usize = 13;
 
 /// Returns a stub: a raft-rs entry whose data is held by the log cache.
 pub(super) fn stub(term: Term, index: LogIndex) -> eraftpb::Entry {
-    // A field that raft-rs itself does not use any more, and never sets.
+    // `sync_log` flags the stub. raft-rs no longer reads or sets that field.
     eraftpb::Entry { term: term.0, index: index.0, sync_log: true, ..Default::default() }
 }
 
@@ -71,7 +71,7 @@ pub(super) fn encode_entry(entry: &eraftpb::Entry, data: &[u8], out: &mut Vec<u8
     if !data.is_empty() {
         head.length(DATA_TAG, data.len());
     }
-    // Most entries have none.
+    // Most entries have no context.
     put_bytes(ENTRY_CONTEXT_TAG, &entry.context, &mut tail);
     let head = head.bytes();
     put_length(ENTRIES_TAG, head.len() + data.len() + tail.len(), out);
@@ -193,7 +193,7 @@ fn decode_entry<'a>(
     entries: &mut Vec<eraftpb::Entry>,
     payloads: &mut Vec<Payload<'a>>,
 ) -> Result<(), Malformed> {
-    // Most entries have no more than this, in this order.
+    // Fast path: most entries have only these fields, in this order.
     let mut kind = number_if_next(KIND_TAG, &mut rest)?.unwrap_or(0) as i32;
     let mut term = number_if_next(TERM_TAG, &mut rest)?.unwrap_or(0);
     let mut index = number_if_next(INDEX_TAG, &mut rest)?.unwrap_or(0);

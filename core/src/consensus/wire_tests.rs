@@ -55,7 +55,7 @@ fn message() -> impl Strategy<Value = eraftpb::Message> {
     )
 }
 
-/// The message that [`decode`] took apart, as one again.
+/// Reassembles a message that [`decode`] has split from its data.
 fn whole(mut received: Received<'_>) -> eraftpb::Message {
     let mut payloads = received.payloads.drain(..);
     for entry in received.message.entries.iter_mut().filter(|entry| is_stub(entry)) {
@@ -69,7 +69,7 @@ fn whole(mut received: Received<'_>) -> eraftpb::Message {
     received.message
 }
 
-/// As [`whole`], for what another implementation decoded: the mark means nothing in a message.
+/// Clears the stub flags of a message that prost has decoded, so that it can be compared with [`whole`].
 fn unmarked(mut message: eraftpb::Message) -> eraftpb::Message {
     message.entries.iter_mut().for_each(|entry| entry.sync_log = false);
     message

@@ -209,7 +209,7 @@ impl Node {
                     }
                 }
             },
-            // Nothing was begun that would have to be finished.
+            // Recovery can be interrupted at any point, so there is nothing to wait for.
             Input::Stop => self.stopped(out),
             other => {
                 refuse(other, out);

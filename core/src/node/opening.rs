@@ -126,7 +126,7 @@ impl Opening {
         out: &mut Outputs,
     ) -> Result<Opened, HaltReason> {
         let own = config.members.iter().find(|member| member.id == config.node_id);
-        let listed_name = &own.expect("a node is one of the members that it is told of").name;
+        let listed_name = &own.expect("a node is one of its configured members").name;
         // The member list is about to be replaced by the one in the data, which may lack this member.
         config.name.get_or_insert_with(|| listed_name.clone());
         let rekeying = encryption.as_ref().map(|it| Rekeying::to(it.keyring.active.clone())).unwrap_or_default();
@@ -345,7 +345,7 @@ impl Reading {
         if has_founders(&recovered) {
             let by_flags = self.check_configured_name();
             self.config.members = founders(&recovered.bootstrap());
-            // The initial members tell the current names only together with all later entries.
+            // The current names follow from the initial members only if all later entries are in memory.
             let is_whole = recovered.first_index == LogIndex(1);
             let by_log = if is_whole { self.check_name(&recovered, LogIndex(0)) } else { Ok(()) };
             self.rebuild_name_check = Some(by_log.and(by_flags));
@@ -429,7 +429,7 @@ impl Reading {
     /// Opens the new WAL of a member that is being rebuilt. The old files are kept until the rebuild is complete.
     fn open_for_rebuild(&mut self, recovered: Recovered) -> Result<Stage, HaltReason> {
         self.keep_former_checkpoints(&[]);
-        // Ids follow from flags, which may say something else by now: the log knows better.
+        // The configured IDs are derived from flags, which may have changed. Those in the WAL take precedence.
         let configured_id = std::mem::replace(&mut self.config.node_id, recovered.node_id);
         self.rebuild_name_check.take().unwrap_or_else(|| self.check_configured_name())?;
         self.config

@@ -85,14 +85,14 @@ fn admitting_puts_that_keep_their_values_takes_linear_time() {
 }
 
 #[test]
-fn the_remaining_time_of_a_lease_is_not_told_by_a_member_whose_clock_stopped_meanwhile() {
+fn the_remaining_time_of_a_lease_is_not_reported_by_a_leader_that_has_stepped_down() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
     let id = grant(&mut cluster, leader);
     let time_to_live = LeaseOp::TimeToLive(etcd::LeaseTimeToLiveRequest { id, keys: false });
     let member = member(&mut cluster, leader);
     let applied = member.store.applied();
-    // Confirmed while it led, and released when its leadership is over.
+    // The requests were confirmed during the leadership, and are served after it has ended.
     member.store.leases.step_down();
     let (call, until) = (CallId(99), Instant::NEVER);
     member.clients.calls.begin(call, Caller::Nobody, until, Kind::Read);
@@ -163,7 +163,7 @@ fn reason(cluster_id: ClusterId, from: NodeId, effect: &Effect) -> Option<pb::re
 }
 
 #[test]
-fn a_lease_that_is_unknown_is_told_apart_from_a_clock_that_stands() {
+fn an_unknown_lease_is_not_mistaken_for_a_stopped_lease_clock() {
     let mut cluster = Cluster::new(1, |_| {});
     cluster.leader();
     let ask = Request::LeaseTimeToLive(etcd::LeaseTimeToLiveRequest { id: 12345, keys: false });
@@ -227,7 +227,7 @@ impl SlowTransfer {
         let behind = kill_one_that_will_need_a_snapshot(&mut cluster, leader);
         let announced = Rc::new(Cell::new(0));
         let (counted, mut chunks) = (announced.clone(), 0);
-        // Nothing takes time here but what is lost: the fifth chunk comes only when it is asked for again.
+        // Only a lost message takes time here: the fifth chunk arrives when it is requested again.
         cluster.filter(move |kind| {
             counted.set(counted.get() + usize::from(kind == "snapshot"));
             chunks += usize::from(kind == "snapshot-chunk");
@@ -235,13 +235,10 @@ impl SlowTransfer {
         });
         cluster.open(behind);
         cluster.run_ms(1);
-        let mut transfer_leadership = SlowTransfer { cluster, leader, behind, announced };
-        transfer_leadership.repeat_until(
-            |transfer_leadership| transfer_leadership.is_receiving(),
-            |transfer_leadership| transfer_leadership.cluster.run_ms(1),
-        );
-        transfer_leadership.cluster.held[behind] = true;
-        transfer_leadership
+        let mut transfer = SlowTransfer { cluster, leader, behind, announced };
+        transfer.repeat_until(|transfer| transfer.is_receiving(), |transfer| transfer.cluster.run_ms(1));
+        transfer.cluster.held[behind] = true;
+        transfer
     }
 
     fn repeat_until(&mut self, done: impl Fn(&mut SlowTransfer) -> bool, step: impl Fn(&mut SlowTransfer)) {
@@ -272,7 +269,7 @@ impl SlowTransfer {
         self.cluster.release(self.behind, all);
     }
 
-    /// Writes so many entries, in so many ms each.
+    /// Writes `count` entries, one every `each_ms`.
     fn put(&mut self, count: usize, each_ms: u64) {
         for _ in 0..count {
             self.cluster.call(self.leader, put("later"));
@@ -292,165 +289,142 @@ impl SlowTransfer {
 }
 
 #[test]
-fn a_snapshot_outlives_a_disk_that_stalls_for_longer_than_silence_is_borne() {
-    let mut transfer_leadership = SlowTransfer::begin(|_| {});
-    transfer_leadership.repeat_until(
-        |transfer_leadership| !transfer_leadership.is_receiving(),
-        |transfer_leadership| {
-            transfer_leadership.cluster.ask(transfer_leadership.leader, put("later")).unwrap();
-            transfer_leadership.cluster.run_ms(6_000);
-            transfer_leadership.disk_does_one();
+fn a_snapshot_outlives_a_disk_that_stalls_for_longer_than_the_idle_timeout() {
+    let mut transfer = SlowTransfer::begin(|_| {});
+    transfer.repeat_until(
+        |transfer| !transfer.is_receiving(),
+        |transfer| {
+            transfer.cluster.ask(transfer.leader, put("later")).unwrap();
+            transfer.cluster.run_ms(6_000);
+            transfer.disk_does_one();
         },
     );
-    assert!(transfer_leadership.cluster.marked(transfer_leadership.behind, Mark::SnapshotInstalled));
-    transfer_leadership.disk_does_all();
-    transfer_leadership.cluster.run_ms(1_000);
-    assert_eq!(
-        transfer_leadership.commit(transfer_leadership.behind),
-        transfer_leadership.commit(transfer_leadership.leader)
-    );
-    assert_eq!(
-        transfer_leadership.announced.get(),
-        1,
-        "every chunk, the syncs and the rename stalled: it is still the first one"
-    );
+    assert!(transfer.cluster.marked(transfer.behind, Mark::SnapshotInstalled));
+    transfer.disk_does_all();
+    transfer.cluster.run_ms(1_000);
+    assert_eq!(transfer.commit(transfer.behind), transfer.commit(transfer.leader));
+    assert_eq!(transfer.announced.get(), 1, "every chunk, the syncs and the rename stalled: it is still the first one");
 }
 
 #[test]
-fn what_comes_after_a_snapshot_stays_until_its_follower_has_it() {
-    let mut transfer_leadership = SlowTransfer::begin(|_| {});
-    // Much is written while the snapshot is on its way, and while what was written then is.
-    let SlowTransfer { leader, behind, .. } = transfer_leadership;
-    transfer_leadership.put(60, 15);
-    transfer_leadership.repeat_until(
-        |transfer_leadership| !transfer_leadership.is_receiving(),
-        |transfer_leadership| transfer_leadership.disk_does_one(),
-    );
-    let caught_up = transfer_leadership.commit(leader);
-    transfer_leadership.repeat_until(
-        |transfer_leadership| transfer_leadership.commit(behind) >= caught_up,
-        |transfer_leadership| {
-            transfer_leadership.put(10, 40);
-            transfer_leadership.disk_does_one();
+fn the_log_after_a_snapshot_is_kept_until_the_follower_has_it() {
+    let mut transfer = SlowTransfer::begin(|_| {});
+    // Many entries are written during the transfer, and more while the follower catches up on those.
+    let SlowTransfer { leader, behind, .. } = transfer;
+    transfer.put(60, 15);
+    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.disk_does_one());
+    let caught_up = transfer.commit(leader);
+    transfer.repeat_until(
+        |transfer| transfer.commit(behind) >= caught_up,
+        |transfer| {
+            transfer.put(10, 40);
+            transfer.disk_does_one();
         },
     );
-    assert_eq!(transfer_leadership.announced.get(), 1, "the first snapshot is the last one");
+    assert_eq!(transfer.announced.get(), 1, "the first snapshot is the last one");
     // With that, the log is as short as it was before.
-    transfer_leadership.disk_does_all();
-    transfer_leadership.cluster.run_ms(1_000);
-    transfer_leadership.put(30, 1);
-    transfer_leadership.cluster.run_ms(1_000);
-    assert!(transfer_leadership.kept() <= 50, "{} entries are kept without need", transfer_leadership.kept());
+    transfer.disk_does_all();
+    transfer.cluster.run_ms(1_000);
+    transfer.put(30, 1);
+    transfer.cluster.run_ms(1_000);
+    assert!(transfer.kept() <= 50, "{} entries are kept without need", transfer.kept());
 }
 
 #[test]
-fn what_comes_after_a_snapshot_is_not_kept_for_who_is_gone() {
-    let mut transfer_leadership = SlowTransfer::begin(|_| {});
-    let behind = transfer_leadership.behind;
-    transfer_leadership.put(30, 1);
-    transfer_leadership.repeat_until(
-        |transfer_leadership| !transfer_leadership.is_receiving(),
-        |transfer_leadership| transfer_leadership.disk_does_one(),
-    );
-    transfer_leadership.cluster.kill(behind);
-    transfer_leadership.put(30, 10);
-    assert!(transfer_leadership.kept() > 50, "it may come back at once: {}", transfer_leadership.kept());
-    transfer_leadership.cluster.run_ms(6_000);
-    transfer_leadership.put(30, 1);
-    assert!(transfer_leadership.kept() <= 50, "{} entries are kept for nobody", transfer_leadership.kept());
+fn the_log_after_a_snapshot_is_not_kept_for_a_dead_follower() {
+    let mut transfer = SlowTransfer::begin(|_| {});
+    let behind = transfer.behind;
+    transfer.put(30, 1);
+    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.disk_does_one());
+    transfer.cluster.kill(behind);
+    transfer.put(30, 10);
+    assert!(transfer.kept() > 50, "it may come back at once: {}", transfer.kept());
+    transfer.cluster.run_ms(6_000);
+    transfer.put(30, 1);
+    assert!(transfer.kept() <= 50, "{} entries are kept for nobody", transfer.kept());
 }
 
 #[test]
-fn what_comes_after_a_snapshot_is_bounded() {
-    let mut transfer_leadership = SlowTransfer::begin(|config| config.catchup_entries = 20);
+fn the_log_after_a_snapshot_is_bounded() {
+    let mut transfer = SlowTransfer::begin(|config| config.catchup_entries = 20);
     let mut most = 0;
     for _ in 0..40 {
-        transfer_leadership.put(30, 1);
-        most = most.max(transfer_leadership.kept());
+        transfer.put(30, 1);
+        most = most.max(transfer.kept());
     }
-    // Eight times what it is otherwise, and no second time for who needs another snapshot in any case.
+    // The log may grow to eight times its usual limit, but not again for a follower that needs another snapshot.
     assert!((300..=400).contains(&most), "at most {most} entries are kept");
-    assert!(
-        transfer_leadership.kept() <= 80,
-        "{} entries are kept for who needs another snapshot",
-        transfer_leadership.kept()
-    );
-    transfer_leadership.disk_does_all();
-    transfer_leadership.cluster.run_ms(10_000);
-    assert_eq!(
-        transfer_leadership.commit(transfer_leadership.behind),
-        transfer_leadership.commit(transfer_leadership.leader)
-    );
+    assert!(transfer.kept() <= 80, "{} entries are kept for who needs another snapshot", transfer.kept());
+    transfer.disk_does_all();
+    transfer.cluster.run_ms(10_000);
+    assert_eq!(transfer.commit(transfer.behind), transfer.commit(transfer.leader));
 }
 
 #[test]
-fn what_comes_after_a_snapshot_is_bounded_by_bytes() {
+fn the_log_after_a_snapshot_is_bounded_by_bytes() {
     let bytes_max = 500;
-    let mut transfer_leadership = SlowTransfer::begin(|config| {
+    let mut transfer = SlowTransfer::begin(|config| {
         (config.log_bytes_max, config.catchup_entries, config.checkpoint_entries) = (bytes_max, 100_000, 10);
     });
     let mut most = 0;
     for _ in 0..240 {
-        transfer_leadership.put(5, 1);
-        most = most.max(member(&mut transfer_leadership.cluster, transfer_leadership.leader).log.consensus.log_bytes());
+        transfer.put(5, 1);
+        most = most.max(member(&mut transfer.cluster, transfer.leader).log.consensus.log_bytes());
     }
     assert!((7 * bytes_max..9 * bytes_max).contains(&most), "at most {most} bytes are kept");
-    let kept = member(&mut transfer_leadership.cluster, transfer_leadership.leader).log.consensus.log_bytes();
+    let kept = member(&mut transfer.cluster, transfer.leader).log.consensus.log_bytes();
     assert!(kept < 2 * bytes_max, "{kept} bytes are kept for who needs another snapshot");
 }
 
 #[test]
 fn a_lost_acknowledgement_costs_no_second_snapshot() {
-    let mut transfer_leadership = SlowTransfer::begin(|_| {});
-    let SlowTransfer { leader, behind, .. } = transfer_leadership;
-    transfer_leadership.put(30, 1);
-    let again = transfer_leadership.announced.clone();
-    transfer_leadership.cluster.filter(move |kind| {
+    let mut transfer = SlowTransfer::begin(|_| {});
+    let SlowTransfer { leader, behind, .. } = transfer;
+    transfer.put(30, 1);
+    let again = transfer.announced.clone();
+    transfer.cluster.filter(move |kind| {
         again.set(again.get() + usize::from(kind == "snapshot"));
         usize::from(kind != "append-reply")
     });
-    transfer_leadership.disk_does_all();
-    transfer_leadership.repeat_until(
-        |transfer_leadership| !transfer_leadership.is_receiving(),
-        |transfer_leadership| transfer_leadership.cluster.run_ms(1),
-    );
-    assert!(transfer_leadership.cluster.marked(behind, Mark::SnapshotInstalled));
-    assert!(transfer_leadership.commit(behind) < transfer_leadership.commit(leader));
-    let again = transfer_leadership.announced.clone();
-    transfer_leadership.cluster.filter(move |kind| {
+    transfer.disk_does_all();
+    transfer.repeat_until(|transfer| !transfer.is_receiving(), |transfer| transfer.cluster.run_ms(1));
+    assert!(transfer.cluster.marked(behind, Mark::SnapshotInstalled));
+    assert!(transfer.commit(behind) < transfer.commit(leader));
+    let again = transfer.announced.clone();
+    transfer.cluster.filter(move |kind| {
         again.set(again.get() + usize::from(kind == "snapshot"));
         1
     });
-    transfer_leadership.put(30, 200);
-    transfer_leadership.cluster.run_ms(1_000);
-    assert_eq!(transfer_leadership.commit(behind), transfer_leadership.commit(leader));
-    assert_eq!(transfer_leadership.announced.get(), 1);
+    transfer.put(30, 200);
+    transfer.cluster.run_ms(1_000);
+    assert_eq!(transfer.commit(behind), transfer.commit(leader));
+    assert_eq!(transfer.announced.get(), 1);
 }
 
 #[test]
 fn a_snapshot_that_the_log_makes_needless_is_given_up() {
-    let mut transfer_leadership = SlowTransfer::begin(|config| {
-        // Whoever leads next has the whole log.
+    let mut transfer = SlowTransfer::begin(|config| {
+        // The next leader has the whole log.
         config.catchup_entries = if config.node_id == first_leader() { 5 } else { 100_000 };
     });
-    let SlowTransfer { leader, behind, .. } = transfer_leadership;
-    transfer_leadership.cluster.kill(leader);
-    transfer_leadership.repeat_until(
-        |transfer_leadership| !transfer_leadership.is_receiving(),
-        |transfer_leadership| {
-            transfer_leadership.cluster.run_ms(50);
+    let SlowTransfer { leader, behind, .. } = transfer;
+    transfer.cluster.kill(leader);
+    transfer.repeat_until(
+        |transfer| !transfer.is_receiving(),
+        |transfer| {
+            transfer.cluster.run_ms(50);
             // Its vote has to become durable, and chunks do not come any more.
-            (0..4).for_each(|_| transfer_leadership.disk_does_one());
+            (0..4).for_each(|_| transfer.disk_does_one());
         },
     );
-    assert!(transfer_leadership.cluster.marked(behind, Mark::SnapshotNotNeeded));
-    assert!(!transfer_leadership.cluster.marked(behind, Mark::SnapshotInstalled));
-    transfer_leadership.disk_does_all();
-    let leader = transfer_leadership.cluster.leader();
-    assert_eq!(transfer_leadership.commit(behind), transfer_leadership.commit(leader));
+    assert!(transfer.cluster.marked(behind, Mark::SnapshotNotNeeded));
+    assert!(!transfer.cluster.marked(behind, Mark::SnapshotInstalled));
+    transfer.disk_does_all();
+    let leader = transfer.cluster.leader();
+    assert_eq!(transfer.commit(behind), transfer.commit(leader));
 }
 
-/// Who leads first in a cluster of three.
+/// Returns the first leader of a cluster of three.
 fn first_leader() -> NodeId {
     NodeId(Cluster::new(3, snapshots_soon).leader() as u64 + 1)
 }

@@ -36,7 +36,7 @@ impl Clients {
         self.forward_lease_ops(ctx, store, (leader, term), &retried, out);
         if self.reads.wants_round() {
             let sequence = self.proposals.next_sequence();
-            // Late answers to a round that was given up are lost: a slow link must not make every round late.
+            // The reply to an abandoned round is ignored, so the timeout must be long enough for a slow link.
             self.reads.start_round(sequence, term, ctx.now + ctx.config.election_timeout);
             ctx.forward_request(leader, term, sequence, pb::forward_request::What::ReadIndex(pb::ReadIndex {}), out);
         }
@@ -68,7 +68,7 @@ impl Clients {
         if !log.leads_in(ctx, Term(request.term)) {
             ctx.refuse_peer(peer, request, sequence, Reason::NotLeader, out);
         } else if self.reads.len() >= ctx.config.calls_waiting_max.saturating_mul(2) {
-            // As many of other members' as of this one's clients, who are counted when they call.
+            // The limit is twice that of local calls, which leaves as many places for forwarded reads.
             ctx.refuse_peer(peer, request, sequence, Reason::Busy, out);
             out.mark(Mark::ForwardedReadRefused);
         } else {

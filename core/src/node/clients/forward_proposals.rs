@@ -106,7 +106,7 @@ impl Clients {
         if !self.forwards.prune_and_check_full(term, ctx.now, max, &self.proposals) {
             let mut queued = self.proposals.queued(term);
             if peers.version_of(leader, ctx.now, ctx.config.election_timeout) < Some(MEMBERS_CHANGE_SINCE) {
-                // It would take a change of the members for something else.
+                // An older leader would misread a membership change as a normal entry.
                 queued.retain(|sequence| !self.proposals.get(*sequence).expect("listed").changes_members);
             }
             sequences.append(&mut queued);
@@ -126,7 +126,7 @@ impl Clients {
             let state = self.proposals.get(*sequence).expect("listed").state;
             let ProposalState::Forwarded { term: asked, .. } = state else { unreachable!("listed as forwarded") };
             if asked != term {
-                // Its leader is gone. What became of it is known when an entry of the next one is applied.
+                // That term has ended. The outcome is known once an entry of a later term is applied.
                 self.proposals.set_state(
                     *sequence,
                     ProposalState::Forwarded { term: asked, again_at: Instant::NEVER },
@@ -259,7 +259,7 @@ impl Clients {
 /// Returns the resend timeout for a message, given the `bytes` in flight. A premature copy would only add to the delay.
 fn answered_within(ctx: &NodeContext, bytes: u64) -> Duration {
     let batches = u32::try_from(bytes / BATCH_BYTES_MAX).unwrap_or(u32::MAX);
-    // If it was lost, there has to be time for another.
+    // Leave time for a second attempt before the call times out.
     ctx.retry_interval().saturating_mul(batches.saturating_add(1)).min(ctx.config.request_timeout() / 2)
 }
 

@@ -60,7 +60,7 @@ impl Clients {
         check.check_quorum_safety(&change)?;
         let is_alone = log.consensus.applied().conf_state.is_alone();
         if change.action == MemberAction::Remove && change.node_id == ctx.config.node_id && !is_alone {
-            // The next leader removes this one: it can tell the others that it is done.
+            // The successor removes this member, because it can still tell the others that the removal is committed.
             if let Some(successor) = log.best_successor() {
                 log.consensus.transfer_leadership(successor);
             }
@@ -105,7 +105,7 @@ impl ChangeCheck<'_> {
             }
             (MemberAction::AddVoter(_), _) => {
                 let (started, voters) = self.started(None);
-                // One may become two: nobody could ever join otherwise.
+                // A single member may add a second voter, or its cluster could never grow.
                 let is_second = voters == 1 && started == 1;
                 let lacks_quorum = self.is_strict && !is_second && started < quorum(voters + 1);
                 reject_if(lacks_quorum, Status::NotEnoughStarted)?;

@@ -325,7 +325,7 @@ mod tests {
     use crate::node::clients::calls::Kind;
 
     #[test]
-    fn what_an_entry_of_a_later_term_overtakes_is_proposed_again_unless_a_snapshot_may_have_it() {
+    fn a_proposal_that_is_lost_with_its_term_is_requeued_unless_a_snapshot_may_contain_it() {
         let mut proposals = Proposals::default();
         let proposed = |proposals: &mut Proposals, state: ProposalState| {
             let sequence = proposals.next_sequence();
@@ -369,19 +369,19 @@ mod tests {
     #[test]
     fn a_forwarded_proposal_is_new_once_a_term() {
         let mut dedup = ForwardDedup::default();
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::OtherTerm, "a term of a former life");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::OtherTerm, "a term from before the restart");
         dedup.begin(Term(3));
         assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::New);
         assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::Duplicate, "a duplicate");
         assert_eq!(dedup.record(Term(3), NodeId(2), 1, 5), DedupResult::New, "an older one that was overtaken");
         assert_eq!(dedup.record(Term(3), NodeId(3), 1, 7), DedupResult::New, "another member");
-        assert_eq!(dedup.record(Term(3), NodeId(2), 2, 7), DedupResult::New, "another life");
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 8), DedupResult::Duplicate, "from a life that is over");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 2, 7), DedupResult::New, "another incarnation");
+        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 8), DedupResult::Duplicate, "from an earlier incarnation");
         assert_eq!(dedup.record(Term(4), NodeId(2), 2, 9), DedupResult::OtherTerm);
     }
 
     #[test]
-    fn what_fell_out_of_the_window_counts_as_judged() {
+    fn a_sequence_number_below_the_window_counts_as_a_duplicate() {
         let mut dedup = ForwardDedup::default();
         dedup.begin(Term(1));
         for sequence in 10..10 + WINDOW as u64 + 1 {

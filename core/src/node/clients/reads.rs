@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_members_asked_a_leader_goes_with_its_leadership_at_every_stage() {
+    fn a_leader_that_steps_down_drops_forwarded_reads_at_every_stage() {
         let mut reads = at_every_stage();
         reads.step_down();
         assert_eq!(reads.len(), 4);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_any_more_is_forgotten_at_every_stage() {
+    fn the_reads_of_ended_calls_are_dropped_at_every_stage() {
         let mut reads = at_every_stage();
         reads.retain(Instant::from_millis(25), |call| call.0 > 2);
         assert_eq!(reads.len(), 4);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_arrived_in_an_earlier_term_than_its_round_is_told_of() {
+    fn a_read_that_arrived_in_an_earlier_term_than_its_round_is_reported() {
         let read = |call: u64, since: u64| {
             let request = ReadRequest::MemberList;
             Waiter::Read { call: CallId(call), request, since: Term(since) }

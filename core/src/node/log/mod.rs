@@ -256,8 +256,8 @@ impl Log {
         let timeout = ctx.config.election_timeout;
         let (durable, ..) = self.consensus.durable();
         let stalled = self.writes.detect_stall(ctx.now, self.consensus.commit() > durable, timeout);
-        // An attempt is given up after an election timeout. Before the next one, what came meanwhile is proposed:
-        // others can acknowledge it.
+        // A transfer blocks proposals for up to an election timeout. Pause as long before the next attempt, so that the
+        // waiting proposals can commit on the other members.
         let tried_lately = self.transferred_at.is_some_and(|at| ctx.now - at < 2 * timeout);
         if (stalled && !tried_lately || self.should_transfer_for_disk_space(ctx))
             && self.consensus.is_leader()

@@ -24,7 +24,7 @@ impl WritesInFlight {
     pub(crate) fn begin(&mut self, write: WriteId, now: Instant) {
         match self.open.back_mut() {
             Some((newest, _)) if *newest >= write => {}
-            // One time for all that was handed over at it.
+            // Writes that were submitted at the same time share an item.
             Some((newest, at)) if *at == now => *newest = write,
             _ => self.open.push_back((write, now)),
         }

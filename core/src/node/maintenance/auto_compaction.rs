@@ -146,8 +146,8 @@ mod tests {
         Instant::default() + Duration::from_secs(60 * minute)
     }
 
-    /// The revisions that are asked for, with the minute, while one revision is made a minute, after the first, and
-    /// every compaction succeeds at once.
+    /// Returns the minute and the revision of each requested compaction, if the store gains one revision a minute and
+    /// every compaction is applied at once.
     fn compactions(mode: AutoCompaction, minutes: u64) -> Vec<(u64, Revision)> {
         let mut compactor = Compactor::new(mode, minute(0));
         let (mut compacted, mut requested) = (-1, Vec::new());
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(compactions(AutoCompaction::Off, 1_000), []);
     }
 
-    /// A member may be held up between its start and its first look.
+    /// A member's first poll may come long after its start.
     #[test]
     fn the_period_counts_from_the_first_sample() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_secs(600)), minute(0));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_done_is_asked_for_again() {
+    fn a_compaction_that_is_not_applied_is_requested_again() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(Duration::from_secs(600)), minute(0));
         for at in 0..10 {
             assert_eq!(compactor.poll(minute(at), at as Revision + 5, -1), None);

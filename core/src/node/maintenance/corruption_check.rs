@@ -185,7 +185,7 @@ impl Comparison {
             let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
             let header = Some(store.state.as_view().member_as_caller().header(0));
             let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
-            // Each is a proposal of its own; if one is lost, the next comparison has the same result.
+            // The alarm is not retried. If it is lost, the next check proposes it again.
             clients.queue_internal(ctx, InternalProposal::default(), entry, out);
         }
     }
@@ -286,23 +286,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_differs_from_a_quorum_is_corrupt_and_who_has_compacted_meanwhile_is_passed_over() {
+    fn a_member_that_differs_from_a_quorum_is_corrupt_and_one_that_has_compacted_is_skipped() {
         let reply = |(compacted, hash)| HashReply { revision: 9, compacted, hash };
-        let dedup = |replies: &[(i64, u32)], members| {
+        let evaluate = |replies: &[(i64, u32)], members| {
             let replies = replies.iter().enumerate().map(|(at, replies)| (NodeId(at as u64 + 1), reply(*replies)));
             let round =
                 HashRound { replies: replies.collect(), ..HashRound::new(9, Instant::default(), HASH_REPLY_TIMEOUT) };
             round.evaluate(NodeId(1), members)
         };
         let corrupt = |members: &[u64]| CheckResult::Corrupt(members.iter().copied().map(NodeId).collect());
-        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 7)], 3), CheckResult::Agree);
-        assert_eq!(dedup(&[(3, 7), (3, 7)], 3), CheckResult::Open, "one was silent");
-        assert_eq!(dedup(&[(3, 7), (3, 7), (5, 1)], 3), CheckResult::Open, "one has another history");
-        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 1)], 3), corrupt(&[3]));
-        assert_eq!(dedup(&[(3, 7), (3, 1), (3, 1)], 3), corrupt(&[1]), "also if it leads");
-        assert_eq!(dedup(&[(3, 7), (3, 1), (3, 2), (3, 7), (3, 7)], 5), corrupt(&[2, 3]));
-        assert_eq!(dedup(&[(3, 7), (3, 1)], 3), corrupt(&[0]), "two of three are a quorum only if they agree");
-        assert_eq!(dedup(&[(3, 7), (3, 7), (3, 1), (3, 1)], 4), corrupt(&[0]));
-        assert_eq!(dedup(&[(10, 0), (10, 0), (10, 0)], 3), CheckResult::Open, "it is gone everywhere");
+        assert_eq!(evaluate(&[(3, 7), (3, 7), (3, 7)], 3), CheckResult::Agree);
+        assert_eq!(evaluate(&[(3, 7), (3, 7)], 3), CheckResult::Open, "one was silent");
+        assert_eq!(evaluate(&[(3, 7), (3, 7), (5, 1)], 3), CheckResult::Open, "one has another history");
+        assert_eq!(evaluate(&[(3, 7), (3, 7), (3, 1)], 3), corrupt(&[3]));
+        assert_eq!(evaluate(&[(3, 7), (3, 1), (3, 1)], 3), corrupt(&[1]), "also if it leads");
+        assert_eq!(evaluate(&[(3, 7), (3, 1), (3, 2), (3, 7), (3, 7)], 5), corrupt(&[2, 3]));
+        assert_eq!(evaluate(&[(3, 7), (3, 1)], 3), corrupt(&[0]), "two of three are a quorum only if they agree");
+        assert_eq!(evaluate(&[(3, 7), (3, 7), (3, 1), (3, 1)], 4), corrupt(&[0]));
+        assert_eq!(evaluate(&[(10, 0), (10, 0), (10, 0)], 3), CheckResult::Open, "it is gone everywhere");
     }
 }

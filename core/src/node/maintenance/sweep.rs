@@ -57,7 +57,7 @@ impl Sweep {
             let applied = store.applied();
             let entries = self.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
             let backoff = Duration::from_millis(if is_memory_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
-            // A slice that is refused is tried again, but not at once.
+            // This also paces the retry of a rejected slice.
             self.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
             let records = store.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
             let sweep = Some(etcd::SweepRequest { records });

@@ -21,8 +21,8 @@ impl Member {
             out.mark(Mark::MalformedFrame);
             return;
         };
-        if let Err(unheard) = self.peers.record_and_check(self.ctx.now, self.store.state.as_view(), &speaker) {
-            return self.reject_peer(&speaker, unheard, &body, out);
+        if let Err(rejection) = self.peers.record_and_check(self.ctx.now, self.store.state.as_view(), &speaker) {
+            return self.reject_peer(&speaker, rejection, &body, out);
         }
         if is_wiped {
             return self.halt(HaltReason::Bootstrapped { by: from });
@@ -32,7 +32,7 @@ impl Member {
         let may_be_emptied = !self.ctx.config.joins && self.is_empty();
         if speaker.founding != 0 && self.ctx.speaker.founding == 0 && may_be_emptied {
             self.abstain(out);
-            // It gives no vote, by which the other one would learn of its directory.
+            // An abstaining member sends no vote, so the peer would not otherwise learn its directory ID.
             self.ctx.send_peer(from, Body::Hello(pb::Hello::default()), out);
         }
         self.update_abstention_marker();
@@ -67,8 +67,8 @@ impl Member {
 
     /// Drops a frame from a rejected peer. Where that helps the peer's operator, replies with this member's identity or
     /// with the reason for the rejection.
-    fn reject_peer(&self, speaker: &Speaker, unheard: PeerRejection, body: &Body, out: &mut Outputs) {
-        match unheard {
+    fn reject_peer(&self, speaker: &Speaker, rejection: PeerRejection, body: &Body, out: &mut Outputs) {
+        match rejection {
             PeerRejection::OlderVersion => {
                 out.mark(Mark::OlderMember);
                 if !matches!(body, Body::Hello(_) | Body::Unknown(_)) {
@@ -127,7 +127,7 @@ impl Member {
 
     fn on_raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
         if self.snapshots.receiving.is_loaded() {
-            // A loaded snapshot waits for the log to be quiet.
+            // A loaded snapshot is installed once no WAL write is outstanding, so no new write may start.
             return;
         }
         if self.log.consensus.is_newcomer() && !self.abstention_marker.is_set() {
@@ -141,7 +141,7 @@ impl Member {
             return out.mark(Mark::EmptyVoteIgnored);
         }
         if self.log.writer.lacks_space() && !self.log.has_space_to_receive(&bytes) {
-            // Taking it would promise room that is not there; silence costs the leader a retry.
+            // The WAL has no space for these entries, so they must not be acknowledged. The leader retries.
             self.log.has_refused_for_space = true;
             out.mark(Mark::EntriesWithoutRoom);
             return;

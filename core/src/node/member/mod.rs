@@ -106,7 +106,7 @@ impl Member {
         let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, .. } = start;
         assert_eq!(state.as_view().applied(), consensus.applied.index, "log and state begin at one place");
         let boot = consensus.boot;
-        // Members of the first version know nothing of what comes after their ids.
+        // At cluster version 1, a frame identifies its sender only by the cluster and member IDs.
         let (version, directory) = if config.version > 1 { (config.version, directory) } else { (0, 0) };
         let (cluster, member) = (config.cluster_id, config.node_id);
         let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
@@ -187,7 +187,7 @@ impl Member {
             Input::Stop => self.begin_stop(out),
         }
         if let Some(exit) = self.exit.take() {
-            // Nothing may follow, and nothing that is still withheld may leave.
+            // After a halt, no queued message may be sent and nothing more may be written.
             return Some(exit);
         }
         // Before the tick, whose quorum check would forget a response that has just arrived.

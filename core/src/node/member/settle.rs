@@ -201,8 +201,8 @@ impl Member {
     fn send_outgoing(&mut self, out: &mut Outputs) {
         self.take_outgoing(out);
         let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
-        let is_heard = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
-        for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_heard) {
+        let is_accepted = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
+        for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_accepted) {
             if matches!(kind, "vote" | "pre-vote") {
                 frame = peer::with_recipient_directory(&frame, self.store.state.as_view().directory_of(to));
             }

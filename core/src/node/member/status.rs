@@ -55,7 +55,7 @@ impl Member {
             errors.push(Status::DiskFull.message().to_string());
         }
         errors.extend(self.store.state.as_view().alarms().iter().map(alarm_text));
-        // An empty store has a size, too: etcdctl divides by it. All of it is in use, as nothing is kept for later.
+        // etcdctl divides by the size, so it must not be 0. The store has no free pages, so all of it is in use.
         let size = self.store.state.as_view().logical_bytes().0.max(1);
         let learners = &self.log.consensus.applied().conf_state.learners;
         let (version, is_held) = (self.store.state.as_view().version(), self.is_version_held());

@@ -49,7 +49,7 @@ impl Member {
             StreamOp::Credit(bytes) => {
                 self.store.watches.credit(stream, bytes, self.store.state.as_view(), &header, self.ctx.now, out);
             }
-            // The stream was opened before the first snapshot told this member its role.
+            // The stream was opened before the first snapshot showed that this member is a learner.
             StreamOp::Request(_) | StreamOp::RequestBy(..)
                 if self.log.consensus.is_learner() && self.store.watches.is_open(stream) =>
             {
@@ -64,7 +64,7 @@ impl Member {
     /// use of the stream's token.
     fn watch(&mut self, stream: StreamId, caller: &Caller, request: WatchRequest, out: &mut Outputs) {
         let (view, header) = (self.store.state.as_view(), self.store.header(&self.ctx, &self.log));
-        // One with a negative start is refused for that, whoever asks.
+        // A negative start revision is rejected as invalid before any permission is checked.
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
             && create.start_revision >= 0
             && self.store.watches.is_open(stream)

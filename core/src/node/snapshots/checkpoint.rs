@@ -181,19 +181,19 @@ impl Snapshots {
     fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
         let Checkpoints { newest_index, state_bytes, applied_bytes, not_before_tick, .. } = self.checkpoints;
         let since = store.applied().0 - newest_index.0;
-        // An older program refuses a checkpoint that it does not know; an entry it would pass over.
+        // A new cluster version needs a checkpoint: an older binary rejects its format, but would skip unknown entries.
         let raised = store.state.as_view().version() > self.checkpoints.version;
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
         let may = is_free && !ctx.is_stopping && !self.reserve.needs_first_allocation(log);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
         let grown = applied_bytes >= state_bytes / 100 * ctx.config.checkpoint_growth_percent;
-        // Whoever starts again reads all that was written since, however large the state is.
+        // A restart replays the WAL since the last checkpoint, so its size is bounded however large the state is.
         let huge = applied_bytes >= ctx.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX);
-        // Also when the disk has no room for the log to go on: it may be small, and lets go of the log before it, if it
-        // comes in time before anybody is refused. While writes go on, it must not come after each of them.
+        // When the WAL is out of space, a checkpoint releases its old segments, ideally before a write is rejected. The
+        // state must have grown, or every write would cause a checkpoint.
         let cramped =
             (log.has_refused_for_space || log.writer.lacks_space()) && applied_bytes >= state_bytes / CRAMPED_GROWTH;
-        // And when it takes less than the last one, and gives the difference back.
+        // Without a reserve, a checkpoint of a state that has shrunk frees the difference.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
         let wanted = raised || long && (grown || huge) || since > 0 && (cramped || shrunk || !log.writer.has_space());

@@ -223,8 +223,8 @@ impl Receiving {
         }
         let fetch = self.fetch.as_ref()?;
         let SnapshotMeta { index, term, .. } = &fetch.announced.meta;
-        let room = fetch.capacity() as u32;
-        let request = pb::SnapshotFetch { index: index.0, term: term.0, chunk: fetch.next, room };
+        let request =
+            pb::SnapshotFetch { index: index.0, term: term.0, chunk: fetch.next, room: fetch.capacity() as u32 };
         Some((fetch.announced.from, request))
     }
 }
@@ -257,10 +257,10 @@ impl Snapshots {
                 return;
             }
             if same_leader && announced.meta.index <= had.meta.index {
-                // It was overtaken by the one that is being fetched.
+                // This announcement is older than the snapshot that is being fetched.
                 return;
             }
-            // The leader gave the other one up; or there is a new leader, and raft-rs would not take the other one.
+            // The leader has abandoned the current snapshot, or raft-rs would reject it because the leader has changed.
             self.receiving_abandon(log, out);
         }
         self.receiving_begin(ctx, log, announced, out);
@@ -328,7 +328,7 @@ impl Snapshots {
             return;
         }
         if chunk.gone {
-            // Unless it was overtaken by what it says is gone.
+            // The sender no longer has the snapshot. Ignore that if it answers an outdated request.
             return if chunk.chunk == fetch.next {
                 self.receiving_abandon(log, out)
             };
@@ -354,7 +354,7 @@ impl Snapshots {
             return self.receiving_abandon(log, out);
         };
         fetch.write_waiting(&mut log.disk);
-        // However long the disk took, the sender had no part in it.
+        // Restart the sender's timeout, so that time spent waiting for the disk does not count against it.
         fetch.give_up_at = give_up_at;
         if fetch.capacity() > 0 && (taken > 0 || !had_capacity) {
             self.receiving.retries = self.receiving.retries.saturating_sub(1);
@@ -377,7 +377,7 @@ impl Snapshots {
         };
         match progress {
             FileProgress::NotOurs => {
-                // It was for a file that was given up, but a disk that has failed is not trusted with others either.
+                // The operation was for an abandoned file, but any I/O error means that the disk cannot be trusted.
                 if let Err(error @ DiskError::Io(_)) = result {
                     return Err(HaltReason::of_disk("remove or write an obsolete file".to_owned(), error));
                 }
@@ -451,7 +451,7 @@ impl Snapshots {
         let Some(fetch) = self.receiving.fetch.take() else { return };
         let name = checkpoint_name(fetch.announced.meta.term, fetch.announced.meta.index).into();
         if matches!(fetch.stage, Stage::Finishing(_) | Stage::Loaded(_)) && !self.damaged_files.contains(&name) {
-            // It may have its name by now.
+            // The temporary file may already have been renamed.
             log.disk.issue(DiskAction::Remove { file: name });
         }
         fetch.file.abandon(&self.damaged_files, &mut log.disk);

@@ -84,7 +84,7 @@ impl Reserve {
         } else if log.ticks - *self.log_waits_since.get_or_insert(log.ticks) >= RETRY_TICKS {
             self.release(ctx.config.wal_segment_bytes, &mut log.disk);
         }
-        // The log comes first: without it nothing can be deleted.
+        // The WAL gets free space before the reserve does, because a deletion needs an entry.
         let may_grow = !is_busy && !ctx.is_stopping && !log.writer.lacks_space() && log.ticks >= self.next_tick;
         let needed_bytes = checkpoint_bytes + ctx.config.wal_segment_bytes;
         if !may_grow || !matches!(self.stage, Stage::Idle) {
@@ -96,7 +96,7 @@ impl Reserve {
             let op = log.disk.issue(DiskAction::Allocate { file: RESERVE_FILE.into(), size_bytes });
             self.stage = Stage::Growing(op, size_bytes);
         } else if self.bytes / 2 > needed_bytes {
-            // The state has shrunk; a smaller one takes its place.
+            // The state has shrunk. A smaller reserve is allocated afterwards.
             self.release(0, &mut log.disk);
         }
     }

@@ -129,7 +129,7 @@ impl Snapshots {
                     ctx.send_peer(from, Body::SnapshotChunk(chunk), out);
                 }
             }
-            // Both begin anew.
+            // The follower asks for chunks that this attempt has not sent, so both sides restart the transfer.
             WindowAction::Ahead => {
                 self.sending.forget(from, false, out);
                 log.consensus.snapshot_sent(from, false);
@@ -152,7 +152,7 @@ impl Snapshots {
             }
             self.sending.forget(peer, acknowledged, out);
             if !acknowledged {
-                // It may have it all, and the acknowledgement was lost or is late.
+                // The follower may have the whole snapshot, with its acknowledgement lost or delayed.
                 log.consensus.snapshot_sent(peer, all_sent);
             }
             if acknowledged || all_sent {

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_more_than_was_made_goes_on_with_something_else() {
+    fn a_follower_that_claims_unproduced_chunks_is_continuing_an_earlier_attempt() {
         let (mut window, count) = window();
         assert_eq!(acknowledge(&mut window, 1, 4), WindowAction::Ahead, "nothing was made");
         acknowledge(&mut window, 0, 1);

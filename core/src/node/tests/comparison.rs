@@ -51,7 +51,7 @@ fn spoil(cluster: &mut Cluster, at: usize, key: &str) {
     });
 }
 
-/// Whose alarm CORRUPT is on, as each member has it.
+/// Returns the members that have a CORRUPT alarm, on which all members must agree.
 fn corrupt(cluster: &Cluster) -> Vec<u64> {
     let alarms = |at: usize| cluster.node(at).view().alarms();
     assert!((0..cluster.nodes.len()).all(|at| alarms(at) == alarms(0)), "an alarm is everybody's");
@@ -189,14 +189,14 @@ fn a_member_that_starts_with_other_data_halts_before_it_serves_anybody() {
     let leader = cluster.leader();
     let [right, wrong] = [1, 2].map(|next| (leader + next) % 3);
     cluster.ask(leader, put("k")).expect("put");
-    // Whoever is asked has something else than the leader and the member that starts, and these are a quorum.
+    // One peer differs, but the starting member and the leader agree, and they are a quorum.
     spoil(&mut cluster, wrong, "k");
     cluster.kill(right);
     cluster.run_ms(2_000);
     cluster.open(right);
     cluster.run_ms(1_000);
     assert!(cluster.ask(right, read("k")).is_ok());
-    // Now two have something else, and the third starts.
+    // Now the two running members agree on different data, and the third starts.
     spoil(&mut cluster, leader, "k");
     cluster.kill(right);
     cluster.run_ms(2_000);
@@ -384,19 +384,19 @@ fn a_periodic_check_does_not_prolong_the_initial_check_of_a_leader() {
 }
 
 #[test]
-fn who_has_the_same_keys_and_another_state_is_told_of() {
+fn a_member_with_the_same_keys_and_a_different_state_is_reported() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
     cluster.ask(leader, put("k")).expect("put");
     cluster.run_ms(3_000);
     let other = (leader + 1) % 3;
-    let is_told = |cluster: &Cluster| {
-        let told = NodeId(other as u64 + 1);
-        cluster.notes[leader].iter().any(|note| matches!(note, Note::StateDiffers { member } if *member == told))
+    let is_reported = |cluster: &Cluster| {
+        let id = NodeId(other as u64 + 1);
+        cluster.notes[leader].iter().any(|note| matches!(note, Note::StateDiffers { member } if *member == id))
     };
-    assert!(!is_told(&cluster));
+    assert!(!is_reported(&cluster));
     alter(&mut cluster, other, |store| store.members.set_removed(NodeId(77)));
     cluster.run_ms(5_000);
-    assert!(is_told(&cluster));
+    assert!(is_reported(&cluster));
     assert_eq!(corrupt(&cluster), NOBODY);
 }
