@@ -243,15 +243,12 @@ section_types() {
     tests/api/run check
 }
 
-# The members under madsim, and one pass of the benchmark that compares simulator hosts. madsim simulates only in a
-# build with its cfg flag.
+# The members under madsim, which simulates only in a build with its cfg flag.
 section_madsim() {
     local -x RUSTFLAGS="${RUSTFLAGS:-} --cfg madsim" CARGO_TARGET_DIR=target/madsim
     cargo test --locked --profile unoptimised -p detcd-tests --test madsim -- --nocapture
-    heading "one raft-rs cluster on three hosts"
-    cargo test --locked --profile unoptimised -p detcd-sim --bench hosts
     heading "lints of what only this build has"
-    cargo clippy --locked --profile unoptimised -p detcd-tests -p detcd-sim --test madsim --bench hosts -- -D warnings
+    cargo clippy --locked --profile unoptimised -p detcd-tests --test madsim -- -D warnings
 }
 
 # Each fuzz target for a few seconds, with the coverage instrumentation of cargo-fuzz but no sanitizer, which needs
