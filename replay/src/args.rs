@@ -1,6 +1,6 @@
 //! Command-line arguments of `detcd-replay`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
@@ -14,7 +14,7 @@ use crate::subjects::Subject;
 
 /// Replay, shrink and inspect a deterministic simulator run, or a recording of real detcd members
 #[derive(Debug, Parser)]
-#[command(name = "detcd-replay", version)]
+#[command(name = "detcd-replay", bin_name = "detcd-replay", version)]
 pub struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -30,22 +30,38 @@ pub enum Command {
     /// SCENARIO:SEED or --reseed there is nothing to compare against, so the exit status is the run's verdict, as for
     /// `detcd-sim run`.
     Run(RunSelector),
-    /// Print the events of a run, one per line
-    Trace(TraceArgs),
     /// Search for the smallest run that violates the same invariant, and save it as a failure file and a scenario
     Shrink(ShrinkArgs),
     /// Summarize a failure: the violated invariant, the step that violated it, and the events that led to it
     Explain(ViewArgs),
-    /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
-    Diff(DiffArgs),
-    /// Plot the probability of a failure against the time from which the run is reseeded, and find where it jumps
-    Bisect(BisectArgs),
     /// Write a self-contained HTML report of a run; for a failure it has both the shrunk and the full run
     Report(ReportArgs),
+    /// Print the events of a run, one per line
+    Trace(TraceArgs),
     /// Step forwards and backwards through a run in an interactive terminal view
     Tui(ViewArgs),
     /// Print each member's Raft state, the active faults and the keys at a given time
     State(StateArgs),
+    /// Find the latest fault, operation or message whose removal makes the run pass, and show where the runs diverge
+    Diff(DiffArgs),
+    /// Plot the probability of a failure against the time from which the run is reseeded, and find where it jumps
+    Bisect(BisectArgs),
+}
+
+impl Command {
+    /// Returns the argument that names the run.
+    pub(crate) fn run(&self) -> &Path {
+        match self {
+            Command::Shrink(ShrinkArgs { file, .. }) | Command::Bisect(BisectArgs { file, .. }) => file,
+            Command::Run(which)
+            | Command::Explain(ViewArgs { which, .. })
+            | Command::Report(ReportArgs { view: ViewArgs { which, .. }, .. })
+            | Command::Trace(TraceArgs { which, .. })
+            | Command::Tui(ViewArgs { which, .. })
+            | Command::State(StateArgs { which, .. })
+            | Command::Diff(DiffArgs { which, .. }) => &which.what,
+        }
+    }
 }
 
 /// Arguments that select the run to replay. Every subcommand but `shrink` and `bisect` takes them.

@@ -1,4 +1,4 @@
-//! The command dispatch of `detcd-replay`, which `detcd-server-replay` shares.
+//! The command dispatch of `detcd-replay`, which the programs that it delegates to share.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -6,12 +6,15 @@ use std::process::ExitCode;
 
 use crate::args::{Cli, Command, RunSelector, ShrinkArgs};
 use crate::flight::{Flight, SHRUNK};
+use crate::history::is_history;
 use crate::origin::warn;
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::{bisect, diff, explain, moments, report, reseed, trace, tui};
+use detcd_scenarios::campaign::runner;
+use detcd_scenarios::cli::delegate;
 use detcd_scenarios::extension::program_prefix;
+use detcd_scenarios::interrupt;
 use detcd_scenarios::usage::{self, UsageError};
-use detcd_scenarios::{interrupt, trial};
 
 /// Runs the subcommand on the process's command line.
 pub fn main() -> ExitCode {
@@ -19,8 +22,13 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(status) => return status,
     };
-    // In a run, a panic is a verdict, and there may be thousands. `run` shows where one came from.
-    // Where this crate's sources were at compile time depends on how it was built or installed.
+    if !is_history(cli.command.run())
+        && let Err(error) = delegate::replay(cli.command.run())
+    {
+        return usage::refuse::<Cli>(&error);
+    }
+    // A panic in a simulated run becomes its verdict, and shrinking causes thousands, so only a plain `run` prints
+    // them. Panics of this crate are always printed. They are recognized by the directory of this file.
     let is_verdict = |file: &str| !file.starts_with(file!().trim_end_matches("program.rs"));
     if !matches!(&cli.command, Command::Run(RunSelector { from: None, .. })) {
         let usual = std::panic::take_hook();
@@ -103,7 +111,7 @@ fn shrink_recording(
             serde_json::json!({"before": {"inputs": before}, "after": {"inputs": after}, "repro": repro}).to_string()
         }
         false => {
-            let (end, command) = (&incarnation.end, trial::replay_command(&repro));
+            let (end, command) = (&incarnation.end, runner::replay_command(&repro));
             format!("shrunk from {before} to {after} inputs; the member {end}\n  replay: {command}")
         }
     })
@@ -122,10 +130,10 @@ fn shrink(args: &ShrinkArgs) -> Result<ExitCode, UsageError> {
         "stopped early; shrink the result to continue"
     };
     print(&format!("before: {}\nafter:  {}\n{} runs; {end}", shrunk.before, shrunk.after, shrunk.runs));
-    print(&format!("{}\n  replay: {}", trial::said(&ending), trial::replay_command(&shrunk.repro)));
+    print(&format!("{}\n  replay: {}", runner::describe(&ending), runner::replay_command(&shrunk.repro)));
     match &shrunk.scenario {
         Some(path) => {
-            print(&format!("  as a test: {}-sim run {} --seed {}", program_prefix(), trial::quoted(path), shrunk.seed))
+            print(&format!("  as a test: {}-sim run {} --seed {}", program_prefix(), runner::quoted(path), shrunk.seed))
         }
         None => print("  no scenario was written: the failure needs a crash point, which a scenario cannot express"),
     }

@@ -10,7 +10,7 @@ use detcd_core::digest::Digest;
 use detcd_sim::scenario::{Scenario, ScenarioError};
 
 use crate::coverage_marks;
-use crate::extension::{Extension, requirement};
+use crate::extension::{Extension, Level};
 use crate::usage::UsageError;
 
 /// A parsed scenario together with its TOML text, which is copied into failure files.
@@ -90,19 +90,30 @@ embedded! {
     "three-regions"
     "slow-snapshot"
     "swarm"
+    "server-swarm"
+    "mixed-swarm"
+    "clients"
+    "healthy"
 }
 
-/// Returns the name and text of each built-in scenario that this program can run.
+/// Returns the name and text of each built-in scenario.
 fn built_in() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
     EMBEDDED.iter().chain(Extension::installed().map_or(&[][..], |extension| extension.catalogue))
 }
 
-/// Returns all built-in scenarios.
+/// Returns the built-in scenarios of all levels, including those that another program must run.
+pub(crate) fn of_all_levels() -> Result<Vec<Source>, UsageError> {
+    built_in().map(|(name, text)| parse_any_level(&format!("{name}.toml"), text)).collect()
+}
+
+/// Returns the built-in scenarios that this process can run.
 ///
 /// # Errors
 /// Fails if a built-in scenario does not parse, which a test rules out.
 pub fn all() -> Result<Vec<Source>, UsageError> {
-    built_in().map(|(name, text)| parse(&format!("{name}.toml"), text)).collect()
+    let mut sources = of_all_levels()?;
+    sources.retain(|source| Level::missing_for(&source.scenario).is_none());
+    Ok(sources)
 }
 
 /// Loads the scenarios in `wanted`, each given as a built-in name or a file path. Returns all built-in scenarios if
@@ -132,17 +143,22 @@ pub fn select(wanted: &[String]) -> Result<Vec<Source>, UsageError> {
 /// # Errors
 /// Fails if the name is unknown, or if the file is unreadable or invalid.
 pub fn one(argument: &str) -> Result<Source, UsageError> {
+    runnable(argument, one_of_any_level(argument)?)
+}
+
+/// Loads one scenario like [`one`], even if another program must run it.
+pub(crate) fn one_of_any_level(argument: &str) -> Result<Source, UsageError> {
     if argument == MUST_FAIL {
-        return parse(argument, MUST_FAIL_TEXT);
+        return parse_any_level(argument, MUST_FAIL_TEXT);
     }
     if let Some((name, text)) = built_in().find(|(name, _)| *name == argument) {
-        return parse(&format!("{name}.toml"), text);
+        return parse_any_level(&format!("{name}.toml"), text);
     }
     if Path::new(argument).extension().is_some_and(|extension| extension == "toml") {
         let text = fs::File::open(argument)
             .and_then(detcd_history::input::text)
             .map_err(|error| UsageError(format!("{argument}: {error}")))?;
-        let source = parse(argument, &text)?;
+        let source = parse_any_level(argument, &text)?;
         // This is not part of `parse`, because a failure file from another build may name a mark that no longer exists.
         check_marks(argument, &source).map_err(UsageError)?;
         return Ok(source);
@@ -157,9 +173,11 @@ pub fn one(argument: &str) -> Result<Source, UsageError> {
 /// # Errors
 /// Also fails if the scenario has a `[server]` or `[releases]` section.
 pub fn one_of_core_level(argument: &str) -> Result<Source, UsageError> {
-    let source = one(argument)?;
-    match requirement(&source.scenario) {
-        Some((name, _)) => Err(UsageError(format!("{argument}: this command does not support a `[{name}]` section"))),
+    let source = one_of_any_level(argument)?;
+    match Level::of(&source.scenario) {
+        Some(Level { section, .. }) => {
+            Err(UsageError(format!("{argument}: this command does not support a `[{section}]` section")))
+        }
         None => Ok(source),
     }
 }
@@ -187,11 +205,22 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
 /// # Errors
 /// Returns a one-line message with the file name, the line number and the allowed values.
 pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
+    runnable(file_name, parse_any_level(file_name, text)?)
+}
+
+fn parse_any_level(file_name: &str, text: &str) -> Result<Source, UsageError> {
     let scenario = Scenario::parse(file_name, text).map_err(|error: ScenarioError| UsageError(error.to_string()))?;
-    if let (Some((section, programs)), None) = (requirement(&scenario), Extension::of(&scenario)) {
-        return Err(UsageError(format!("{file_name}: the scenario has a `[{section}]` section; use {programs}")));
-    }
     Ok(Source { scenario, toml: text.to_string() })
+}
+
+/// Returns `source` if this process can run it.
+fn runnable(file_name: &str, source: Source) -> Result<Source, UsageError> {
+    match Level::missing_for(&source.scenario) {
+        Some(Level { section, advice, .. }) => {
+            Err(UsageError(format!("{file_name}: the scenario has a `[{section}]` section; {advice}")))
+        }
+        None => Ok(source),
+    }
 }
 
 #[cfg(test)]
@@ -212,10 +241,11 @@ mod tests {
 
     #[test]
     fn every_scenario_is_named_as_its_file_and_says_why() {
-        for ((name, _), source) in EMBEDDED.iter().zip(all().expect("the catalogue is right")) {
+        for ((name, _), source) in EMBEDDED.iter().zip(of_all_levels().expect("the catalogue is right")) {
             assert_eq!(source.scenario.name, *name);
             assert!(source.scenario.why.ends_with('.'), "{name}: {:?} is a sentence", source.scenario.why);
-            assert!(source.scenario.expect.ops > 0, "{name} expects some work");
+            // The work of a program under test is its own.
+            assert!(source.scenario.expect.ops > 0 || source.scenario.program.is_some(), "{name} expects some work");
             assert_eq!(check_marks(name, &source), Ok(()));
         }
     }
@@ -230,7 +260,7 @@ mod tests {
             select(wanted).expect("they are right").into_iter().map(|source| source.scenario.name).collect()
         };
         assert_eq!(names(&["swarm".to_string(), path.clone()]), ["swarm", "mine"]);
-        assert_eq!(names(&[]).len(), EMBEDDED.len());
+        assert_eq!(names(&[]).last().map(String::as_str), Some("swarm"), "other levels run only on request");
         let error = select(&[path.clone(), path]).expect_err("twice the same");
         assert!(error.0.contains("both name the scenario 'mine'"), "{error}");
     }

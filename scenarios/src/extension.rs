@@ -1,19 +1,22 @@
 //! The hook through which a program runs scenarios that `detcd-sim` cannot: those of the server level, and those with
-//! the previous release. `detcd-sim` links neither, so that it builds quickly and without the repository's history.
+//! the previous release. `detcd-sim` links neither, so that it builds quickly and without the repository's history. It
+//! [delegates](crate::cli::delegate) them to a program that does.
 
 use std::sync::OnceLock;
 
 use detcd_sim::record::Sink;
 use detcd_sim::{RunOptions, RunReport, Scenario};
 
+use crate::sibling::Program;
+
 /// Runs the scenarios that have a certain section.
 #[derive(Clone, Copy, Debug)]
 pub struct Extension {
     /// The name of that section.
     pub section: &'static str,
-    /// What precedes `-sim` and `-replay` in the names of the programs that have the extension.
+    /// What precedes `-sim` and `-replay` in the commands that the output suggests.
     pub program_prefix: &'static str,
-    /// The name and text of each of its built-in scenarios.
+    /// The name and text of each scenario that it adds to the catalogue.
     pub catalogue: &'static [(&'static str, &'static str)],
     /// Runs a scenario with a seed, and traces it if there is a sink.
     pub run: for<'a> fn(&Scenario, u64, &RunOptions, Option<Sink<'a>>) -> RunReport,
@@ -33,25 +36,68 @@ impl Extension {
 
     /// Returns the extension that `scenario` needs, if this process has it.
     pub(crate) fn of(scenario: &Scenario) -> Option<Extension> {
-        let (section, _) = requirement(scenario)?;
-        Extension::installed().filter(|extension| extension.section == section)
+        let level = Level::of(scenario)?;
+        Extension::installed().filter(|extension| extension.section == level.section)
     }
 }
 
-/// Returns the section of `scenario` that needs an extension, and the programs that have it.
-pub(crate) fn requirement(scenario: &Scenario) -> Option<(&'static str, &'static str)> {
-    let server = ("server", "detcd-server-sim or detcd-server-replay (`cargo server-sim`, `cargo server-replay`)");
-    let releases = ("releases", "detcd-mixed-sim or detcd-mixed-replay (see `testbed/mixed/run`)");
-    let program = ("program", "`detcd-sim serve`, or the Rust test that it belongs to");
-    let sections = [
-        (scenario.server.is_some(), server),
-        (scenario.releases.is_some(), releases),
-        (scenario.program.is_some(), program),
-    ];
-    sections.into_iter().find_map(|(is_set, needed)| is_set.then_some(needed))
+/// A level of simulation that needs an extension.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Level {
+    /// The section that selects it in a scenario.
+    pub section: &'static str,
+    /// What `detcd-sim list` calls it.
+    pub label: &'static str,
+    /// Its counterparts of `detcd-sim` and `detcd-replay`, if it has any.
+    pub programs: Option<[Program; 2]>,
+    /// What to do if it cannot be delegated to.
+    pub advice: &'static str,
 }
 
-/// Returns what precedes `-sim` and `-replay` in the names of the programs that have this process's extension.
+const ALONE: &str = "give it to `detcd-sim` or `detcd-replay`, without scenarios of another level";
+
+const SERVER: Level = Level {
+    section: "server",
+    label: "server level",
+    programs: Some([
+        Program::Package { name: "detcd-server-sim", package: "detcd-server-sim" },
+        Program::Package { name: "detcd-server-replay", package: "detcd-server-sim" },
+    ]),
+    advice: ALONE,
+};
+
+const MIXED: Level = Level {
+    section: "releases",
+    label: "mixed versions",
+    programs: Some([Program::Mixed { tool: "sim" }, Program::Mixed { tool: "replay" }]),
+    advice: ALONE,
+};
+
+const PROGRAM: Level = Level {
+    section: "program",
+    label: "for `serve`",
+    programs: None,
+    advice: "use `detcd-sim serve`, or the Rust test that it belongs to",
+};
+
+impl Level {
+    /// Returns the level of `scenario`, or `None` for the core level.
+    pub fn of(scenario: &Scenario) -> Option<Level> {
+        let levels = [
+            (scenario.server.is_some(), SERVER),
+            (scenario.releases.is_some(), MIXED),
+            (scenario.program.is_some(), PROGRAM),
+        ];
+        levels.into_iter().find_map(|(is_set, level)| is_set.then_some(level))
+    }
+
+    /// Returns the level of `scenario` if this process cannot run it.
+    pub fn missing_for(scenario: &Scenario) -> Option<Level> {
+        Level::of(scenario).filter(|_| Extension::of(scenario).is_none())
+    }
+}
+
+/// Returns what precedes `-sim` and `-replay` in the commands that this process suggests.
 pub fn program_prefix() -> &'static str {
     Extension::installed().map_or("detcd", |extension| extension.program_prefix)
 }

@@ -24,6 +24,7 @@ pub mod failure;
 #[doc(hidden)]
 pub mod interrupt;
 mod released;
+mod sibling;
 #[doc(hidden)]
 pub mod size;
 #[doc(hidden)]

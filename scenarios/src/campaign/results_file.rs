@@ -13,6 +13,8 @@ use serde::Serialize;
 use crate::campaign::results::{Line, RunRecord, SessionHeader, is_torn};
 use crate::usage::UsageError;
 
+const NAME: &str = "results.jsonl";
+
 /// A campaign's results file, open for appending and locked against other processes.
 #[derive(Debug)]
 pub struct ResultsFile {
@@ -60,12 +62,17 @@ impl PastResults {
 }
 
 impl ResultsFile {
+    /// Returns whether `directory` holds a campaign.
+    pub(crate) fn is_in(directory: &Path) -> bool {
+        directory.join(NAME).is_file()
+    }
+
     /// Opens and locks the results file in `directory`, creating both if necessary, and reads the stored results.
     ///
     /// # Errors
     /// Fails on an I/O error, if another process holds the lock, or if a line of the file is invalid.
     pub fn open(directory: &Path) -> Result<(ResultsFile, PastResults), UsageError> {
-        let path = directory.join("results.jsonl");
+        let path = directory.join(NAME);
         let wrong = |what: &dyn std::fmt::Display| UsageError(format!("--campaign {}: {what}", directory.display()));
         let opened = fs::create_dir_all(directory)
             .and_then(|()| File::options().create(true).read(true).write(true).truncate(false).open(&path));

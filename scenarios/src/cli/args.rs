@@ -15,7 +15,7 @@ use crate::coverage_marks;
 
 /// Runs fault-injection scenarios on a deterministically simulated detcd cluster, and checks client histories.
 #[derive(Debug, Parser)]
-#[command(name = "detcd-sim", version)]
+#[command(name = "detcd-sim", bin_name = "detcd-sim", version)]
 pub struct Cli {
     /// The subcommand. The default is `run`.
     #[command(subcommand)]
@@ -25,31 +25,31 @@ pub struct Cli {
 /// The subcommands of `detcd-sim`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Simulate scenarios on many seeds (by default: the core-level catalogue, on random seeds, for 60 seconds)
+    Run(RunArgs),
     /// List the built-in scenarios
     List,
-    /// Simulate scenarios on many seeds (by default: all built-in scenarios, on random seeds, for 60 seconds)
-    Run(RunArgs),
+    /// Serve a simulated, faulty cluster on loopback ports, and optionally run your program against it
+    Serve(Delegated),
+    /// Run a scenario against real processes of detcd or any etcd, and check what their clients see
+    Real(Delegated),
     /// Compare the impact of faults across values of a knob or any other field, or across scenarios, and plot it
     Sweep(SweepArgs),
+    /// Check a recorded client history of a real or simulated cluster for consistency violations
+    Check(CheckArgs),
+    /// Record a client history for `check`, from a simulated scenario or from any etcd v3 cluster (--endpoints)
+    Record(RecordArgs),
+    /// Inject a fault into the cluster of a running `serve`
+    Fault(Delegated),
     /// Test crash recovery: repeat one run many times, crashing one member at a different point each time
     #[command(name = "crashpoints")]
     CrashPoints(CrashPointsArgs),
     /// Combine the result files of several campaigns or shards into one summary
     Merge(MergeArgs),
-    /// Check a recorded client history of a real or simulated cluster for consistency violations
-    Check(CheckArgs),
-    /// Record a client history for `check`, from a simulated scenario or from any etcd v3 cluster (--endpoints)
-    Record(RecordArgs),
     /// Convert a recorded history to the format of another tool, and print it
     Export(ExportArgs),
     /// List each rule of the API contract with the checkers that judge it, and count what the checkers excuse
     Contract(ContractArgs),
-    /// Run a scenario against real processes of detcd or any etcd, and check what their clients see
-    Real(Delegated),
-    /// Serve a simulated, faulty cluster on loopback ports, and optionally run your program against it
-    Serve(Delegated),
-    /// Inject a fault into the cluster of a running `serve`
-    Fault(Delegated),
 }
 
 /// The arguments of `detcd-sim crashpoints`.
@@ -216,7 +216,7 @@ pub struct LiveArgs {
 /// The arguments of `detcd-sim run`.
 #[derive(Args, Debug)]
 pub struct RunArgs {
-    /// Scenario names (see `detcd-sim list`) or paths of scenario .toml files (default: all built-in scenarios)
+    /// Scenario names (see `detcd-sim list`) or paths of scenario .toml files (default: the core-level catalogue)
     #[arg(value_name = "SCENARIO")]
     pub scenarios: Vec<String>,
     /// Run only this seed
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_cannot_be_are_told_what_can() {
+    fn an_invalid_number_is_reported_with_the_valid_range() {
         for (option, wrong, right) in
             [("--from-ms", "-1", "milliseconds from 0 to"), ("--to-ms", "x", "from 0 to"), ("--node", "0", "m1 or m2")]
         {

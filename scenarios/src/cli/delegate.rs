@@ -1,13 +1,23 @@
-//! Subcommands that another program implements, so that `detcd-sim` builds quickly.
+//! Subcommands and scenarios that other programs implement, so that `detcd-sim` and `detcd-replay` build quickly.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
+use std::path::Path;
 
 use clap::Args;
+use detcd_sim::Scenario;
 
+use super::args::{Command, RunArgs};
+use crate::campaign::results_file::ResultsFile;
+use crate::catalogue;
+use crate::extension::{Extension, Level};
+use crate::failure::Failure;
+use crate::sibling::Program;
 use crate::usage::UsageError;
+
+pub(super) const REAL: Program = Program::Package { name: "detcd-real", package: "detcd-real" };
+pub(super) const SERVE: Program = Program::Package { name: "detcd-serve", package: "detcd-server-sim" };
+/// The build of `detcd-sim` that has a network stack.
+const WITH_ENDPOINTS: Program = Program::Package { name: "detcd-sim", package: "detcd-scenarios" };
 
 /// The arguments of a delegated subcommand, including `--help`. They are passed on unparsed.
 #[derive(Args, Debug)]
@@ -18,15 +28,53 @@ pub struct Delegated {
     arguments: Vec<OsString>,
 }
 
-/// Replaces this process by `program` of `package`, with the same arguments. It is looked for beside this program, and
-/// then in `PATH`. Returns only if it cannot be started.
-pub(super) fn exec(program: &str, package: &str) -> UsageError {
-    let beside = std::env::current_exe().map(|own| own.with_file_name(program)).ok().filter(|path| path.exists());
-    let error = Command::new(beside.unwrap_or_else(|| program.into())).args(std::env::args_os().skip(1)).exec();
-    UsageError(match error.kind() {
-        ErrorKind::NotFound => {
-            format!("this subcommand needs {program}; build it with `cargo build --release --package {package}`")
+/// Hands a command of `detcd-sim` to the program that can run it, unless that is this one. Arguments that cannot be
+/// loaded are left for the command to report.
+pub(super) fn simulation(command: &Command) -> Result<(), UsageError> {
+    let arguments = match command {
+        Command::Run(args) => scenarios_of_campaign(args),
+        Command::Sweep(args) => args.scenarios.clone(),
+        Command::Contract(args) => vec![args.scenario.clone()],
+        Command::Record(args) if args.scenario.is_none() && !cfg!(feature = "endpoints") => {
+            // A `detcd-sim` without the feature would start itself.
+            let is_itself = std::env::current_exe().is_ok_and(|own| own.ends_with("detcd-sim"));
+            return if is_itself { Ok(()) } else { Err(WITH_ENDPOINTS.exec()) };
         }
-        _ => format!("failed to start {program}: {error}"),
-    })
+        _ => return Ok(()),
+    };
+    let programs = arguments.iter().find_map(|argument| programs_for(&scenario(argument)?));
+    programs.map_or(Ok(()), |[sim, _]| Err(sim.exec()))
+}
+
+/// Hands a command of `detcd-replay` to the program that can replay `run`, unless that is this one. `run` is a failure
+/// file or `SCENARIO:SEED`; anything else is left to the command.
+///
+/// # Errors
+/// Fails if that program cannot be started.
+#[doc(hidden)]
+pub fn replay(run: &Path) -> Result<(), UsageError> {
+    let scenario = if run.is_file() {
+        Failure::read(run).ok().and_then(|failure| Scenario::parse("", &failure.scenario_toml).ok())
+    } else {
+        run.to_str().and_then(|run| scenario(run.rsplit_once(':')?.0))
+    };
+    scenario.as_ref().and_then(programs_for).map_or(Ok(()), |[_, replay]| Err(replay.exec()))
+}
+
+/// Returns the scenarios that `args` names, or else those of the campaign that it resumes.
+fn scenarios_of_campaign(args: &RunArgs) -> Vec<String> {
+    let resumed = args.campaign.as_ref().filter(|directory| args.scenarios.is_empty() && ResultsFile::is_in(directory));
+    let past = resumed.and_then(|directory| ResultsFile::open(directory).ok());
+    past.and_then(|(_, past)| Some(past.head()?.scenarios.clone())).unwrap_or_else(|| args.scenarios.clone())
+}
+
+/// Loads a scenario by name or path. A pipe is left alone, because it can be read only once.
+fn scenario(argument: &str) -> Option<Scenario> {
+    let is_pipe = Path::new(argument).metadata().is_ok_and(|file| !file.is_file() && !file.is_dir());
+    (!is_pipe).then(|| catalogue::one_of_any_level(argument).ok())?.map(|source| source.scenario)
+}
+
+/// A process with an extension has been delegated to, and does not delegate again.
+fn programs_for(scenario: &Scenario) -> Option<[Program; 2]> {
+    Level::of(scenario).filter(|_| Extension::installed().is_none())?.programs
 }

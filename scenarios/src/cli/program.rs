@@ -1,4 +1,4 @@
-//! The command dispatch of `detcd-sim`, which `detcd-server-sim` shares.
+//! The command dispatch of `detcd-sim`, which the programs that it delegates to share.
 
 use std::io;
 use std::process::ExitCode;
@@ -14,9 +14,10 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(status) => return status,
     };
-    // A panic is a verdict here, told in one line; `detcd-replay run` shows where it came from.
+    // A panic in a run becomes its verdict, which is printed in one line. `detcd-replay run` shows the backtrace.
     std::panic::set_hook(Box::new(|_| {}));
-    let done = match cli.command.unwrap_or_else(|| Command::Run(RunArgs::default())) {
+    let command = cli.command.unwrap_or_else(|| Command::Run(RunArgs::default()));
+    let done = delegate::simulation(&command).and_then(|()| match command {
         Command::List => run::list(io::stdout().lock()).map(|()| 0),
         Command::Check(args) => check::check(&args, io::stdout().lock()),
         Command::Contract(args) => contract::contract(&args, io::stdout().lock()),
@@ -25,14 +26,14 @@ pub fn main() -> ExitCode {
         Command::Sweep(args) => sweep::sweep(&args, io::stdout().lock()),
         Command::CrashPoints(args) => crashpoints::crashpoints(&args),
         Command::Merge(args) => merge::merge(&args, io::stdout().lock()),
-        Command::Real(_) => Err(delegate::exec("detcd-real", "detcd-real")),
-        Command::Serve(_) | Command::Fault(_) => Err(delegate::exec("detcd-serve", "detcd-server-sim")),
+        Command::Real(_) => Err(delegate::REAL.exec()),
+        Command::Serve(_) | Command::Fault(_) => Err(delegate::SERVE.exec()),
         Command::Run(args) => {
             interrupt::catch();
-            // What was cut short has not passed.
+            // An interrupted campaign must not exit as if it had passed.
             run::run(&args)
                 .map(|status| if status == 0 && interrupt::is_requested() { EXIT_INTERRUPTED } else { status })
         }
-    };
+    });
     done.map_or_else(|error| usage::refuse::<Cli>(&error), ExitCode::from)
 }

@@ -19,10 +19,10 @@ use crate::usage::UsageError;
 /// A checker that writes the events it observes to a history file. It never reports a violation.
 struct Recorder<'a, W> {
     members: Members,
-    /// Open calls that histories do not hold.
+    /// Pending calls that the history format cannot represent.
     left_out: BTreeSet<OpId>,
     writer: Option<Writer<W>>,
-    /// What went wrong with the file; nothing is written after it.
+    /// The first write error. Nothing is written after it.
     failed: &'a mut Option<io::Error>,
 }
 
@@ -132,7 +132,7 @@ fn simulated(args: &RecordArgs, scenario: &str, seed: u64) -> Result<Verdict, Us
         runner::simulate_observed(&source, seed, |config| Box::new(Recorder::new(&mut to, config, &mut failed)));
     match failed.map_or_else(|| to.flush(), Err) {
         Ok(()) => {}
-        // Whoever reads it may have read enough.
+        // The reader, such as `head`, has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
         Err(error) => return Err(refused(error)),
     }

@@ -20,6 +20,7 @@ use crate::campaign::seeds::{SeedRange, Seeds, Shard, fresh_seed, parse_shard};
 use crate::campaign::summary::AtLeast;
 use crate::catalogue::{self, Source};
 use crate::cli::args::{DEFAULT_OUT, RunArgs};
+use crate::extension::Level;
 use crate::usage::{EXIT_USAGE, UsageError};
 
 /// The duration of a campaign if neither seeds nor a time limit are given.
@@ -30,10 +31,11 @@ const FOR_DEFAULT: Duration = Duration::from_secs(60);
 /// # Errors
 /// Fails if a built-in scenario does not parse, or if the output cannot be written.
 pub fn list(mut to: impl Write) -> Result<(), UsageError> {
-    let sources = catalogue::all()?;
+    let sources = catalogue::of_all_levels()?;
     let width = sources.iter().map(|source| source.scenario.name.len()).max().unwrap_or(0);
     for Source { scenario, .. } in &sources {
-        match writeln!(to, "{:<width$}  {}", scenario.name, scenario.why) {
+        let level = Level::of(scenario).map_or(String::new(), |level| format!("[{}] ", level.label));
+        match writeln!(to, "{:<width$}  {level}{}", scenario.name, scenario.why) {
             // A closed pipe, as after `| head`, is not an error.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 return Err(UsageError(format!("cannot write to standard output: {error}")));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::{env, fs, io};
 
 use detcd_core::digest::Digest;
@@ -148,16 +148,10 @@ impl Tree {
     }
 
     fn compile(&self) -> Result<(), String> {
-        let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let mut cargo = crate::sibling::cargo();
         cargo.args(["build", "--quiet", "--profile", "zoo", "--no-default-features"]);
         cargo.args(self.programs().into_iter().flat_map(|(package, name)| ["--package", package, "--bin", name]));
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
-        // Remove the variables that Cargo set for `cargo zoo` itself, which describe the wrong package.
-        for (name, _) in env::vars_os() {
-            if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR") {
-                cargo.env_remove(name);
-            }
-        }
         let output = cargo.output().map_err(|error| format!("cannot run cargo: {error}"))?;
         if output.status.success() {
             return Ok(());

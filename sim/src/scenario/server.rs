@@ -11,7 +11,7 @@ use super::section::{check, section};
 use super::{Field, Scenario, Span};
 
 section! {
-    /// The `[server]` section. With it, whole servers run instead of cores, and `detcd-server-sim` runs the scenario.
+    /// The `[server]` section. With it, whole servers run instead of cores.
     pub struct ServerSpec {
         /// Out of 1,000 runs, how many use mutual TLS for clients and peers.
         tls_permille: u32 = 350, 0..=1_000;

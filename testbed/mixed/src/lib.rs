@@ -11,8 +11,8 @@ use detcd_sim::{RunOptions, RunReport, Scenario};
 /// Runs the scenarios with a `[releases]` section, for the tools of `detcd-scenarios` and `detcd-replay`.
 pub const EXTENSION: Extension = Extension {
     section: "releases",
-    program_prefix: "detcd-mixed",
-    catalogue: &[("mixed-swarm", include_str!("../catalogue/mixed-swarm.toml"))],
+    program_prefix: "detcd",
+    catalogue: &[],
     run,
 };
 

@@ -36,10 +36,5 @@ use detcd_scenarios::extension::Extension;
 pub use run::run;
 pub use testing::{Failure, Keys, Outcome, Program, Sim, Test};
 
-/// This level and its built-in scenarios, for the tools of `detcd-scenarios` and `detcd-replay`.
-pub const LEVEL: Extension = Extension {
-    section: "server",
-    program_prefix: "detcd-server",
-    catalogue: &[("server-swarm", include_str!("../catalogue/server-swarm.toml"))],
-    run,
-};
+/// This level, for the tools of `detcd-scenarios` and `detcd-replay`.
+pub const LEVEL: Extension = Extension { section: "server", program_prefix: "detcd", catalogue: &[], run };

@@ -8,6 +8,7 @@ mod etcd_client_locks;
 mod etcdctl;
 mod examples;
 mod flags_table;
+mod front_door;
 mod locks;
 mod members;
 mod monitoring;

@@ -30,15 +30,8 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 pub(crate) const CHECKER: &str = "program";
 
 /// Lets the shrinker and the report run a scenario with a `[program]` section.
-pub(crate) const EXTENSION: Extension = Extension {
-    section: "program",
-    program_prefix: "detcd",
-    catalogue: &[
-        (DEFAULT_SCENARIO, include_str!("../../catalogue/clients.toml")),
-        ("healthy", include_str!("../../catalogue/healthy.toml")),
-    ],
-    run: crate::testing::run_registered,
-};
+pub(crate) const EXTENSION: Extension =
+    Extension { section: "program", program_prefix: "detcd", catalogue: &[], run: crate::testing::run_registered };
 
 /// Starts the cluster and its faults, and waits until the program can start: at the end of the warm-up, or else as soon
 /// as the cluster is healthy, but no later than the first fault.
