@@ -21,8 +21,8 @@ section_catalogue() {
     # The zoo's build of the unpatched tree saves a release build, if this run has made it.
     local sim=target/zoo/bin/clean/detcd-sim
     if ! grep -q '^zoo  *ok' "$results"; then
-        cargo build --locked --release --bin detcd-sim
-        sim=target/release/detcd-sim
+        cargo build --locked --release --bin detcd-run
+        sim=target/release/detcd-run
     fi
     $sim list
     $sim run --seeds 0..40 --out target/ci/failures
@@ -42,7 +42,7 @@ section_catalogue() {
 # Whole servers in simulation, each seed twice to check determinism.
 section_servers() {
     programs
-    target/debug/detcd-server-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
+    target/debug/detcd-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
 }
 
 # The previous release's core beside the current one, and the incompatibilities that are planted between them.

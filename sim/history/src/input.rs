@@ -1,7 +1,9 @@
 //! Reads text input that may be compressed with gzip or zstd, encoded in UTF-16, or start with a byte order mark.
 
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufRead, BufReader, Read, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -22,11 +24,19 @@ pub fn open(path: &Path) -> io::Result<File> {
         false if path.is_file() => return File::open(path),
         false => Box::new(File::open(path)?),
     };
-    let (mut from, mut copy, mut text) = (decoded(from)?, io::BufWriter::new(tempfile::tempfile()?), Vec::new());
+    let (mut from, mut copy, mut text) = (decoded(from)?, io::BufWriter::new(unlinked_file()?), Vec::new());
     while line(&mut from, &mut text)? {
         io::Write::write_all(&mut copy, &text)?;
     }
     Ok(copy.into_inner()?)
+}
+
+/// Creates a temporary file without a name. The crate `tempfile` would add six crates to the first build.
+fn unlinked_file() -> io::Result<File> {
+    let random = RandomState::new().hash_one(std::process::id());
+    let path = std::env::temp_dir().join(format!("detcd-history-{random:016x}"));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    std::fs::remove_file(path).map(|()| file)
 }
 
 /// Rewinds a file from [`open`], and returns a reader of its decoded text.

@@ -7,11 +7,12 @@ use crate::tidy::expect_none;
 use crate::tidy::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 15] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 16] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
     ("sim/history", &["detcd-core", "detcd-sim"]),
     ("scenarios", &["detcd-core", "detcd-history", "detcd-sim", "detcd-source-digest"]),
+    ("scenarios/run", &["detcd-scenarios"]),
     ("shim/recording", &["detcd-core", "detcd-source-digest"]),
     ("replay", &["detcd-core", "detcd-history", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
     ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 15] = [
+pub const CRATES: [&str; 16] = [
     "core",
     "sim",
     "sim/history",
     "scenarios",
+    "scenarios/run",
     "shim/recording",
     "replay",
     "shim",
@@ -45,6 +46,11 @@ impl Source {
     /// The text with every comment and the inside of every literal replaced by blanks; lines stay where they are.
     pub fn code(&self) -> String {
         blank_out(&self.text)
+    }
+
+    /// The text with only the literals replaced by blanks.
+    pub fn code_and_comments(&self) -> String {
+        blank_out_except(&self.text, |opaque| opaque.starts_with(b"/"))
     }
 
     /// Its [code](Source::code) apart from tests, which come last in a file or have one of their own.
@@ -116,6 +122,10 @@ fn everything(root: &Path) -> Vec<String> {
 
 /// See [`Source::code`].
 fn blank_out(text: &str) -> String {
+    blank_out_except(text, |_| false)
+}
+
+fn blank_out_except(text: &str, is_kept: fn(&[u8]) -> bool) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     while out.len() < bytes.len() {
@@ -124,7 +134,8 @@ fn blank_out(text: &str) -> String {
         if length == 0 {
             out.push(bytes[at]);
         }
-        out.extend(bytes[at..at + length].iter().map(|byte| if *byte == b'\n' { b'\n' } else { b' ' }));
+        let opaque = &bytes[at..at + length];
+        out.extend(opaque.iter().map(|byte| if *byte == b'\n' || is_kept(opaque) { *byte } else { b' ' }));
     }
     String::from_utf8(out).expect("blanks take the place of whole characters only")
 }
