@@ -6,4 +6,5 @@ mod crashpoints;
 mod deploy;
 mod histories;
 mod impact;
+mod readme;
 mod zoo_command_line;
