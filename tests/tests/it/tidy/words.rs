@@ -10,7 +10,7 @@ const UNFINISHED: [&str; 5] = ["todo!", "unimplemented!", "dbg!", "#[ignore", "d
 const EMPTY_NAMES: [&str; 4] = ["manager", "helper", "util", "handler"];
 
 /// Retired words, each with its replacement.
-const RETIRED: [(&str, &str); 9] = [
+const RETIRED: [(&str, &str); 16] = [
     ("patience", "timeout"),
     ("stranger", "unauthenticated client"),
     ("processor time", "CPU time"),
@@ -18,9 +18,19 @@ const RETIRED: [(&str, &str); 9] = [
     ("handover", "leadership transfer"),
     ("anew", "again"),
     ("luck", "randomness"),
+    ("weather", "PRNG"),
     ("how dear", "cost"),
-    ("no room", "no disk space"),
+    ("room", "disk space, or capacity"),
+    ("told", "sent, returned or reported"),
+    ("untold", "not sent"),
+    ("blow", "fault"),
+    ("unheard", "rejected"),
+    ("life", "incarnation, or lifetime"),
+    ("lives", "incarnations"),
 ];
+
+/// Released names with a retired word: fields and variants, which Rust cannot alias, and aliases within modules.
+const RELEASED: [&str; 0] = [];
 
 /// Pages that list released names, which keep the retired words.
 const LISTS_RELEASED_NAMES: [&str; 2] = ["docs/reference/glossary.md", "docs/reference/coverage-marks.md"];
@@ -102,14 +112,37 @@ fn paths_of_machines(tree: &[Source]) -> Vec<String> {
     offences
 }
 
-/// Retired words in Markdown pages and module comments, outside backticks.
+/// Splits text into lowercase words, also at underscores and at the capitals of a name. Released names are left out.
+fn words(text: &str) -> String {
+    let mut words = String::from(" ");
+    for name in text.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|name| !RELEASED.contains(name)) {
+        let mut follows_lowercase = false;
+        for letter in name.chars() {
+            if letter == '_' || (follows_lowercase && letter.is_uppercase()) {
+                words.push(' ');
+            }
+            words.extend(letter.to_lowercase().filter(|it| *it != '_'));
+            follows_lowercase = letter.is_lowercase();
+        }
+        words.push(' ');
+    }
+    words
+}
+
+/// Retired words in Markdown pages, comments and names. Backticks and string literals may hold released spellings.
 fn retired_words(tree: &[Source]) -> Vec<String> {
+    let is_exempt = |path: &str| LISTS_RELEASED_NAMES.contains(&path) || path.ends_with("/released.rs");
     let mut offences = Vec::new();
-    for source in tree.iter().filter(|source| !LISTS_RELEASED_NAMES.contains(&source.path.as_str())) {
-        let is_prose = |line: &str| source.path.ends_with(".md") || (source.is_rust() && line.starts_with("//!"));
-        for (number, line) in (1..).zip(source.text.lines()).filter(|(_, line)| is_prose(line)) {
-            let prose = format!(" {}", line.split('`').step_by(2).collect::<String>().to_lowercase());
-            for (word, replacement) in RETIRED.into_iter().filter(|(word, _)| prose.contains(&format!(" {word}"))) {
+    for source in tree.iter().filter(|source| !is_exempt(&source.path)) {
+        let text = match source.is_rust() {
+            true => source.code_and_comments(),
+            false if source.path.ends_with(".md") => source.text.clone(),
+            false => continue,
+        };
+        for (number, line) in (1..).zip(text.lines()) {
+            let words = words(&line.split('`').step_by(2).collect::<String>());
+            let is_used = |word: &str| words.contains(&format!(" {word} ")) || words.contains(&format!(" {word}s "));
+            for (word, replacement) in RETIRED.into_iter().filter(|(word, _)| words.contains(word) && is_used(word)) {
                 offences.push(format!("{}:{number}: write {replacement}, not {word}", source.path));
             }
         }
@@ -118,9 +151,18 @@ fn retired_words(tree: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn prose_uses_the_terms_of_the_field() {
-    let tree = [Source::new("docs/a.md", "The mark `no room`.\nIts Patience ends.\n")];
-    assert_eq!(retired_words(&tree), ["docs/a.md:2: write timeout, not patience"]);
+fn prose_and_names_use_the_terms_of_the_field() {
+    let tree = [
+        Source::new("docs/a.md", "The mark `no room`.\nIts Patience ends.\n"),
+        Source::new("sim/src/a.rs", "f(\"told\", lifetime); // Strangers.\nstruct NoRoom;\nconst LUCK_MAX: u8;\n"),
+    ];
+    let expected = [
+        "docs/a.md:2: write timeout, not patience",
+        "sim/src/a.rs:1: write unauthenticated client, not stranger",
+        "sim/src/a.rs:2: write disk space, or capacity, not room",
+        "sim/src/a.rs:3: write randomness, not luck",
+    ];
+    assert_eq!(retired_words(&tree), expected);
     expect_none("retired words", &retired_words(&super::source::tree()));
 }
 
