@@ -12,12 +12,15 @@
 //! | [`streaming`] | Checks a complete history in one pass, with the simulator's checkers. |
 //! | [`linearizability`] | Checks an incomplete history, by searching for a linearization of each key. |
 //! | [`import`], [`export`] | Convert from and to the formats of other tools, such as Jepsen and Porcupine. |
+//! | `client` | The client loop that the recorder shares with the other runners. It is not a stable API. |
 //! | `recorder` | A gRPC client that loads a real cluster and records its history (feature `endpoints`). |
 //!
 //! A history is *complete* if its responses carry all revision numbers, and if it includes the events of a *reference
 //! watcher* (called `witness` in the file): a watcher that reports every revision since the cluster was empty.
 
 pub mod check;
+#[doc(hidden)]
+pub mod client;
 pub mod export;
 pub mod format;
 pub mod import;

@@ -33,6 +33,8 @@ mod world;
 
 use detcd_scenarios::extension::Extension;
 
+#[doc(hidden)]
+pub use clients::messages as etcd_client_messages;
 pub use run::run;
 pub use testing::{Failure, Keys, Outcome, Program, Sim, Test};
 

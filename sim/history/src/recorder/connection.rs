@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::history::Outcome;
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Streaming;
@@ -15,6 +16,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::Options;
+use crate::format::outcome_of_error;
 
 /// The timeout for connecting, for a silent watch, and by default for a call.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,8 +53,9 @@ fn cause(error: impl Error) -> String {
 }
 
 async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {
-    let said = |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
-    tokio::time::timeout(timeout, work).await.map_err(|_| "request timed out")?.map_err(said)
+    let message =
+        |status: tonic::Status| if status.source().is_some() { cause(status) } else { status.message().into() };
+    tokio::time::timeout(timeout, work).await.map_err(|_| "request timed out")?.map_err(message)
 }
 
 impl Endpoints {
@@ -125,6 +128,12 @@ impl Connection {
         }
     }
 
+    /// Like [`Connection::call`], but returns the outcome as a history has it.
+    #[doc(hidden)]
+    pub async fn send(&mut self, request: Request) -> Outcome {
+        self.call(request).await.map_or_else(|message| outcome_of_error(&message), Outcome::Ok)
+    }
+
     /// Opens a stream with one watcher.
     pub async fn watch(&mut self, create: pb::WatchCreateRequest) -> Result<WatchStream, String> {
         let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
@@ -136,11 +145,11 @@ impl Connection {
         call: &str,
         it: impl Message + 'static,
     ) -> Result<A, String> {
-        let mut answers = self.open(call, tokio_stream::once(it)).await?;
-        let answer = within(self.timeout, answers.message()).await?.ok_or("the server sent no response message")?;
-        // A stream that is dropped before its end is reset, which servers hold against a client.
-        let _ = within(self.timeout, answers.trailers()).await;
-        Ok(answer)
+        let mut responses = self.open(call, tokio_stream::once(it)).await?;
+        let response = within(self.timeout, responses.message()).await?.ok_or("the server sent no response message")?;
+        // Dropping a stream before its end resets it, and servers close a connection that resets too many.
+        let _ = within(self.timeout, responses.trailers()).await;
+        Ok(response)
     }
 
     async fn open<Q: Message + 'static, A: Message + Default + 'static>(

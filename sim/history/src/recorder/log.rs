@@ -10,7 +10,8 @@ use detcd_core::api::Request;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 
 use super::connection::Connection;
-use crate::format::{Header, Line, What, Writer, outcome_of_error};
+use crate::client::record_call;
+use crate::format::{Header, Line, What, Writer};
 
 /// Timestamps events and appends them to a history file.
 pub struct Log {
@@ -62,11 +63,8 @@ impl Log {
 
     /// Makes a call as `client`, and records its invocation and its outcome.
     pub async fn call(&self, connection: &mut Connection, client: u32, request: Request) -> Outcome {
-        let op = OpId(self.new_id().into());
-        self.event(HistoryEvent::Invoke { op, client: ClientId(client), request: request.clone() });
-        let outcome = connection.call(request).await.map_or_else(|text| outcome_of_error(&text), Outcome::Ok);
-        self.event(HistoryEvent::Return { op, outcome: outcome.clone() });
-        outcome
+        let (op, sent) = (OpId(self.new_id().into()), connection.send(request.clone()));
+        record_call(|event| self.event(event), op, ClientId(client), request, sent).await
     }
 
     /// Flushes and closes the file. Later lines are dropped.

@@ -15,11 +15,11 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use detcd_core::api::{Code, Request, Response};
+use detcd_core::api::{Code, Request};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
-use detcd_sim::history::{ClientId, HistoryEvent, Outcome, WatcherId};
+use detcd_sim::history::{ClientId, HistoryEvent, Outcome};
 use detcd_sim::prng::nth;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
@@ -27,6 +27,9 @@ use tokio::time::sleep;
 pub use self::connection::{Connection, Endpoints, TIMEOUT, WatchStream};
 pub use self::log::Log;
 use self::workload::{Load, Prefix};
+#[doc(inline)]
+pub use crate::client::revision_of;
+use crate::client::{Client, Transport};
 use crate::format::Header;
 
 const PAUSE: Duration = Duration::from_millis(10);
@@ -74,7 +77,7 @@ struct Session {
     stop: Stop,
     log: Log,
     /// The next revision that the reference watcher must report, or `None` if there is no reference watcher (any more).
-    witnessed: Cell<Option<Revision>>,
+    next_revision: Cell<Option<Revision>>,
 }
 
 /// Runs the workload against the cluster, and writes the history to `options.path`.
@@ -92,7 +95,7 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     let prefix = Prefix(format!("/detcd-sim/{name}"));
     let (mut members, mut revision) = (Vec::new(), 1);
     for (turn, url) in options.endpoints.iter().enumerate() {
-        // It finds nothing, and needs a leader and the permission to write.
+        // The prefix is new, so this deletes nothing. It checks that there is a leader, and that the user may write.
         let resp = async { cluster.connect(turn).await?.call(prefix.deletion()).await }.await;
         let header = resp.map_err(|why| format!("{url}: {why}"))?.header().copied().unwrap_or_default();
         members.push(header.member_id);
@@ -100,7 +103,7 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     }
     let header = Header { has_users: options.user.is_some(), ..Header::of_real_cluster(members) };
     let log = Log::create(path, &header)?;
-    let (time, witnessed) = (options.duration, (revision == 1).then_some(2).into());
+    let (time, next_revision) = (options.duration, (revision == 1).then_some(2).into());
     let _ = writeln!(
         io::stderr(),
         "sending load to the keys under {}/ for {time:?}; recording to {}",
@@ -108,16 +111,16 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
         path.display()
     );
     (stop.arm)();
-    let session = Rc::new(Session { cluster, prefix, time, stop, log, witnessed });
+    let session = Rc::new(Session { cluster, prefix, time, stop, log, next_revision });
     let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
     for turn in 0..=options.endpoints.len() {
-        watchers.spawn_local(Rc::clone(&session).watch(turn, revision + 1, turn == 0));
+        watchers.spawn_local(Rc::clone(&session).watch_prefix(turn, revision + 1, turn == 0));
     }
     for turn in 0..options.clients {
         clients.spawn_local(Rc::clone(&session).work(turn as usize, nth(options.seed, turn.into())));
     }
     clients.join_all().await;
-    if !session.clean_up().await {
+    if session.clean_up().await.is_none() {
         let _ = writeln!(
             io::stderr(),
             "the cluster does not respond; the keys under {}/ were not deleted",
@@ -128,91 +131,92 @@ async fn run(options: &Options, stop: Stop) -> Result<(), String> {
     session.log.finish()
 }
 
-/// Returns the revision in which an event happened.
-pub fn revision_of(event: &Event) -> Revision {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
 impl Session {
-    fn is_running(&self) -> bool {
-        Duration::from_nanos(self.log.now()) < self.time && !(self.stop.is_requested)() && self.log.is_open()
+    fn is_over(&self) -> bool {
+        Duration::from_nanos(self.log.now()) >= self.time || (self.stop.is_requested)() || !self.log.is_open()
     }
 
     async fn work(self: Rc<Self>, first_turn: usize, mut draw: u64) {
-        let mut load = Load::default();
-        for turn in (first_turn..).take_while(|_| self.is_running()) {
-            let (mut connection, client) = (self.cluster.connect(turn).await, self.log.new_id());
-            while let Some(connection) = connection.as_mut().ok().filter(|_| self.is_running()) {
-                draw = nth(draw, 7);
-                match self.log.call(connection, client, load.request(&self.prefix, draw)).await {
-                    Outcome::Ok(response) => load.learn(&response),
-                    Outcome::Failed(status) if status.code() == Code::NotFound => {}
-                    _ => break,
-                }
-                sleep(PAUSE).await;
+        let (mut client, mut load) = (Client::new(&*self, first_turn), Load::default());
+        while client.connect(|| self.is_over()).await {
+            draw = nth(draw, 7);
+            match client.call(load.request(&self.prefix, draw)).await {
+                Some(Outcome::Ok(response)) => load.learn(&response),
+                Some(Outcome::Failed(status)) if status.code() == Code::NotFound => {}
+                _ => sleep(PAUSE_AFTER_ERROR).await,
             }
-            sleep(PAUSE_AFTER_ERROR).await;
+            sleep(PAUSE).await;
         }
     }
 
-    /// Reads and then deletes all keys, and waits for the reference watcher to catch up. Returns whether the cluster
-    /// responded.
-    async fn clean_up(&self) -> bool {
-        let until = Instant::now() + 10 * TIMEOUT;
-        let may_try = |turn: &usize| *turn < self.cluster.endpoints.len() || !(self.stop.is_requested)();
-        for turn in (0..).take_while(|turn| Instant::now() < until && may_try(turn)) {
-            if let Ok(connection) = &mut self.cluster.connect(turn).await
-                && let Outcome::Ok(_) =
-                    self.log.call(connection, self.log.new_id(), Request::Range(self.prefix.range())).await
-                && let Outcome::Ok(Response::DeleteRange(resp)) =
-                    self.log.call(connection, self.log.new_id(), self.prefix.deletion()).await
-            {
-                let last = resp.header.unwrap_or_default().revision;
-                while self.witnessed.get().is_some_and(|next| next <= last) && Instant::now() < until {
-                    sleep(PAUSE).await;
-                }
-                return true;
-            }
-            sleep(PAUSE_AFTER_ERROR).await;
+    /// Reads and then deletes all keys, and waits for the reference watcher to catch up. Returns `None` if the cluster
+    /// does not respond.
+    async fn clean_up(&self) -> Option<()> {
+        let (mut client, until) = (Client::new(self, 0), Instant::now() + 10 * TIMEOUT);
+        // After Ctrl-C, each member gets only one attempt.
+        let may_try = |failures: usize| {
+            Instant::now() < until && (failures < self.cluster.endpoints.len() || !(self.stop.is_requested)())
+        };
+        client.retry(|failures| may_try(failures).then(|| Request::Range(self.prefix.range()))).await?;
+        let deleted = client.retry(|failures| may_try(failures).then(|| self.prefix.deletion())).await?;
+        let last = deleted.header().map_or(0, |header| header.revision);
+        while self.next_revision.get().is_some_and(|next| next <= last) && Instant::now() < until {
+            sleep(PAUSE).await;
         }
-        false
+        Some(())
     }
 
-    /// Follows all keys, and resumes at the next member when one falls silent.
-    async fn watch(self: Rc<Self>, first_turn: usize, mut start_revision: Revision, is_witness: bool) {
-        for turn in (first_turn..).take_while(|_| !is_witness || self.witnessed.get().is_some()) {
-            let (pb::RangeRequest { key, range_end, .. }, client) = (self.prefix.range(), ClientId(self.log.new_id()));
-            let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-            let (watcher, record_event) =
-                (WatcherId(client.0.into()), |event| (!is_witness).then(|| self.log.event(event)));
-            if let Ok(mut connection) = self.cluster.connect(turn).await {
-                record_event(HistoryEvent::WatchOpen { watcher, client, request: request.clone() });
-                let mut stream = connection.watch(request).await;
-                while let Ok(stream) = &mut stream
-                    && let Some(response) = stream.receive().await
-                {
-                    // Who compacted, or took its permission, is not in the history.
-                    if response.canceled {
-                        start_revision = start_revision.max(response.compact_revision);
-                        break;
-                    }
-                    start_revision = response.events.last().map_or(start_revision, |event| revision_of(event) + 1);
-                    is_witness.then(|| self.witness(&response.events));
-                    record_event(HistoryEvent::WatchReceive { watcher, response });
-                }
-                record_event(HistoryEvent::WatchEnd { watcher });
-            }
-            sleep(PAUSE_AFTER_ERROR).await;
+    /// Watches all keys under the prefix, as the reference watcher or as an ordinary client.
+    async fn watch_prefix(self: Rc<Self>, first_turn: usize, start_revision: Revision, is_reference: bool) {
+        let (pb::RangeRequest { key, range_end, .. }, client) = (self.prefix.range(), Client::new(&*self, first_turn));
+        let request = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        if !is_reference {
+            return client.watch(request, || false).await;
         }
-    }
-
-    fn witness(&self, events: &[Event]) {
-        for events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
-            let revision = revision_of(&events[0]);
-            if self.witnessed.take().is_some_and(|next| revision <= next) {
-                self.witnessed.set(Some(revision + 1));
+        // A gap in the revisions is a write by some other client, which ends the reference watcher.
+        let report = |revision: Revision, events: &[Event]| {
+            if self.next_revision.take().is_some_and(|next| revision <= next) {
+                self.next_revision.set(Some(revision + 1));
                 self.log.event(HistoryEvent::Revision { revision, events: events.into() });
             }
-        }
+        };
+        client.watch_revisions(request, || self.next_revision.get().is_none(), report).await;
+    }
+}
+
+impl Transport for &Session {
+    type Connection = Connection;
+    type Stream = WatchStream;
+
+    // The history does not show who has compacted, or who has revoked a permission.
+    const RECORDS_CANCELLATIONS: bool = false;
+
+    async fn connect(&self, turn: usize) -> Option<(ClientId, Connection)> {
+        let connection = self.cluster.connect(turn).await.ok()?;
+        Some((ClientId(self.log.new_id()), connection))
+    }
+
+    async fn send(&self, connection: &mut Connection, request: Request) -> Outcome {
+        connection.send(request).await
+    }
+
+    async fn watch(&self, connection: &mut Connection, request: &pb::WatchCreateRequest) -> Option<WatchStream> {
+        connection.watch(request.clone()).await.ok()
+    }
+
+    async fn receive(&self, stream: &mut WatchStream) -> Option<pb::WatchResponse> {
+        stream.receive().await
+    }
+
+    async fn back_off(&self) {
+        sleep(PAUSE_AFTER_ERROR).await;
+    }
+
+    fn new_id(&self) -> u64 {
+        self.log.new_id().into()
+    }
+
+    fn record(&self, event: HistoryEvent) {
+        self.log.event(event);
     }
 }

@@ -61,7 +61,7 @@ impl Load {
                 let success = ops(vec![Op::RequestPut(put(0)), Op::RequestRange(get(1)), Op::RequestPut(put(2))]);
                 Request::Txn(pb::TxnRequest { success, ..Default::default() })
             }
-            // The one that it had ends by itself.
+            // The client's previous lease is left to expire.
             (192, _) | (_, 0) => Request::LeaseGrant(pb::LeaseGrantRequest { ttl: TTL_S, id: 0 }),
             (193, _) => Request::LeaseRevoke(pb::LeaseRevokeRequest { id: std::mem::take(&mut self.lease) }),
             (194..197, id) => Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }),

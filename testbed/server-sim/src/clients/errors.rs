@@ -1,4 +1,4 @@
-//! What an error tells a client. Most messages and codes promise that nothing was done.
+//! Maps errors to outcomes. Most messages and codes guarantee that the request had no effect.
 
 use std::error::Error as _;
 
@@ -19,11 +19,6 @@ pub(super) fn sent_by_server(error: &Error) -> Option<&tonic::Status> {
 
 pub(super) fn status_of(error: &Error) -> Option<Status> {
     Status::of_message(sent_by_server(error)?.message())
-}
-
-/// Returns whether a client reconnects after this error, to log in again or to leave a learner.
-pub(super) fn calls_for_another_member(status: Status) -> bool {
-    status.refuses_caller() || matches!(status.code(), Code::Unavailable | Code::FailedPrecondition)
 }
 
 impl Clients {

@@ -42,21 +42,23 @@ pub(super) async fn call(
 ) -> Option<Outcome> {
     let session = clients.session_on(connection, Protocol::JSON[below(draw, 3) as usize]);
     let session = within(clients.timeout(), session.authorized()).await?.ok()?;
-    let (path, invoked) = (path(&request)?, HistoryEvent::Invoke { op, client: connection.id, request });
+    let (path, invoked) =
+        (path(&request)?, HistoryEvent::Invoke { op, client: connection.id, request: request.clone() });
     let (name, body) = event_to_json(&invoked)?["request"].as_object()?.clone().into_iter().next()?;
-    clients.record(invoked);
     let exchange = async { session.start((path, path), Some(to_gateway(body).to_string().into())).await?.next().await };
-    let outcome = match within(clients.timeout(), exchange).await.unwrap_or(Err(End::Broken)) {
-        Ok(Received::Json(response)) => response_from_json(&json!({&name: from_gateway(response)})).map(Outcome::Ok),
-        Err(End::Failed(code, message)) => Ok(clients.outcome_of_status(code, &message)),
-        Err(End::Broken | End::Malformed(_)) => Ok(Outcome::Unknown),
-        other => Err(format!("{other:?}")),
+    let outcome = async {
+        let outcome = match within(clients.timeout(), exchange).await.unwrap_or(Err(End::Broken)) {
+            Ok(Received::Json(it)) => response_from_json(&json!({&name: from_gateway(it)})).map(Outcome::Ok),
+            Err(End::Failed(code, message)) => Ok(clients.outcome_of_status(code, &message)),
+            Err(End::Broken | End::Malformed(_)) => Ok(Outcome::Unknown),
+            other => Err(format!("{other:?}")),
+        };
+        outcome.unwrap_or_else(|error| {
+            clients.malformed(format!("the gateway's response to {name} is invalid: {error}"));
+            Outcome::Unknown
+        })
     };
-    let outcome = outcome.unwrap_or_else(|error| {
-        clients.malformed(format!("the gateway's response to {name} is invalid: {error}"));
-        Outcome::Unknown
-    });
-    Some(clients.returned(op, outcome))
+    Some(clients.record_call(op, connection.id, request, outcome).await)
 }
 
 /// Sends several requests on one stream, cut into pieces at random, and checks that each is answered in turn. They

@@ -1,4 +1,5 @@
-//! Translates between the messages of the workload and the API of `etcd-client`.
+//! Translates between the messages of the workload and the API of `etcd-client`. The tests of real processes use
+//! it, too.
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
@@ -14,7 +15,7 @@ fn when<T>(options: T, is_set: bool, with: impl FnOnce(T) -> T) -> T {
 }
 
 /// Makes a unary call.
-pub(super) async fn send(client: &mut Client, request: Request) -> Result<Response, Error> {
+pub async fn send(client: &mut Client, request: Request) -> Result<Response, Error> {
     Ok(match request {
         Request::Range(it) => Response::Range(range(&client.get(it.key.clone(), Some(get_options(&it))).await?)),
         Request::Put(it) => Response::Put(put(&client.put(it.key.clone(), it.value.clone(), put_options(&it)).await?)),
@@ -123,7 +124,8 @@ fn delete_options(it: &pb::DeleteRangeRequest) -> Option<etcd::DeleteOptions> {
     ))
 }
 
-pub(super) fn watch_options(it: &pb::WatchCreateRequest) -> etcd::WatchOptions {
+/// Returns the options with which the library sends this request, except for `fragment`.
+pub fn watch_options(it: &pb::WatchCreateRequest) -> etcd::WatchOptions {
     let filter =
         |filter: &i32| if *filter == 0 { etcd::WatchFilterType::NoPut } else { etcd::WatchFilterType::NoDelete };
     let options = etcd::WatchOptions::new()
@@ -203,7 +205,8 @@ fn txn(it: &etcd::TxnResponse) -> pb::TxnResponse {
     pb::TxnResponse { header: header(it.header()), succeeded: it.succeeded(), responses }
 }
 
-pub(super) fn watched(it: &etcd::WatchResponse) -> pb::WatchResponse {
+/// Converts a response. The library does not show whether it is a fragment.
+pub fn watched(it: &etcd::WatchResponse) -> pb::WatchResponse {
     let event = |it: &etcd::Event| mvccpb::Event {
         r#type: it.event_type().into(),
         kv: it.kv().map(key_value),

@@ -6,35 +6,35 @@ pub(crate) mod frames;
 mod gateway;
 mod invalid;
 pub(crate) mod locks;
-mod messages;
+pub mod messages;
 mod misbehaving;
 mod operator;
 pub(crate) mod peer_port;
+mod planned;
 pub(crate) mod probes;
 pub(crate) mod raw;
 pub(crate) mod streams;
 pub(crate) mod users;
-mod watch;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use detcd_core::api::{Request, Response, Status, read_stream};
+use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::types::Revision;
-use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
+use detcd_history::client::record_call;
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
-use detcd_sim::prng::{below, nth, permille};
-use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
+use detcd_sim::prng::{below, nth};
+use detcd_sim::workload::{OpKind, PlannedOp, Seen};
 
 pub(crate) use self::connection::{Connection, text_of};
-use crate::check::founder_id;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::spawn;
 use crate::pki::Subject;
-use crate::world::{MS, SECOND, World, sleep, within};
+use crate::world::{SECOND, World, within};
 
 /// Operations that are not in the plan are numbered from here on.
 const FIRST_UNPLANNED: u64 = 1 << 45;
@@ -63,7 +63,7 @@ pub(crate) fn start(clients: &Rc<Clients>) {
     }
     spawn(operator::change_members(Rc::clone(clients)));
     for client in 0..world.plan.workload.clients {
-        clients.spawn_awaited(Rc::clone(clients).work(client));
+        clients.spawn_awaited(planned::call_all(Rc::clone(clients), client));
     }
     let clients = Rc::clone(clients);
     spawn(async move {
@@ -71,7 +71,7 @@ pub(crate) fn start(clients: &Rc<Clients>) {
             clients.world().sleep_until(op.at).await;
             let (own, op) = (Rc::clone(&clients), op.clone());
             match op.kind {
-                OpKind::Watch { until } => spawn(watch::run(own, op, until)),
+                OpKind::Watch { until } => spawn(planned::watch(own, op, until)),
                 OpKind::LockSession { until } => clients.spawn_awaited(locks::session(own, op, until)),
                 OpKind::EditUsers => clients.spawn_awaited(users::edit(own, op.draw)),
                 OpKind::LogIn => clients.spawn_awaited(users::visit(own, op.draw)),
@@ -149,9 +149,12 @@ impl Clients {
 
     /// Makes a call with `etcd-client`, and records it in the history.
     pub async fn call(&self, connection: &mut Connection, op: OpId, request: Request) -> Outcome {
-        self.record(HistoryEvent::Invoke { op, client: connection.id, request: request.clone() });
+        self.record_call(op, connection.id, request.clone(), self.send(connection, request)).await
+    }
+
+    async fn send(&self, connection: &mut Connection, request: Request) -> Outcome {
         let result = within(self.timeout(), messages::send(&mut connection.client, request)).await;
-        self.returned(op, result.map_or(Outcome::Unknown, |result| self.outcome(result)))
+        result.map_or(Outcome::Unknown, |result| self.outcome(result))
     }
 
     fn new_number(&self) -> u32 {
@@ -173,9 +176,14 @@ impl Clients {
         self.world().emit(Event::History(event));
     }
 
-    fn returned(&self, op: OpId, outcome: Outcome) -> Outcome {
-        self.record(HistoryEvent::Return { op, outcome: outcome.clone() });
-        outcome
+    async fn record_call(
+        &self,
+        op: OpId,
+        client: ClientId,
+        request: Request,
+        outcome: impl Future<Output = Outcome>,
+    ) -> Outcome {
+        record_call(|event| self.record(event), op, client, request, outcome).await
     }
 
     fn spawn_awaited(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
@@ -185,65 +193,5 @@ impl Clients {
             task.await;
             clients.busy.update(|busy| busy - 1);
         });
-    }
-
-    /// Makes the calls of one client, one after the other. It turns to another member after an error.
-    async fn work(self: Rc<Self>, client: u32) {
-        let (world, mut current) = (self.world(), None);
-        for op in world.plan.ops.iter().filter(|op| op.client == client && is_call(op)) {
-            world.sleep_until(op.at).await;
-            if world.now() > world.plan.heal_at + SECOND {
-                return;
-            }
-            let seen = &self.seen[client as usize];
-            let mut request = workload::request(op, &world.plan.workload, &mut seen.borrow_mut());
-            if let Request::Alarm(alarm) = &mut request {
-                alarm.member_id = founder_id(world, MachineId::at(alarm.member_id as usize - 1));
-            }
-            let began = world.now();
-            if current.is_none() {
-                current = self.connect(self.member(nth(op.draw, 900)), nth(op.draw, 901)).await;
-            }
-            let Some(connection) = &mut current else {
-                world.emit(Event::Unsent(began, request));
-                sleep(20 * MS).await;
-                continue;
-            };
-            match self.dispatch(connection, op, request.clone()).await {
-                Some(Outcome::Ok(response)) => self.learn(client, &request, &response),
-                Some(Outcome::Failed(status)) if !errors::calls_for_another_member(status) => {}
-                Some(_) => current = None,
-                None => {}
-            }
-        }
-    }
-
-    fn learn(&self, client: u32, request: &Request, response: &Response) {
-        self.seen[client as usize].borrow_mut().learn(request, response);
-    }
-
-    /// Sends a request by gRPC, `RangeStream` or the gateway. Returns `None` if it was spawned or the login failed.
-    async fn dispatch(
-        self: &Rc<Self>,
-        connection: &mut Connection,
-        op: &PlannedOp,
-        request: Request,
-    ) -> Option<Outcome> {
-        let (spec, id, draw) = (&self.world().settings.spec, OpId(op.id), nth(op.draw, 902));
-        match request {
-            Request::Range(range)
-                if !range.range_end.is_empty()
-                    && read_stream::unsupported(&range).is_none()
-                    && permille(draw, spec.range_stream_permille.into()) =>
-            {
-                let (clients, machine) = (Rc::clone(self), connection.machine);
-                self.spawn_awaited(async move { _ = streams::range(&clients, machine, id, range, nth(draw, 0)).await });
-                None
-            }
-            _ if permille(nth(draw, 1), spec.gateway_permille.into()) && gateway::path(&request).is_some() => {
-                gateway::call(self, connection, id, request, nth(draw, 2)).await
-            }
-            _ => Some(self.call(connection, id, request).await),
-        }
     }
 }

@@ -3,7 +3,7 @@
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;
-use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
+use detcd_sim::history::{Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use futures_util::future::join_all;
@@ -37,7 +37,6 @@ pub(super) async fn range(
     draw: u64,
 ) -> Option<()> {
     let connection = clients.connect(machine, draw).await?;
-    clients.record(HistoryEvent::Invoke { op, client: connection.id, request: Request::Range(request.clone()) });
     let read = async {
         let (mut kv, options) = (connection.client.kv_client(), Some(messages::get_options(&request)));
         let mut chunks = match within(clients.timeout(), kv.get_stream(request.key.clone(), options)).await? {
@@ -53,7 +52,7 @@ pub(super) async fn range(
                     whole = pb::RangeResponse { kvs: [whole.kvs, chunk.kvs].concat(), ..chunk };
                 }
                 Ok(None) => break,
-                // Also a compaction, which the range need not have met when it began.
+                // The outcome is unknown even for a compaction, which may have come after the range began.
                 Err(_) => {
                     clients.world().mark("server: a range stream failed midway");
                     return None;
@@ -66,7 +65,8 @@ pub(super) async fn range(
         clients.world().mark("server: a range stream was complete");
         Some(Outcome::Ok(Response::Range(whole)))
     };
-    clients.returned(op, read.await.unwrap_or(Outcome::Unknown));
+    let outcome = async { read.await.unwrap_or(Outcome::Unknown) };
+    clients.record_call(op, connection.id, Request::Range(request.clone()), outcome).await;
     Some(())
 }
 
