@@ -1,11 +1,10 @@
-//! Support for the tests that cross crates: client histories of real clusters, and the differential test against etcd.
+//! Support for the tests that cross crates: calls to real clusters, and the differential test against etcd.
 //!
 //! It is not a stable API.
 
 pub mod calls;
 pub mod differential;
 pub mod fault_cycle;
-pub mod history;
 
 pub use detcd::rpc;
 pub use detcd_harness::{certificates, cluster, etcd, launch};

@@ -1,14 +1,18 @@
-//! The clients, which make the calls and watches of the plan, and the reference watcher.
+//! The clients, which make the calls and watches of the plan, and the reference watcher. All of them use the loop of
+//! [`detcd_history::client`].
 
 use std::cell::RefCell;
+use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
 use detcd_core::api::validate::{Limits, validate};
-use detcd_core::api::{Request, Status};
-use detcd_core::proto::etcdserverpb as pb;
-use detcd_history::recorder::{Connection, revision_of};
-use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome, WatcherId};
+use detcd_core::api::{Request, Response, Status};
+use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use detcd_core::proto::mvccpb::Event;
+use detcd_history::client::{Client, Transport};
+use detcd_history::recorder::{Connection, Endpoints, TIMEOUT, WatchStream};
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{nth, permille};
 use detcd_sim::workload::{self, OpKind, PlannedOp, Seen};
@@ -18,71 +22,105 @@ use tokio::time::sleep;
 use crate::relay::dial;
 use crate::world::{POLL, World};
 
-/// How long after the faults the clients still work off their backlog.
+/// How long after the end of the load the clients still work off their backlog.
 const BACKLOG_NS_MAX: Nanos = 1_000_000_000;
 
-struct Client {
-    world: Rc<World>,
-    number: u32,
-    seen: RefCell<Seen>,
+/// A connection that is made with one client library. `detcd-sim real` uses the recorder's; tests add others.
+#[allow(async_fn_in_trait, reason = "all clients run on one thread")]
+pub trait Library: Sized {
+    /// The responses to one watcher.
+    type Stream;
+
+    /// Returns whether the library can send `request` as it is. Other operations of the plan are skipped.
+    fn supports(_request: &Request) -> bool {
+        true
+    }
+
+    /// Connects to the first of these loopback ports. The others are for a library that fails over by itself.
+    async fn connect(ports: &[u16], call_timeout: Duration) -> Option<Self>;
+
+    /// Sends a request once, and waits for its outcome.
+    async fn send(&mut self, request: Request) -> Outcome;
+
+    /// Opens a stream with one watcher.
+    async fn watch(&mut self, request: &WatchCreateRequest) -> Option<Self::Stream>;
+
+    /// Returns the next response, or `None` if the stream has ended or has been silent for too long.
+    async fn receive(stream: &mut Self::Stream) -> Option<WatchResponse>;
+}
+
+impl Library for Connection {
+    type Stream = WatchStream;
+
+    async fn connect(ports: &[u16], call_timeout: Duration) -> Option<Connection> {
+        let mut connection = Endpoints::on_loopback(ports.iter().copied()).connect(0).await.ok()?;
+        connection.timeout = call_timeout;
+        Some(connection)
+    }
+
+    async fn send(&mut self, request: Request) -> Outcome {
+        Connection::send(self, request).await
+    }
+
+    async fn watch(&mut self, request: &WatchCreateRequest) -> Option<WatchStream> {
+        Connection::watch(self, request.clone()).await.ok()
+    }
+
+    async fn receive(stream: &mut WatchStream) -> Option<WatchResponse> {
+        stream.receive().await
+    }
 }
 
 /// Makes all operations of the plan.
-pub async fn run(world: Rc<World>) {
-    let client = |number| Rc::new(Client { world: Rc::clone(&world), number, seen: Seen::of_revision(1).into() });
-    let (clients, mut tasks) = (Vec::from_iter((0..world.plan.workload.clients).map(client)), JoinSet::new());
+pub(crate) async fn run(world: Rc<World>) {
+    let (plan, mut tasks) = (&world.plan, JoinSet::new());
+    let clients = Vec::from_iter((0..plan.workload.clients).map(|number| PlannedClient::new(&world, number)));
     for client in &clients {
-        tasks.spawn_local(Rc::clone(client).call_all());
+        tasks.spawn_local(Rc::clone(client).call_all::<Connection>());
     }
-    for op in &world.plan.ops {
+    for op in &plan.ops {
         if let OpKind::Watch { until } = op.kind {
             world.sleep_until(op.at).await;
-            tasks.spawn_local(Rc::clone(&clients[op.client as usize]).watch(op.draw, until.min(world.plan.heal_at)));
+            let client = Rc::clone(&clients[op.client as usize]);
+            let request = workload::watch_create(op.draw, &plan.workload, &client.seen.borrow());
+            tasks.spawn_local(client.watch::<Connection>(request, op.draw, until));
         }
     }
     tasks.join_all().await;
 }
 
-impl Client {
-    /// Connects to `machine`, or to the next one that listens. Returns `None` once the clients' time is up.
-    async fn connect(&self, machine: &mut MachineId) -> Option<Connection> {
-        let (world, ports) = (&self.world, self.world.servers.borrow().client_ports());
-        let endpoints = &world.relayed[self.number as usize % world.relayed.len()];
-        while self.has_time() {
-            // A relay accepts connections while its member refuses them, which would make a call indeterminate.
-            if dial(ports[*machine]).await.is_ok()
-                && let Ok(mut connection) = endpoints.connect(machine.place()).await
-            {
-                connection.timeout = Duration::from_nanos(world.plan.workload.timeout_ns);
-                return Some(connection);
-            }
-            *machine = machine.behind(1, ports.count());
-            sleep(POLL).await;
-        }
-        None
+/// One client of the plan.
+pub struct PlannedClient {
+    world: Rc<World>,
+    number: u32,
+    seen: RefCell<Seen>,
+}
+
+impl PlannedClient {
+    /// Creates client `number`.
+    pub fn new(world: &Rc<World>, number: u32) -> Rc<PlannedClient> {
+        Rc::new(PlannedClient { world: Rc::clone(world), number, seen: Seen::of_revision(1).into() })
     }
 
-    fn has_time(&self) -> bool {
-        self.world.log.now() < self.world.plan.heal_at + BACKLOG_NS_MAX
-    }
-
-    /// Makes this client's calls in order. It turns to another member after an error, and now and then without one.
-    async fn call_all(self: Rc<Self>) {
-        let (world, plan) = (&self.world, &self.world.plan);
-        let (mut machine, mut current) = (MachineId::at(self.number as usize % plan.founders), None);
-        for op in plan.ops.iter().filter(|op| op.client == self.number && !matches!(op.kind, OpKind::Watch { .. })) {
-            world.sleep_until(op.at).await;
-            if current.is_none() {
-                current = self.connect(&mut machine).await;
+    /// Makes this client's calls in order, until the load ends. Now and then it changes members without an error.
+    pub async fn call_all<L: Library>(self: Rc<Self>) {
+        let world = &*self.world;
+        let mut client = Client::new(Route::<L>::new(world, self.number), self.number as usize);
+        let is_call = |op: &&PlannedOp| op.client == self.number && !matches!(op.kind, OpKind::Watch { .. });
+        for op in world.plan.ops.iter().filter(is_call).take_while(|op| op.at <= world.load_ends_at.get()) {
+            world.sleep_during_load(op.at).await;
+            if !client.connect(|| world.log.now() >= world.load_ends_at.get() + BACKLOG_NS_MAX).await {
+                return;
             }
-            let Some(connection) = current.as_mut().filter(|_| self.has_time()) else { return };
-            let Some(request) = self.request(op) else { continue };
-            let outcome = world.log.call(connection, self.number, request.clone()).await;
-            if let Outcome::Ok(response) = &outcome {
+            let Some(request) = self.request(op).filter(L::supports) else { continue };
+            let outcome = client.call(request.clone()).await;
+            if let Some(Outcome::Ok(response)) = &outcome {
                 self.seen.borrow_mut().learn(&request, response);
+                let is_write = matches!(response, Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_));
+                world.acknowledged_writes.update(|count| count + u64::from(is_write));
             }
-            if outcome == Outcome::Unknown || permille(nth(op.draw, 200), 20) {
-                (machine, current) = (machine.behind(1, plan.founders), None);
+            if outcome != Some(Outcome::Unknown) && permille(nth(op.draw, 200), 20) {
+                client.fail_over();
             }
         }
     }
@@ -98,72 +136,114 @@ impl Client {
         (validate(&request, &Limits::of(&plan.nodes[MachineId::at(0)])) != Err(Status::DuplicateKey)).then_some(request)
     }
 
-    /// Watches until the time `until`, and resumes on the next member when the stream breaks or falls silent.
-    async fn watch(self: Rc<Self>, draw: u64, until: Nanos) {
-        let World { plan, log, .. } = &*self.world;
-        let mut request = workload::watch_create(draw, &plan.workload, &self.seen.borrow());
-        let read_time = plan.workload.watch_read_ms.map(|span| Duration::from_millis(span.pick(nth(draw, 901))));
-        let mut machine = MachineId::drawn(nth(draw, 900), plan.founders);
-        while log.now() < until
-            && let Some(mut connection) = self.connect(&mut machine).await
-        {
-            let watcher = WatcherId(log.new_id().into());
-            log.event(HistoryEvent::WatchOpen { watcher, client: ClientId(self.number), request: request.clone() });
-            tokio::select! {
-                _ = self.follow(&mut connection, watcher, &mut request, read_time) => {}
-                () = self.world.sleep_until(until) => {}
-            }
-            log.event(HistoryEvent::WatchEnd { watcher });
-            machine = machine.behind(1, plan.founders);
-            sleep(POLL).await;
-        }
+    /// Watches until the time `until`, or until the load ends. `draw` chooses the first member and the reading speed.
+    pub async fn watch<L: Library>(self: Rc<Self>, request: WatchCreateRequest, draw: u64, until: Nanos) {
+        let world = &*self.world;
+        let read_time = world.plan.workload.watch_read_ms.map(|span| Duration::from_millis(span.pick(nth(draw, 901))));
+        let route = Route::<L> { watch_ends_at: Some(until), read_time, ..Route::new(world, self.number) };
+        let is_over = || world.log.now() >= until.min(world.load_ends_at.get());
+        Client::new(route, MachineId::drawn(nth(draw, 900), world.plan.founders).place()).watch(request, is_over).await;
     }
+}
 
-    /// Records the responses to one watcher, and moves `request` past them.
-    async fn follow(
-        &self,
-        connection: &mut Connection,
-        watcher: WatcherId,
-        request: &mut pb::WatchCreateRequest,
-        read_time: Option<Duration>,
-    ) -> Option<()> {
-        let mut stream = connection.watch(request.clone()).await.ok()?;
-        loop {
-            let response = stream.receive().await?;
-            let next = response.events.last().filter(|_| !response.fragment).map_or(0, |event| revision_of(event) + 1);
-            request.start_revision = request.start_revision.max(next).max(response.compact_revision);
-            let is_canceled = response.canceled;
-            self.world.log.event(HistoryEvent::WatchReceive { watcher, response });
-            if is_canceled {
-                return None;
-            }
-            if let Some(time) = read_time {
-                sleep(time).await;
-            }
-        }
-    }
+/// Returns a client that connects only to `machine`, and that no network fault affects.
+pub(crate) fn direct(world: &World, machine: MachineId) -> Client<Route<'_, Connection>> {
+    Client::new(Route { only: Some(machine), ..Route::new(world, world.plan.workload.clients) }, 0)
 }
 
 /// Reports each revision that `machine` is the first to deliver. With one of these on every member, no fault delays the
 /// reference watcher, which would hide an early lease expiry.
-pub async fn report_revisions(world: Rc<World>, machine: MachineId) {
-    loop {
-        let start_revision = world.reported.get() + 1;
-        let all =
-            pb::WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
-        if let Ok(mut connection) = world.direct.connect(machine.place()).await
-            && let Ok(mut stream) = connection.watch(all).await
-        {
-            while let Some(response) = stream.receive().await.filter(|response| !response.canceled) {
-                for events in response.events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
-                    let revision = revision_of(&events[0]);
-                    if revision > world.reported.get() {
-                        world.reported.set(revision);
-                        world.log.event(HistoryEvent::Revision { revision, events: events.into() });
-                    }
-                }
-            }
+pub(crate) async fn report_revisions(world: Rc<World>, machine: MachineId) {
+    let start_revision = world.reported.get() + 1;
+    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
+    let report = |revision, events: &[Event]| {
+        if revision > world.reported.get() {
+            world.reported.set(revision);
+            world.log.event(HistoryEvent::Revision { revision, events: events.into() });
         }
+    };
+    direct(&world, machine).watch_revisions(all, || world.has_left(machine), report).await;
+}
+
+/// The transport of one client: the library `L`, and the ports on which it reaches the members.
+pub(crate) struct Route<'a, L> {
+    world: &'a World,
+    client: u32,
+    /// The one member to which it connects, bypassing the relays.
+    only: Option<MachineId>,
+    /// When a watch ends, unless the load ends earlier. `None` if it outlasts the load.
+    watch_ends_at: Option<Nanos>,
+    /// How long the client takes to consume a watch response.
+    read_time: Option<Duration>,
+    library: PhantomData<L>,
+}
+
+impl<'a, L> Route<'a, L> {
+    fn new(world: &'a World, client: u32) -> Route<'a, L> {
+        Route { world, client, only: None, watch_ends_at: None, read_time: None, library: PhantomData }
+    }
+
+    /// Awaits a step of a watch, unless the watch ends first.
+    async fn while_watching<T>(&self, step: impl Future<Output = Option<T>>) -> Option<T> {
+        let Some(until) = self.watch_ends_at else { return step.await };
+        tokio::select! {
+            result = step => result,
+            () = self.world.sleep_during_load(until) => None,
+        }
+    }
+}
+
+impl<L: Library> Transport for Route<'_, L> {
+    type Connection = L;
+    /// A stream, and whether it has delivered a response.
+    type Stream = (L::Stream, bool);
+
+    async fn connect(&self, turn: usize) -> Option<(ClientId, L)> {
+        let (world, own_ports) = (self.world, self.world.servers.borrow().client_ports());
+        let (ports, timeout) = match self.only {
+            Some(machine) => (vec![own_ports[machine]], TIMEOUT),
+            None => {
+                let mut members = world.endpoints.borrow().clone();
+                let first = turn % members.len();
+                members.rotate_left(first);
+                // A relay accepts connections while its member refuses them, which would make a call indeterminate.
+                dial(own_ports[members[0]]).await.ok()?;
+                let ports = world.relay_ports.iter().cycle().nth(self.client as usize).unwrap_or(&own_ports);
+                (members.iter().map(|it| ports[*it]).collect(), Duration::from_nanos(world.plan.workload.timeout_ns))
+            }
+        };
+        Some((ClientId(self.client), L::connect(&ports, timeout).await?))
+    }
+
+    async fn send(&self, connection: &mut L, request: Request) -> Outcome {
+        connection.send(request).await
+    }
+
+    async fn watch(&self, connection: &mut L, request: &WatchCreateRequest) -> Option<Self::Stream> {
+        Some((self.while_watching(connection.watch(request)).await?, false))
+    }
+
+    async fn receive(&self, (stream, has_received): &mut Self::Stream) -> Option<WatchResponse> {
+        let read_time = self.read_time.filter(|_| *has_received);
+        *has_received = true;
+        self.while_watching(async {
+            if let Some(time) = read_time {
+                sleep(time).await;
+            }
+            L::receive(stream).await
+        })
+        .await
+    }
+
+    async fn back_off(&self) {
         sleep(POLL).await;
+    }
+
+    fn new_id(&self) -> u64 {
+        self.world.log.new_id().into()
+    }
+
+    fn record(&self, event: HistoryEvent) {
+        self.world.log.event(event);
     }
 }

@@ -1,23 +1,4 @@
-//! `detcd-sim real`: runs a scenario against real processes of any etcd-compatible server, records the history of its
-//! clients and checks it. `docs/simulator/runners.md` is the manual.
-//!
-//! | Module | Purpose |
-//! |---|---|
-//! | [`support`] | What real processes can do of a scenario, and what is left out. |
-//! | [`relay`], [`dialler`] | The TCP relays that apply the simulator's network model. |
-//! | [`servers`], [`world`] | The processes, and the state that the tasks of a run share. |
-//! | [`nemesis`], [`clients`] | The faults and the operations of the plan. |
-//! | [`run`], [`outcome`] | The phases of a run, and its verdict, impact and report. |
-
-mod clients;
-mod dialler;
-mod nemesis;
-mod outcome;
-mod relay;
-mod run;
-mod servers;
-mod support;
-mod world;
+//! `detcd-sim real`: the command line of [`detcd_real`]. `docs/simulator/runners.md` is the manual.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -27,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser};
 use detcd_harness::launch;
+use detcd_real::outcome::Outcome;
+use detcd_real::run::Runner;
+use detcd_real::support;
 use detcd_scenarios::campaign::seeds::{SeedRange, fresh_seed, parse_seed, parse_seeds};
 use detcd_scenarios::catalogue;
 use detcd_scenarios::cli::args::{DEFAULT_OUT, parse_duration};
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
 use detcd_scenarios::usage::{self, UsageError};
-
-use crate::outcome::Outcome;
-use crate::run::Runner;
 
 /// The program behind `detcd-sim real`
 #[derive(Debug, Parser)]

@@ -71,7 +71,7 @@ impl Outcome {
         directory: PathBuf,
         keep: bool,
     ) -> Result<Outcome, UsageError> {
-        let (mut history, Recorded { violation, is_interrupted }) =
+        let (mut history, Recorded { violation, is_interrupted, .. }) =
             (History::read(&directory.join(HISTORY))?, recorded);
         let run = RunReport {
             scenario: source.scenario.name.clone(),

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::RangeRequest;
-use detcd_history::format::Header;
+use detcd_history::format::{Header, Writer};
 use detcd_history::recorder::{Endpoints, Log};
 use detcd_sim::check::{Violation, ViolationKind, header_revision};
-use detcd_sim::history::Outcome;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::workload::probe_put;
 use tokio::runtime::{Builder, Runtime};
@@ -36,10 +35,15 @@ pub struct Runner {
     runtime: Runtime,
 }
 
-/// What the history of a run does not show.
+/// What the runner has observed besides the history.
 pub struct Recorded {
+    /// A violation that the history does not show.
     pub violation: Option<Violation>,
     pub is_interrupted: bool,
+    /// The final value of [`World::deaths`].
+    pub deaths: u64,
+    /// The final value of [`World::acknowledged_writes`].
+    pub acknowledged_writes: u64,
 }
 
 impl Runner {
@@ -56,7 +60,8 @@ impl Runner {
     pub fn record(&mut self, setup: &Setup, directory: &Path) -> Result<Option<Recorded>, String> {
         let ([sigint, sigterm, sighup], mut started) = (&mut self.signals, None);
         let run = async {
-            play(started.insert(start(setup, directory).await?)).await;
+            let world = &*started.insert(start(setup, directory, true).await?);
+            play(world, async { tokio::join!(nemesis::run(Rc::clone(world)), clients::run(Rc::clone(world))) }).await;
             Ok::<_, Box<dyn Error>>(false)
         };
         let is_interrupted = LocalSet::new().block_on(&self.runtime, async {
@@ -69,27 +74,42 @@ impl Runner {
         })?;
         self.is_interrupted = is_interrupted;
         let Some(world) = started else { return Ok(None) };
-        world.log.finish()?;
-        world.servers.borrow().save_logs(directory)?;
-        Ok(Some(Recorded { violation: world.violation.take(), is_interrupted }))
+        finish(&world, directory, is_interrupted).map(Some)
     }
+}
+
+/// Makes a run for a test, in which `script` starts the clients and the faults. Otherwise it is like [`Runner::record`],
+/// but it catches no signals, and has no relays: members can join, and network faults have no effect.
+pub fn record_script(
+    setup: &Setup,
+    directory: &Path,
+    script: impl AsyncFnOnce(&Rc<World>),
+) -> Result<Recorded, String> {
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    let world = LocalSet::new().block_on(&runtime, async {
+        let world = start(setup, directory, false).await.map_err(|error| error.to_string())?;
+        play(&world, script(&world)).await;
+        Ok::<_, String>(world)
+    })?;
+    finish(&world, directory, false)
 }
 
 fn read_all_keys() -> Request {
     Request::Range(RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() })
 }
 
-/// Starts the relays and the members. The time of the plan starts when all members serve linearizable reads.
-async fn start(setup: &Setup, directory: &Path) -> Result<Rc<World>, Box<dyn Error>> {
+/// Starts the members, and the relays if the run `is_relayed`. The time of the plan starts when all members serve
+/// linearizable reads.
+async fn start(setup: &Setup, directory: &Path, is_relayed: bool) -> Result<Rc<World>, Box<dyn Error>> {
     let relays = Relays::new(&setup.plan, setup.seed);
-    let mut servers = Servers::prepare(setup, &relays).await?;
-    let (ports, mut relayed) = (servers.client_ports(), Vec::new());
-    for region in (0..).take(setup.client_regions) {
-        let mut relay_ports = Vec::new();
+    let mut servers = Servers::prepare(setup, &relays, is_relayed).await?;
+    let (ports, mut relay_ports) = (servers.client_ports(), Vec::new());
+    for region in (0..).take(if is_relayed { setup.client_regions } else { 0 }) {
+        let mut of_region = Vec::new();
         for (machine, port) in ports.by_machine() {
-            relay_ports.push(relays.listen(machine, *port, Some(region)).await?);
+            of_region.push(relays.listen(machine, *port, Some(region)).await?);
         }
-        relayed.push(Endpoints::on_loopback(relay_ports.into_iter()));
+        relay_ports.push(of_region.into_iter().collect());
     }
     let direct = Endpoints::on_loopback(ports.iter().copied());
     let ready = timeout(START_TIMEOUT, wait_until_ready(&mut servers, &direct)).await;
@@ -98,16 +118,21 @@ async fn start(setup: &Setup, directory: &Path) -> Result<Rc<World>, Box<dyn Err
         let logs = servers.save_logs(directory).map(|()| format!("; the logs are in {}", directory.display()));
         format!("--server {}: {why}{}", setup.program.display(), logs.unwrap_or_default())
     })?;
-    let header = Header { has_faults: true, ..Header::of_real_cluster(ids.clone()) };
+    let ids = PerMachine::from_iter(ids);
     Ok(Rc::new(World {
         plan: setup.plan.clone(),
-        log: Log::create(&directory.join(HISTORY), &header)?,
+        log: Log::create(&directory.join(HISTORY), &header(&ids))?,
         servers: servers.into(),
         relays,
-        statuses: PerMachine::new(ids.len(), |_| None).into(),
-        ids: ids.into_iter().collect(),
-        direct,
-        relayed,
+        joined: Default::default(),
+        endpoints: Vec::from_iter(ids.machines()).into(),
+        ids,
+        relay_ports,
+        statuses: Default::default(),
+        load_ends_at: setup.plan.heal_at.into(),
+        load_ended: Default::default(),
+        acknowledged_writes: 0.into(),
+        deaths: 0.into(),
         reported: 1.into(),
         violation: None.into(),
     }))
@@ -134,16 +159,25 @@ async fn wait_until_ready(servers: &mut Servers, direct: &Endpoints) -> Result<V
     Ok(ids)
 }
 
-async fn play(world: &Rc<World>) {
-    for machine in world.ids.machines() {
-        spawn_local(Rc::clone(world).poll_status(machine));
-        spawn_local(clients::report_revisions(Rc::clone(world), machine));
-    }
+/// Starts the member that was prepared last, after MemberAdd has returned its `id`.
+pub fn join(world: &Rc<World>, machine: MachineId, id: u64) {
+    world.start_joining(machine, id);
+    observe(world, machine);
+}
+
+fn observe(world: &Rc<World>, machine: MachineId) {
+    spawn_local(Rc::clone(world).poll_status(machine));
+    spawn_local(clients::report_revisions(Rc::clone(world), machine));
+}
+
+/// Awaits the phase of `faults_and_load`, and then the convergence. It ends early if a member fails.
+async fn play(world: &Rc<World>, faults_and_load: impl Future) {
+    world.ids.machines().for_each(|machine| observe(world, machine));
     let phases = async {
-        tokio::join!(nemesis::run(Rc::clone(world)), clients::run(Rc::clone(world)));
+        faults_and_load.await;
         let time = Duration::from_nanos(world.plan.converge_within_ns);
-        let deadline = Instant::now() + time;
-        for machine in world.ids.machines() {
+        let (deadline, members) = (Instant::now() + time, world.endpoints.borrow().clone());
+        for machine in members {
             if timeout_at(deadline, converge(world, machine)).await.is_err() {
                 let detail = format!("{time:?} after the faults, no put on {machine} was read back and watched");
                 return world.fail(ViolationKind::Liveness, "convergence", detail);
@@ -158,17 +192,31 @@ async fn play(world: &Rc<World>) {
 
 /// Waits until `machine` has served a write and a read of all keys, and the reference watcher has caught up with that.
 async fn converge(world: &World, machine: MachineId) {
-    let (log, client) = (&world.log, world.plan.workload.clients);
-    let revision = loop {
-        if let Ok(connection) = &mut world.direct.connect(machine.place()).await
-            && let Outcome::Ok(_) = log.call(connection, client, probe_put(log.new_id().into())).await
-            && let Outcome::Ok(response) = log.call(connection, client, read_all_keys()).await
-        {
-            break header_revision(&response);
-        }
-        sleep(POLL).await;
-    };
-    while Some(world.reported.get()) < revision {
-        sleep(POLL).await;
+    let mut client = clients::direct(world, machine);
+    client.retry(|_| Some(probe_put(world.log.new_id().into()))).await;
+    let revision = client.retry(|_| Some(read_all_keys())).await.as_ref().and_then(header_revision);
+    world.wait_until(|| Some(world.reported.get()) >= revision).await;
+}
+
+/// Completes the history and saves the members' logs.
+fn finish(world: &World, directory: &Path, is_interrupted: bool) -> Result<Recorded, String> {
+    world.log.finish()?;
+    if !world.joined.borrow().is_empty() {
+        let path = directory.join(HISTORY);
+        replace_header(&path, &header(&world.all_ids())).map_err(|error| format!("{}: {error}", path.display()))?;
     }
+    world.servers.borrow().save_logs(directory)?;
+    let (deaths, acknowledged_writes) = (world.deaths.get(), world.acknowledged_writes.get());
+    Ok(Recorded { violation: world.violation.take(), is_interrupted, deaths, acknowledged_writes })
+}
+
+fn header(ids: &PerMachine<u64>) -> Header {
+    Header { has_faults: true, ..Header::of_real_cluster(ids.iter().copied().collect()) }
+}
+
+/// The header must list all members, but the ID of one that joins is not known when the file is created.
+fn replace_header(path: &Path, header: &Header) -> io::Result<()> {
+    let (old, new) = (std::fs::read_to_string(path)?, Writer::begin(Vec::new(), header)?.end()?);
+    let events = old.split_once('\n').map_or("", |(_, events)| events);
+    std::fs::write(path, [&new[..], events.as_bytes()].concat())
 }

@@ -1,11 +1,12 @@
 //! The members' processes. Faults may overlap, so they only count how many of them want a member down or paused.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions, release_port};
+use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions, MemberProcess, release_port};
 use detcd_sim::machine::{MachineId, PerMachine};
 
 use crate::dialler;
@@ -18,12 +19,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The processes of a run. Dropping this kills them and deletes their data.
 pub struct Servers {
     pub members: PerMachine<Member>,
+    /// The members that are being removed. They may exit with status 0, and are then not restarted.
+    pub leaving: BTreeSet<MachineId>,
+    /// The flags of a member that joins later, besides its name, directory and URLs.
+    joining_flags: Vec<String>,
     cluster: Cluster,
     relays: Rc<Relays>,
 }
 
 /// The numbers of active faults on a member, and the signals that its process has received.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Member {
     pub crashes: i32,
     pub restarts: i32,
@@ -41,12 +46,13 @@ pub enum Change {
 }
 
 impl Servers {
-    /// Prepares members that advertise a relay as their peer URL. [`Servers::reconcile`] starts them.
-    pub async fn prepare(setup: &Setup, relays: &Rc<Relays>) -> Result<Servers, Box<dyn Error>> {
+    /// Prepares the initial members, which [`Servers::reconcile`] starts. If the run `is_relayed`, each advertises a
+    /// relay as its peer URL.
+    pub async fn prepare(setup: &Setup, relays: &Rc<Relays>, is_relayed: bool) -> Result<Servers, Box<dyn Error>> {
         let options =
             ClusterOptions { program: setup.program.clone(), members: setup.plan.founders, flags: Vec::new() };
         let (mut cluster, mut urls) = (Cluster::prepare(&options)?, Vec::new());
-        for (machine, member) in MachineId::first(options.members).zip(cluster.members()) {
+        for (machine, member) in MachineId::first(options.members).zip(cluster.members()).filter(|_| is_relayed) {
             let port = relays.listen(machine, member.peer_port(), None).await?;
             urls.push((member.peer_url(), format!("http://127.0.0.1:{port}")));
         }
@@ -59,9 +65,23 @@ impl Servers {
         }
         Ok(Servers {
             members: PerMachine::new(options.members, |_| Member::default()),
+            leaving: BTreeSet::new(),
+            joining_flags: setup.flags[0].clone(),
             cluster,
             relays: Rc::clone(relays),
         })
+    }
+
+    /// Prepares the process of a member that will join the members `present`, in a run without relays.
+    pub fn prepare_joining(&mut self, present: &[MachineId]) -> MachineId {
+        let index = self.cluster.prepare_joining(&Vec::from_iter(present.iter().map(|machine| machine.place())));
+        self.cluster.set_arguments(index, [self.cluster.members()[index].arguments(), &self.joining_flags].concat());
+        MachineId::at(index)
+    }
+
+    /// Returns a member's URLs, log and PID.
+    pub fn process(&self, machine: MachineId) -> &MemberProcess {
+        &self.cluster.members()[machine.place()]
     }
 
     /// Returns the ports on which the members themselves serve clients.
@@ -73,17 +93,20 @@ impl Servers {
     pub fn reconcile(&mut self, machine: MachineId) -> Result<Option<Change>, ClusterError> {
         let (member, cluster, index) = (&mut self.members[machine], &mut self.cluster, machine.place());
         if cluster.members()[index].pid().is_none() {
-            if member.crashes + member.restarts + member.pauses > 0 {
+            if member.crashes + member.restarts + member.pauses > 0 || self.leaving.contains(&machine) {
                 return Ok(None);
             }
             *member = Member::default();
             cluster.launch(index)?;
-            self.relays.pids.borrow_mut()[index] = cluster.members()[index].pid();
+            if let Some(pid) = self.relays.pids.borrow_mut().get_mut(index) {
+                *pid = cluster.members()[index].pid();
+            }
             return Ok(Some(Change::Started));
         }
         if let Some(status) = cluster.poll_exit(index)? {
             return Ok(Some(match member.stopping_since {
                 Some(_) => Change::Stopped,
+                None if status.success() && self.leaving.contains(&machine) => Change::Stopped,
                 None => {
                     Change::Failed(format!("{machine} exited ({status}): {}", cause(&cluster.members()[index].log())))
                 }

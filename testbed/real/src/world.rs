@@ -1,6 +1,7 @@
 //! The state that the tasks of a run share. They all run on one thread.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use detcd_sim::check::{Violation, ViolationKind};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::Plan;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::relay::Relays;
-use crate::servers::{Change, Servers};
+use crate::servers::{Change, Member, Servers};
 
 /// The interval at which processes, leaders and conditions are polled.
 pub const POLL: Duration = Duration::from_millis(50);
@@ -25,13 +27,24 @@ pub struct World {
     pub log: Log,
     pub servers: RefCell<Servers>,
     pub relays: Rc<Relays>,
+    /// The IDs of the initial members, which are those that the faults of the plan affect.
     pub ids: PerMachine<u64>,
-    /// The members' own client ports, which no network fault affects.
-    pub direct: Endpoints,
-    /// The relays to those ports, for each region with clients.
-    pub relayed: Vec<Endpoints>,
+    /// The IDs of the members that have joined since.
+    pub joined: RefCell<Vec<u64>>,
+    /// The members to which clients connect, and which must converge.
+    pub endpoints: RefCell<Vec<MachineId>>,
+    /// The relays to the members' client ports, for each region with clients. Empty in a run without relays.
+    pub relay_ports: Vec<PerMachine<u16>>,
     /// The term and the leader's ID that each running member has reported last.
-    pub statuses: RefCell<PerMachine<Option<(u64, u64)>>>,
+    pub statuses: RefCell<BTreeMap<MachineId, (u64, u64)>>,
+    /// When the clients stop: at the end of the faults, or at [`World::end_load`].
+    pub load_ends_at: Cell<Nanos>,
+    /// Notified by [`World::end_load`].
+    pub load_ended: Notify,
+    /// How many puts, deletions and transactions of the plan have succeeded.
+    pub acknowledged_writes: Cell<u64>,
+    /// How often a member's process has exited.
+    pub deaths: Cell<u64>,
     /// The newest revision that the reference watcher has reported.
     pub reported: Cell<Revision>,
     /// A violation that the history does not show. It ends the run.
@@ -44,25 +57,83 @@ impl World {
         sleep(Duration::from_nanos(at.saturating_sub(self.log.now()))).await;
     }
 
+    /// Sleeps until a time of the plan, or until the load ends.
+    pub async fn sleep_during_load(&self, at: Nanos) {
+        tokio::select! {
+            () = self.sleep_until(at.min(self.load_ends_at.get())) => {}
+            () = self.load_ended.notified() => {}
+        }
+    }
+
+    /// Ends the load before the end of the plan.
+    pub fn end_load(&self) {
+        self.load_ends_at.update(|at| at.min(self.log.now()));
+        self.load_ended.notify_waiters();
+    }
+
+    /// Polls until `condition` holds.
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            sleep(POLL).await;
+        }
+    }
+
     pub fn fail(&self, kind: ViolationKind, checker: &'static str, detail: String) {
         self.violation.borrow_mut().get_or_insert(Violation { kind, checker, at: self.log.now(), detail });
     }
 
+    /// Returns the IDs of all members that the cluster has ever had.
+    pub fn all_ids(&self) -> PerMachine<u64> {
+        self.ids.iter().chain(self.joined.borrow().iter()).copied().collect()
+    }
+
     /// Returns the running member that claims to lead the newest term.
     pub fn leader(&self) -> Option<MachineId> {
-        let statuses = self.statuses.borrow();
-        let leads = |machine: &MachineId| statuses[*machine].is_some_and(|(_, leader)| leader == self.ids[*machine]);
-        self.ids.machines().filter(leads).max_by_key(|machine| statuses[*machine])
+        let (statuses, ids) = (self.statuses.borrow(), self.all_ids());
+        let leaders = statuses.iter().filter(|(machine, (_, leader))| *leader == ids[**machine]);
+        leaders.max_by_key(|(_, status)| **status).map(|(machine, _)| *machine)
+    }
+
+    /// Returns whether no fault keeps a member down or paused.
+    pub fn has_no_process_faults(&self) -> bool {
+        self.servers.borrow().members.iter().all(|member| member.crashes + member.restarts + member.pauses == 0)
+    }
+
+    /// Returns whether a member has been removed, and its process has exited.
+    pub fn has_left(&self, machine: MachineId) -> bool {
+        let servers = self.servers.borrow();
+        servers.leaving.contains(&machine) && servers.process(machine).pid().is_none()
+    }
+
+    /// Kills a member outside the plan, and starts it again after `downtime`.
+    pub async fn crash(&self, machine: MachineId, downtime: Duration) {
+        self.servers.borrow_mut().members[machine].crashes += 1;
+        self.reconcile(machine);
+        sleep(downtime).await;
+        self.servers.borrow_mut().members[machine].crashes -= 1;
+        self.reconcile(machine);
+    }
+
+    /// Starts the member that was prepared last, after MemberAdd has returned its `id`.
+    pub(crate) fn start_joining(&self, machine: MachineId, id: u64) {
+        let members = self.servers.borrow().members.iter().cloned().chain([Member::default()]).collect();
+        self.servers.borrow_mut().members = members;
+        self.joined.borrow_mut().push(id);
+        self.reconcile(machine);
     }
 
     /// Brings a member's process in line with its faults, and records what has changed.
     pub fn reconcile(&self, machine: MachineId) {
         let change = self.servers.borrow_mut().reconcile(machine);
         let Some(change) = change.unwrap_or_else(|error| Some(Change::Failed(error.to_string()))) else { return };
-        self.statuses.borrow_mut()[machine] = None;
+        self.statuses.borrow_mut().remove(&machine);
+        let id = self.all_ids()[machine];
         self.log.append(match change {
-            Change::Started => What::Cluster(ClusterEvent::Started(self.ids[machine])),
-            Change::Stopped | Change::Failed(_) => What::Died(self.ids[machine]),
+            Change::Started => What::Cluster(ClusterEvent::Started(id)),
+            Change::Stopped | Change::Failed(_) => {
+                self.deaths.update(|count| count + 1);
+                What::Died(id)
+            }
         });
         if let Change::Failed(why) = change {
             self.fail(ViolationKind::Crash, "no-halt", why);
@@ -73,21 +144,23 @@ impl World {
     pub async fn supervise(&self) {
         while self.violation.borrow().is_none() && self.log.is_open() {
             sleep(POLL).await;
-            self.ids.machines().for_each(|machine| self.reconcile(machine));
+            self.all_ids().machines().for_each(|machine| self.reconcile(machine));
         }
     }
 
     /// Polls a member's `Status`, and records each change of its term or leader.
     pub async fn poll_status(self: Rc<Self>, machine: MachineId) {
-        loop {
-            let mut connection = self.direct.connect(machine.place()).await;
+        let (member, port) = (self.all_ids()[machine], self.servers.borrow().client_ports()[machine]);
+        let endpoint = Endpoints::on_loopback([port].into_iter());
+        while !self.has_left(machine) {
+            let mut connection = endpoint.connect(0).await;
             while let Ok(connection) = &mut connection
                 && let Ok(Response::Status(status)) = connection.call(Request::Status(Default::default())).await
                 // A response can outlive its sender.
                 && self.servers.borrow().members[machine].crashes == 0
             {
-                let (member, term, leader) = (self.ids[machine], status.raft_term, status.leader);
-                if self.statuses.borrow_mut()[machine].replace((term, leader)) != Some((term, leader)) {
+                let (term, leader) = (status.raft_term, status.leader);
+                if self.statuses.borrow_mut().insert(machine, (term, leader)) != Some((term, leader)) {
                     self.log.append(What::Cluster(ClusterEvent::Status { member, term, leader }));
                 }
                 sleep(2 * POLL).await;

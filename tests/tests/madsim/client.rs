@@ -1,69 +1,67 @@
-//! Clients under madsim. They send one operation at a time over lossy datagrams, and watch on streams that can break.
-//! They use the same workload as the clients of a real run.
+//! Clients under madsim. They use the loop of [`detcd_history::client`], with calls in lossy datagrams and watches on
+//! TCP streams.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use detcd_core::api::Response;
+use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request};
-use detcd_scenarios::history_file::outcome_of_error;
-use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId};
-use detcd_tests::history::go_on_after;
-use detcd_tests::history::workload::{Known, Step, draw_step};
+use detcd_history::client::{Client, Transport};
+use detcd_history::format::outcome_of_error;
+use detcd_sim::history::{ClientId, HistoryEvent, Outcome};
 use madsim::net::{Endpoint, TcpStream};
 use madsim::time::{sleep, timeout};
 
 use crate::member::{Answered, Asked, CALL_TAG, MEMBERS, datagrams_of, read_message, streams_of, write_message};
 use crate::record::{Recorder, Seen};
+use crate::workload::{Workload, all_keys};
 
-/// After this long nobody waits for an answer any more; its outcome is unknown.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A watcher that hears nothing for so long looks for another member.
+/// How long a call waits for its response. After that its outcome is unknown.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A watch that is silent for this long resumes on another member.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// Between two attempts.
+/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The first tag for answers.
+/// Responses have the tags above this one.
 const REPLY_TAGS: u64 = 1_000;
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 pub struct Load {
     /// The seed of the run.
     pub seed: u64,
-    /// Who takes down what they do and see.
+    /// The recorder of their history.
     pub recorder: Arc<Recorder>,
     /// Set when they have to stop.
     pub stop: AtomicBool,
-    ops: AtomicU64,
-    watchers: AtomicU64,
-    /// The newest revision that any of them has learnt of.
-    told: AtomicI64,
+    last_id: AtomicU64,
+    /// The newest revision that any of them has seen.
+    newest: AtomicI64,
     writes: AtomicU64,
     unknown: AtomicU64,
 }
 
 impl Load {
-    /// Nothing done yet.
+    /// Creates the state before the first request.
     pub fn new(seed: u64, recorder: Arc<Recorder>) -> Load {
         Load {
             seed,
             recorder,
             stop: AtomicBool::new(false),
-            ops: AtomicU64::new(0),
-            watchers: AtomicU64::new(0),
-            told: AtomicI64::new(1),
+            last_id: AtomicU64::new(0),
+            newest: AtomicI64::new(1),
             writes: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
         }
     }
 
-    /// How many writes were acknowledged.
+    /// Returns how many writes were acknowledged.
     pub fn acknowledged_writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Of how many operations nobody knows how they ended.
+    /// Returns how many operations have an unknown outcome.
     pub fn unknown_outcomes(&self) -> u64 {
         self.unknown.load(Ordering::Relaxed)
     }
@@ -71,131 +69,120 @@ impl Load {
     fn is_over(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
-
-    fn see(&self, event: HistoryEvent) {
-        self.recorder.see(Seen::History(event));
-    }
 }
 
-/// The address of a client's machine.
+/// Returns the address of a client's machine.
 pub fn ip(client: u32) -> Ipv4Addr {
     [10, 0, 1, u8::try_from(client + 1).expect("few clients")].into()
 }
 
-/// A client and what it believes.
-pub struct Client {
+/// Makes the calls of client `id`, until the load is over.
+pub async fn work(id: u32, load: Arc<Load>) {
+    let (mut client, mut workload) = (client(id, Arc::clone(&load)).await, Workload::default());
+    for number in 0_u64.. {
+        if load.is_over() {
+            return;
+        }
+        let request = workload.request(load.seed, id.into(), number, load.newest.load(Ordering::Relaxed));
+        let outcome = client.call(request.clone()).await;
+        if let Some(Outcome::Ok(response)) = &outcome {
+            workload.learn(&request, Some(response));
+            let is_write = matches!(response, Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_));
+            load.writes.fetch_add(u64::from(is_write), Ordering::Relaxed);
+            load.newest.fetch_max(revision_of(response).unwrap_or(0), Ordering::Relaxed);
+        } else {
+            workload.learn(&request, None);
+            load.unknown.fetch_add(u64::from(outcome == Some(Outcome::Unknown)), Ordering::Relaxed);
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Watches the keys from `key` to `range_end` as client `id`, until the load is over.
+pub async fn follow(id: u32, load: Arc<Load>, key: &'static str, range_end: &'static str) {
+    let prev_kv = id.is_multiple_of(2);
+    let request = WatchCreateRequest { key: key.into(), range_end: range_end.into(), prev_kv, ..Default::default() };
+    client(id, Arc::clone(&load)).await.watch(request, move || load.is_over()).await;
+}
+
+/// Reads all keys as client `id`, retrying until a member responds. Returns the revision of the response.
+pub async fn read_all(id: u32, load: Arc<Load>) -> Option<i64> {
+    let response = client(id, load).await.retry(|_: usize| Some(Request::Range(all_keys()))).await?;
+    revision_of(&response)
+}
+
+/// Creates a client on the machine that the calling task runs on.
+async fn client(id: u32, load: Arc<Load>) -> Client<Network> {
+    let endpoint = Endpoint::bind((ip(id), 1)).await.expect("the address is the client's own");
+    let network = Network { id: ClientId(id), load, endpoint, last_tag: AtomicU64::new(REPLY_TAGS) };
+    Client::new(network, id as usize)
+}
+
+/// The transport of one client.
+struct Network {
     id: ClientId,
     load: Arc<Load>,
     endpoint: Endpoint,
-    /// Whom it asks; counts on when an answer does not come.
-    turn: usize,
-    next_tag: u64,
-    known: Known,
+    last_tag: AtomicU64,
 }
 
-impl Client {
-    /// A client on the machine that the task runs on.
-    pub async fn new(id: u32, load: Arc<Load>) -> Client {
-        let endpoint = Endpoint::bind((ip(id), 1)).await.expect("the address is the client's own");
-        let turn = usize::try_from(id).expect("u32 fits");
-        Client { id: ClientId(id), load, endpoint, turn, next_tag: REPLY_TAGS, known: Known::default() }
-    }
-
-    /// Works until the load is over.
-    pub async fn work(mut self) {
-        for number in 0.. {
-            if self.load.is_over() {
-                return;
-            }
-            self.known.told = self.load.told.load(Ordering::Relaxed);
-            let step = draw_step(self.load.seed, u64::from(self.id.0), number, &self.known);
-            if self.perform(&step).await.is_none() {
-                sleep(PAUSE).await;
-            }
-        }
-    }
-
-    /// Does `step` once, whatever comes of it; gives the response if there is one.
-    pub async fn perform(&mut self, step: &Step) -> Option<Response> {
-        let op = OpId(self.load.ops.fetch_add(1, Ordering::Relaxed) + 1);
-        self.load.see(HistoryEvent::Invoke { op, client: self.id, request: step.request() });
-        let outcome = match self.ask(step).await {
-            Some(Ok(response)) => Outcome::Ok(response),
-            Some(Err(status)) => outcome_of_error(status.message()),
-            None => Outcome::Unknown,
-        };
-        self.load.see(HistoryEvent::Return { op, outcome: outcome.clone() });
-        match outcome {
-            Outcome::Ok(response) => {
-                self.known.learn(step, &response);
-                self.load.told.fetch_max(revision_of(&response).unwrap_or(0), Ordering::Relaxed);
-                self.load.writes.fetch_add(u64::from(step.writes()), Ordering::Relaxed);
-                return Some(response);
-            }
-            Outcome::Failed(_) => {}
-            Outcome::Unknown => {
-                self.turn += 1;
-                self.load.unknown.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        self.known.forget_lease(step);
-        None
-    }
-
-    /// The answer, if one comes in time.
-    async fn ask(&mut self, step: &Step) -> Option<Answered> {
-        self.next_tag += 1;
-        let asked = Asked { reply_tag: self.next_tag, timeout: ANSWER_WITHIN, request: step.request() };
-        let member = datagrams_of(self.turn % MEMBERS);
-        self.endpoint.send_to_raw(member, CALL_TAG, Box::new(asked)).await.ok()?;
-        let (answered, _) = timeout(ANSWER_WITHIN, self.endpoint.recv_from_raw(self.next_tag)).await.ok()?.ok()?;
+impl Network {
+    /// Sends a request to a member, and returns the response if that arrives in time.
+    async fn exchange(&self, member: usize, request: Request) -> Option<Answered> {
+        let reply_tag = self.last_tag.fetch_add(1, Ordering::Relaxed) + 1;
+        let asked = Asked { reply_tag, timeout: CALL_TIMEOUT, request };
+        self.endpoint.send_to_raw(datagrams_of(member), CALL_TAG, Box::new(asked)).await.ok()?;
+        let (answered, _) = timeout(CALL_TIMEOUT, self.endpoint.recv_from_raw(reply_tag)).await.ok()?.ok()?;
         Some(*answered.downcast::<Answered>().expect("only members use this tag"))
     }
 }
 
-/// Follows the keys from `key` to `range_end`, and resumes elsewhere when its stream breaks, until the load is over.
-pub async fn follow(id: u32, load: Arc<Load>, key: &'static str, range_end: &'static str) {
-    let mut request = WatchCreateRequest {
-        key: key.as_bytes().into(),
-        range_end: range_end.as_bytes().into(),
-        prev_kv: id.is_multiple_of(2),
-        ..Default::default()
-    };
-    for turn in usize::try_from(id).expect("u32 fits").. {
-        let watcher = WatcherId(load.watchers.fetch_add(1, Ordering::Relaxed) + 1);
-        load.see(HistoryEvent::WatchOpen { watcher, client: ClientId(id), request: request.clone() });
-        if let Some(mut stream) = open(turn, &request).await {
-            while let Some(response) = next_response(&mut stream).await {
-                let canceled = response.canceled;
-                go_on_after(&mut request, &response);
-                load.see(HistoryEvent::WatchReceive { watcher, response });
-                if canceled || load.is_over() {
-                    break;
-                }
-            }
+impl Transport for Network {
+    /// The index of a member. Datagrams need no connection, and each watch opens its own.
+    type Connection = usize;
+    type Stream = TcpStream;
+
+    async fn connect(&self, turn: usize) -> Option<(ClientId, usize)> {
+        Some((self.id, turn % MEMBERS))
+    }
+
+    async fn send(&self, member: &mut usize, request: Request) -> Outcome {
+        match self.exchange(*member, request).await {
+            Some(Ok(response)) => Outcome::Ok(response),
+            Some(Err(status)) => outcome_of_error(status.message()),
+            None => Outcome::Unknown,
         }
-        load.see(HistoryEvent::WatchEnd { watcher });
-        if load.is_over() {
-            return;
+    }
+
+    async fn watch(&self, member: &mut usize, request: &WatchCreateRequest) -> Option<TcpStream> {
+        let mut stream = timeout(SILENCE_MAX, TcpStream::connect(streams_of(*member))).await.ok()?.ok()?;
+        let create = watch_request::RequestUnion::CreateRequest(request.clone());
+        write_message(&mut stream, &WatchRequest { request_union: Some(create) }).await.ok()?;
+        Some(stream)
+    }
+
+    async fn receive(&self, stream: &mut TcpStream) -> Option<WatchResponse> {
+        if self.load.is_over() {
+            return None;
         }
+        timeout(SILENCE_MAX, read_message(stream)).await.ok()?.ok()?
+    }
+
+    async fn back_off(&self) {
         sleep(PAUSE).await;
+    }
+
+    fn new_id(&self) -> u64 {
+        self.load.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    fn record(&self, event: HistoryEvent) {
+        self.load.recorder.see(Seen::History(event));
     }
 }
 
-async fn open(turn: usize, request: &WatchCreateRequest) -> Option<TcpStream> {
-    let mut stream = timeout(SILENCE_MAX, TcpStream::connect(streams_of(turn % MEMBERS))).await.ok()?.ok()?;
-    let create = watch_request::RequestUnion::CreateRequest(request.clone());
-    write_message(&mut stream, &WatchRequest { request_union: Some(create) }).await.ok()?;
-    Some(stream)
-}
-
-/// `None` when the stream breaks or is silent for too long.
-async fn next_response(stream: &mut TcpStream) -> Option<WatchResponse> {
-    timeout(SILENCE_MAX, read_message(stream)).await.ok()?.ok()?
-}
-
-/// The revision in the header of a response to a read or write of keys.
-pub fn revision_of(response: &Response) -> Option<i64> {
+/// Returns the revision in the header of a response to a read or write of keys.
+fn revision_of(response: &Response) -> Option<i64> {
     let header = match response {
         Response::Put(response) => response.header,
         Response::Range(response) => response.header,

@@ -14,3 +14,4 @@ mod nemesis;
 mod record;
 mod run;
 mod runs;
+mod workload;

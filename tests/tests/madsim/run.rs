@@ -5,13 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use detcd::driver::End;
-use detcd_core::api::Response;
-use detcd_tests::history::workload::everything;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
 use madsim::time::{sleep, timeout};
 
 use crate::backend::KeptDisk;
-use crate::client::{self, Client, Load, follow, revision_of};
+use crate::client::{self, Load, follow};
 use crate::host_bugs::HostBug;
 use crate::member::{self, MEMBERS, Site, live};
 use crate::nemesis::{Done, Nemesis};
@@ -84,8 +82,7 @@ async fn drive(seed: u64, lie: Option<HostBug>) -> Run {
     let load = Arc::new(Load::new(seed, Arc::clone(&recorder)));
     let mut working = Vec::new();
     for id in 0..CLIENTS {
-        let load = Arc::clone(&load);
-        working.push(machine(id).spawn(async move { Client::new(id, load).await.work().await }));
+        working.push(machine(id).spawn(client::work(id, Arc::clone(&load))));
     }
     for (id, (key, range_end)) in (CLIENTS..).zip(WATCHED) {
         working.push(machine(id).spawn(follow(id, Arc::clone(&load), key, range_end)));
@@ -129,17 +126,8 @@ fn machine(client: u32) -> NodeHandle {
     Handle::current().create_node().name(format!("c{client}")).ip(client::ip(client).into()).build()
 }
 
-/// Reads everything once more, and gives the newest revision.
+/// Reads all keys once more, and returns the newest revision.
 async fn settle(load: Arc<Load>) -> Option<i64> {
     let id = CLIENTS + u32::try_from(WATCHED.len()).expect("few");
-    let mut client = Client::new(id, load).await;
-    let answered = async {
-        loop {
-            if let Some(response @ Response::Range(_)) = client.perform(&everything()).await {
-                return revision_of(&response);
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(RECOVERS_WITHIN, answered).await.ok().flatten()
+    timeout(RECOVERS_WITHIN, client::read_all(id, load)).await.ok().flatten()
 }

@@ -1,113 +1,104 @@
 //! Grows a cluster from one member to five, replaces all five, and shrinks it to one, while clients read, write and
 //! watch and members are killed. The simulator's checkers verify the client history.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use detcd_core::seed::draw_below;
-use detcd_scenarios::check;
-use detcd_tests::cluster::{Cluster, ClusterError, ClusterOptions};
-use detcd_tests::history::{Crowd, Done, Load, RealRun, run_through};
-use detcd_tests::{etcd, launch};
+use detcd_real::world::World;
+use detcd_sim::machine::MachineId;
+use detcd_tests::cluster::READY;
+use detcd_tests::etcd;
 
-use crate::members::{WITHIN, operator, urls};
+use crate::load::{Load, SEED};
+use crate::members::{WITHIN, operator};
 
-/// How many members there are at most.
-const MOST: usize = 5;
+/// The size to which the cluster grows.
+const MEMBERS_MAX: usize = 5;
+/// How long the load is planned for each round. It ends with the last change.
+const ROUND_MS_MAX: usize = 600_000;
+/// How long a member may take to become ready.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Draws the kills.
-const SEED: u64 = 1;
-
-/// A cluster whose members come and go.
-struct Changing<'a> {
-    cluster: &'a mut Cluster,
-    load: &'a Load,
-    /// The members that there are: their places and ids.
-    present: Vec<(usize, u64)>,
-    /// Changes so far.
-    changes: u64,
-    done: Done,
+/// Changes the members of a cluster. The current ones are the world's `endpoints`, oldest first.
+struct Changes<'a> {
+    world: &'a Rc<World>,
+    /// The number of changes so far.
+    count: u64,
 }
 
-impl Changing<'_> {
-    fn urls(&self) -> Vec<String> {
-        let places: Vec<usize> = self.present.iter().map(|(place, _)| *place).collect();
-        urls(self.cluster, &places)
+impl Changes<'_> {
+    fn members(&self) -> Vec<MachineId> {
+        self.world.endpoints.borrow().clone()
     }
 
-    fn draw(&self, what: u64, below: usize) -> usize {
-        let below = u64::try_from(below).expect("few");
-        usize::try_from(draw_below(SEED, &[self.changes, what], below)).expect("few")
+    fn urls(&self, members: &[MachineId]) -> Vec<String> {
+        members.iter().map(|machine| self.world.servers.borrow().process(*machine).client_url()).collect()
+    }
+
+    fn log(&self, machine: MachineId) -> String {
+        self.world.servers.borrow().process(machine).log()
+    }
+
+    fn draw_member(&self, word: u64) -> MachineId {
+        let members = self.members();
+        members[draw_below(SEED, &[self.count, word], members.len() as u64) as usize]
+    }
+
+    /// Waits until a member is ready, or has been removed and has exited.
+    async fn wait_for(&self, machine: MachineId) {
+        let is_there = || self.world.has_left(machine) || self.log(machine).contains(READY);
+        let waited = tokio::time::timeout(START_TIMEOUT, self.world.wait_until(is_there)).await;
+        assert!(waited.is_ok(), "{machine} did not become ready: {}", self.log(machine));
     }
 
     /// Kills a member, which starts again while the next change is under way.
-    fn kill_any(&mut self) -> Result<usize, ClusterError> {
-        self.changes += 1;
-        let (victim, _) = self.present[self.draw(0, self.present.len())];
-        self.done.kill(self.cluster, self.load.recorder(), victim);
-        std::thread::sleep(Duration::from_millis(100 * u64::try_from(self.draw(1, 4)).expect("few")));
-        self.cluster.launch(victim)?;
-        Ok(victim)
+    async fn kill_any(&mut self) -> MachineId {
+        self.count += 1;
+        let victim = self.draw_member(0);
+        self.world.crash(victim, Duration::from_millis(100 * draw_below(SEED, &[self.count, 1], 4))).await;
+        victim
     }
 
-    /// One more joins; every other one as a learner, which is promoted.
-    async fn grow(&mut self) -> Result<(), ClusterError> {
-        let victim = self.kill_any()?;
-        let places: Vec<usize> = self.present.iter().map(|(place, _)| *place).collect();
-        let place = self.cluster.prepare_joining(&places);
-        let is_learner = place.is_multiple_of(2);
-        let id = operator::add(&self.urls(), &self.cluster.members()[place].peer_url(), is_learner).await;
-        self.done.joined.push(id);
-        self.cluster.restart(place)?;
+    /// Adds a member. Every other one joins as a learner, and is promoted.
+    async fn grow(&mut self) {
+        let victim = self.kill_any().await;
+        let machine = self.world.servers.borrow_mut().prepare_joining(&self.members());
+        let (urls, is_learner) = (self.urls(&self.members()), machine.place().is_multiple_of(2));
+        let peer_url = self.world.servers.borrow().process(machine).peer_url();
+        let id = operator::add(&urls, &peer_url, is_learner).await;
+        detcd_real::run::join(self.world, machine, id);
+        self.wait_for(machine).await;
         if is_learner {
-            operator::promote(&self.urls(), id).await;
+            operator::promote(&urls, id).await;
         }
-        self.present.push((place, id));
-        self.load.endpoints().set(self.urls());
-        self.cluster.wait_ready(victim)
+        self.world.endpoints.borrow_mut().push(machine);
+        self.wait_for(victim).await;
     }
 
-    /// The member that came `order`th among those that are there leaves. It may be one that was just killed.
-    async fn shrink(&mut self, order: usize) -> Result<(), ClusterError> {
-        let victim = self.kill_any()?;
-        let (place, id) = self.present.remove(order);
-        operator::remove(&self.urls(), id).await;
-        self.load.endpoints().set(self.urls());
-        let status = self.cluster.wait_exit(place, WITHIN)?;
-        assert!(status.success(), "a removed member ended with {status}: {}", self.cluster.members()[place].log());
-        if victim == place { Ok(()) } else { self.cluster.wait_ready(victim) }
+    /// Removes a member, which may be the one that was just killed. The run fails unless it exits with status 0.
+    async fn shrink(&mut self, machine: MachineId) {
+        let victim = self.kill_any().await;
+        let others = Vec::from_iter(self.members().into_iter().filter(|other| *other != machine));
+        self.world.servers.borrow_mut().leaving.insert(machine);
+        operator::remove(&self.urls(&others), self.world.all_ids()[machine]).await;
+        self.world.endpoints.replace(others);
+        let waited = tokio::time::timeout(WITHIN, self.world.wait_until(|| self.world.has_left(machine))).await;
+        assert!(waited.is_ok(), "{machine} was removed, but did not exit: {}", self.log(machine));
+        self.wait_for(victim).await;
     }
-}
 
-/// One round of it all.
-async fn change_all(changing: &mut Changing<'_>) -> Result<(), ClusterError> {
-    while changing.present.len() < MOST {
-        changing.grow().await?;
-    }
-    for _ in 0..MOST {
-        changing.grow().await?;
-        changing.shrink(0).await?;
-    }
-    while changing.present.len() > 1 {
-        changing.shrink(changing.draw(2, changing.present.len())).await?;
-    }
-    Ok(())
-}
-
-/// What the clients saw is right; otherwise it is kept for whoever has to understand it.
-fn judge(run: &RealRun) {
-    let mut file = Vec::new();
-    run.write(&mut file).expect("memory takes it");
-    let checked = check::judge(&file[..]).expect("the file is right");
-    assert_eq!(checked.by_key, None, "members send all numbers, and the witness tells all revisions");
-    let wanted = std::env::var_os("DETCD_MEMBERS_HISTORY").map(std::path::PathBuf::from);
-    if checked.detail.is_none() && wanted.is_none() {
-        return;
-    }
-    let name = format!("detcd-members-{}.jsonl", std::process::id());
-    let path = wanted.unwrap_or_else(|| std::env::temp_dir().join(name));
-    std::fs::write(&path, file).expect("the folder can be written");
-    if let Some(detail) = checked.detail {
-        panic!("the recorded history is wrong: {detail}\ndetcd-sim check {}", path.display());
+    async fn round(&mut self) {
+        while self.members().len() < MEMBERS_MAX {
+            self.grow().await;
+        }
+        for _ in 0..MEMBERS_MAX {
+            self.grow().await;
+            self.shrink(self.members()[0]).await;
+        }
+        while self.members().len() > 1 {
+            self.shrink(self.draw_member(2)).await;
+        }
     }
 }
 
@@ -115,29 +106,17 @@ fn judge(run: &RealRun) {
 fn all_members_are_replaced_under_load_and_nothing_acknowledged_is_lost() {
     let rounds: usize =
         std::env::var("DETCD_MEMBERS").map_or(1, |rounds| rounds.parse().expect("DETCD_MEMBERS is a number"));
-    // The usual check wants members to be connected for five seconds before each change.
+    // The strict check requires members to be connected for five seconds before each change.
     let flags = if rounds > 1 { Vec::new() } else { vec!["--strict-reconfig-check=false".to_owned()] };
-    let options = ClusterOptions { program: launch::detcd(), members: 1, flags };
-    let mut cluster = Cluster::start(&options).expect("it comes up");
-    let etcdctl = etcd::etcdctl("etcdctl while members come and go").map(|program| (program, 1));
-    let crowd = Crowd { seed: SEED, clients: 8, etcdctl };
-    let run = run_through(&mut cluster, &crowd, async |cluster, load| {
-        let id = operator::list(&cluster.endpoints()).await[0].id();
-        let mut changing = Changing { cluster, load, present: vec![(0, id)], changes: 0, done: Done::default() };
+    let etcdctls = etcd::etcdctl("etcdctl while members come and go").is_some().into();
+    let load = Load { libraries: 8, etcdctls, ops_per_second: 400, history_variable: "DETCD_MEMBERS_HISTORY" };
+    let scenario = format!("nodes = 1\nphases = {{ warmup_ms = 0, faults_ms = {} }}", rounds * ROUND_MS_MAX);
+    let run = load.run(&scenario, &flags, async |world| {
+        let mut changes = Changes { world, count: 0 };
         for _ in 0..rounds {
-            change_all(&mut changing).await?;
+            changes.round().await;
         }
-        Ok(changing.done)
+        assert!(world.log.now() < world.plan.heal_at, "the load has ended before the changes");
     });
-    let run = run.expect("members come back, join and leave");
-    eprintln!(
-        "{} members, {} kills, {} acknowledged writes in {:.1} s, revision {}",
-        run.member_ids.len(),
-        run.kills(),
-        run.acknowledged_writes(),
-        run.elapsed.as_secs_f64(),
-        run.revision,
-    );
-    assert!(run.acknowledged_writes() > 100, "the clients had work");
-    judge(&run);
+    assert!(run.recorded.acknowledged_writes > 100, "the clients had too little work");
 }

@@ -9,167 +9,110 @@ mod mutations;
 mod recorded;
 mod scenarios;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::time::Duration;
+use std::rc::Rc;
 
-use detcd_core::api::Response;
-use detcd_scenarios::check;
-use detcd_scenarios::history_file::{Line, Reader};
-use detcd_scenarios::judge::Judge;
+use detcd_history::format::{Header, Line, Reader, What, Writer};
+use detcd_history::streaming::StreamingChecker;
+use detcd_real::nemesis;
 use detcd_sim::check::Violation;
-use detcd_sim::history::{HistoryEvent, Outcome};
-use detcd_tests::cluster::{Cluster, ClusterOptions};
-use detcd_tests::history::{ETCDCTL_CLIENTS, Plan, RealRun, TimedHistory, run};
-use detcd_tests::{etcd, launch};
+use detcd_tests::etcd;
 
-fn plan() -> Plan {
-    let long = std::env::var("DETCD_REAL_CLUSTER").is_ok_and(|value| value == "long");
-    let etcdctl = etcd::etcdctl("writes and watches by etcdctl on members that are killed");
-    assert!(etcdctl.is_some() || !long, "the long run needs etcdctl (`.ci/run packages` builds it)");
-    if long {
-        Plan {
-            seed: 1,
-            clients: 32,
-            etcdctl: etcdctl.map(|program| (program, 4)),
-            at_least: Duration::from_secs(60),
-            kills: 10,
-            writes: 50_000,
-            at_most: Duration::from_secs(900),
-            calm: Duration::from_millis(1_500),
-        }
-    } else {
-        Plan {
-            seed: 1,
-            clients: 16,
-            etcdctl: etcdctl.map(|program| (program, 4)),
-            at_least: Duration::from_secs(10),
-            kills: 2,
-            writes: 500,
-            at_most: Duration::from_secs(60),
-            calm: Duration::from_millis(1_000),
-        }
-    }
+use crate::load::Load;
+
+/// The faults, which repeat in this order: the fields of each, its duration, and the time until the next one, in
+/// milliseconds. One gap is long, because a new leader renews all leases, and otherwise none would expire.
+const CYCLE: [(&str, u64, u64); 8] = [
+    ("kind = 'crash', place = 'leader'", 1_500, 1_500),
+    // Longer than an election, so that the leader has been deposed when it resumes.
+    ("kind = 'pause', place = 'leader'", 2_500, 6_000),
+    ("kind = 'crash', place = 'leader'", 500, 2_500),
+    ("kind = 'crash', place = 'leader'", 2_000, 1_500),
+    ("kind = 'pause'", 2_500, 1_500),
+    ("kind = 'crash', place = 'leader'", 1_000, 2_000),
+    ("kind = 'power-loss'", 100, 3_500),
+    ("kind = 'crash', place = 'leader'", 1_500, 1_500),
+];
+
+/// A run ends when it has reached all of these, or after `seconds_max`.
+struct Targets {
+    seconds: u64,
+    kills: u64,
+    writes: u64,
+    seconds_max: u64,
 }
 
-fn report(run: &RealRun) {
-    eprintln!(
-        "{} acknowledged writes in {:.1} s: {} to etcd-client, {} to etcdctl",
-        run.acknowledged_writes(),
-        run.elapsed.as_secs_f64(),
-        run.writes_of_etcd_client,
-        run.writes_of_etcdctl,
-    );
-    eprintln!("{} events printed by etcdctl", events_of_etcdctl(run));
-    eprintln!(
-        "{} kills, {} pauses, {} times all down, {} lines of history, revision {}",
-        run.kills(),
-        run.pauses,
-        run.blackouts,
-        run.history.len(),
-        run.revision,
-    );
-    for (what, count) in kinds(run) {
-        eprintln!("{count:>8} {what}");
+/// Returns the sections of a scenario that repeats [`CYCLE`] for `seconds`.
+fn scenario(seconds: u64) -> String {
+    let (mut faults, mut start_ms) = (String::new(), 0);
+    let cycle_ms: u64 = CYCLE.iter().map(|(_, duration_ms, gap_ms)| duration_ms + gap_ms).sum();
+    for (fields, duration_ms, gap_ms) in CYCLE {
+        let at_ms = Vec::from_iter((start_ms..seconds * 1_000).step_by(cycle_ms as usize));
+        faults += &format!("{{ {fields}, at_ms = {at_ms:?}, duration_ms = {duration_ms} }},\n");
+        start_ms += duration_ms + gap_ms;
     }
-}
-
-/// How many operations of each kind ended how.
-fn kinds(run: &RealRun) -> BTreeMap<String, usize> {
-    let mut kinds = BTreeMap::new();
-    for (_, event) in &run.history {
-        let kind = match event {
-            HistoryEvent::Return { outcome: Outcome::Ok(response), .. } => match response {
-                Response::Put(_) => "puts",
-                Response::Range(_) => "reads",
-                Response::DeleteRange(_) => "deletions",
-                Response::Txn(_) => "transactions",
-                Response::Compact(_) => "compactions",
-                Response::LeaseGrant(_) => "leases granted",
-                Response::LeaseRevoke(_) => "leases revoked",
-                Response::LeaseKeepAlive(kept) if kept.ttl > 0 => "leases kept alive",
-                Response::LeaseKeepAlive(_) => "leases found expired",
-                _ => "others",
-            },
-            HistoryEvent::Return { outcome: Outcome::Failed(status), .. } => status.message(),
-            HistoryEvent::Return { outcome: Outcome::Unknown, .. } => "unknown outcomes",
-            HistoryEvent::WatchReceive { response, .. } if response.canceled => "watchers canceled",
-            _ => continue,
-        };
-        *kinds.entry(kind.to_owned()).or_default() += 1;
-    }
-    kinds
-}
-
-/// How many events etcdctl printed.
-fn events_of_etcdctl(run: &RealRun) -> usize {
-    let mut watchers = BTreeSet::new();
-    let mut events = 0;
-    for (_, event) in &run.history {
-        match event {
-            HistoryEvent::WatchOpen { watcher, client, .. } if ETCDCTL_CLIENTS.contains(&client.0) => {
-                watchers.insert(*watcher);
-            }
-            HistoryEvent::WatchReceive { watcher, response } if watchers.contains(watcher) => {
-                events += response.events.len();
-            }
-            _ => {}
-        }
-    }
-    events
-}
-
-/// Keeps the history for whoever has to understand it.
-fn keep(file: &[u8]) -> PathBuf {
-    let wanted = std::env::var_os("DETCD_REAL_CLUSTER_HISTORY").map(PathBuf::from);
-    let path = wanted.unwrap_or_else(|| {
-        let name = format!("detcd-history-{}.jsonl", std::process::id());
-        std::env::temp_dir().join(name)
-    });
-    std::fs::write(&path, file).expect("the folder can be written");
-    path
+    format!("nodes = 3\nphases = {{ warmup_ms = 1_500, faults_ms = {seconds}000 }}\nfaults = [\n{faults}]")
 }
 
 #[test]
 fn no_acknowledged_write_is_lost_by_members_that_are_killed_and_paused() {
-    let plan = plan();
-    let mut cluster = Cluster::start(&ClusterOptions::three(launch::detcd())).expect("three members come up");
-    let run = run(&mut cluster, &plan).expect("members come back after every fault");
-    report(&run);
-    assert!(run.kills() >= plan.kills, "only {} kills", run.kills());
-    let writes = run.acknowledged_writes();
-    assert!(writes >= plan.writes, "only {writes} acknowledged writes");
-    let with_etcdctl = plan.etcdctl.is_some();
-    assert!(!with_etcdctl || run.writes_of_etcdctl > 0, "etcdctl wrote nothing");
-    assert!(!with_etcdctl || events_of_etcdctl(&run) > 0, "etcdctl saw nothing");
-    let mut file = Vec::new();
-    run.write(&mut file).expect("memory takes it");
-    let reader = Reader::begin(&file[..]).expect("the first line is right");
-    let read: Vec<Line> = reader.map(|line| line.expect("each line is right")).collect();
-    assert!(read == run.lines(&run.history), "the file holds another history");
-    let checked = check::judge(&file[..]).expect("the file is right");
-    assert_eq!(checked.by_key, None, "members send all numbers, and the witness tells all revisions");
-    assert_eq!(checked.deaths, run.kills());
-    if let Some(detail) = checked.detail {
-        panic!("the recorded history is wrong: {detail}\ndetcd-sim check {}", keep(&file).display());
-    }
-    if std::env::var_os("DETCD_REAL_CLUSTER_HISTORY").is_some() {
-        eprintln!("the history is in {}", keep(&file).display());
-    }
-    for (what, judges, spoilt) in mutations::all(&run.history, with_etcdctl) {
-        match judge(&run, &spoilt) {
-            Ok(()) => panic!("the checkers do not notice {what}"),
-            Err(violation) => {
-                eprintln!("{what}: {violation}");
-                assert!(judges.contains(&violation.checker), "{what} was noticed by {}", violation.checker);
-            }
+    let is_long = std::env::var("DETCD_REAL_CLUSTER").is_ok_and(|value| value == "long");
+    let has_etcdctl = etcd::etcdctl("writes and watches by etcdctl on members that are killed").is_some();
+    assert!(has_etcdctl || !is_long, "the long run needs etcdctl (`.ci/run packages` builds it)");
+    let (libraries, targets) = match is_long {
+        true => (32, Targets { seconds: 60, kills: 10, writes: 50_000, seconds_max: 900 }),
+        false => (16, Targets { seconds: 10, kills: 2, writes: 500, seconds_max: 60 }),
+    };
+    let etcdctls = if has_etcdctl { 4 } else { 0 };
+    let load = Load { libraries, etcdctls, ops_per_second: 1_200, history_variable: "DETCD_REAL_CLUSTER_HISTORY" };
+    let run = load.run(&scenario(targets.seconds_max), &[], async |world| {
+        let is_done = || {
+            let has_counts = world.deaths.get() >= targets.kills && world.acknowledged_writes.get() >= targets.writes;
+            has_counts && world.log.now() / 1_000_000_000 >= targets.seconds && world.has_no_process_faults()
+        };
+        tokio::select! {
+            () = nemesis::run(Rc::clone(world)) => {}
+            () = world.wait_until(is_done) => {}
         }
+    });
+    let (kills, writes) = (run.recorded.deaths, run.recorded.acknowledged_writes);
+    assert!(kills >= targets.kills, "only {kills} kills");
+    assert!(writes >= targets.writes, "only {writes} acknowledged writes");
+    assert_eq!(run.checked.deaths, kills);
+
+    let (header, lines) = read(&run.history);
+    // These mutations panic unless etcdctl has written keys and printed events.
+    for (anomaly, checkers, mutate) in mutations::all(has_etcdctl.then(|| load.etcdctl_clients())) {
+        let Err(violation) = check(&header, &lines, mutate) else { panic!("the checkers do not notice {anomaly}") };
+        eprintln!("{anomaly}: {violation}");
+        assert!(checkers.contains(&violation.checker), "{anomaly} was noticed by {}", violation.checker);
     }
 }
 
-/// Judges `history`, which is a spoilt copy of that of `run`.
-fn judge(run: &RealRun, history: &TimedHistory) -> Result<(), Violation> {
-    let mut judge = Judge::new(&run.header());
-    run.lines(history).iter().try_for_each(|line| judge.take(line))?;
-    judge.end()
+/// Parses a history, and checks that nothing of it is lost in parsing.
+fn read(file: &[u8]) -> (Header, Vec<Line>) {
+    let reader = Reader::begin(file).expect("the header is valid");
+    let header = reader.header().clone();
+    let lines = Vec::from_iter(reader.map(|line| line.expect("each line is valid")));
+    let mut writer = Writer::begin(Vec::new(), &header).expect("it is written to memory");
+    lines.iter().for_each(|line| writer.line(line).expect("it is written to memory"));
+    assert!(writer.end().is_ok_and(|written| written == file), "the lines that were read make another file");
+    (header, lines)
+}
+
+/// Checks a copy of `lines` in which the clients' events are mutated.
+fn check(header: &Header, lines: &[Line], mutate: mutations::Mutation) -> Result<(), Violation> {
+    let (mut history, mut mutated) = (Vec::new(), Vec::new());
+    for line in lines {
+        match &line.what {
+            What::History(event) => history.push((line.at, event.clone())),
+            _ => mutated.push(line.clone()),
+        }
+    }
+    mutate(&mut history);
+    mutated.extend(history.into_iter().map(|(at, event)| Line { at, what: What::History(event) }));
+    // The sort is stable, so a crash stays before the events of the same time.
+    mutated.sort_by_key(|line| line.at);
+    let mut checker = StreamingChecker::new(header);
+    mutated.iter().try_for_each(|line| checker.take(line))?;
+    checker.end()
 }

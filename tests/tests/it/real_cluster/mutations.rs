@@ -1,4 +1,4 @@
-//! Makes mutated copies of a real history, each with one anomaly that the checkers must detect.
+//! Mutates a real history. Each mutation plants one anomaly that the checkers must detect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,35 +6,42 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
-use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome};
-use detcd_tests::history::{ETCDCTL_CLIENTS, TimedHistory};
+use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::proto::mvccpb::event::EventType;
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 
-/// All of them, each with the name of its lie and the checkers that may be the first to notice.
-pub fn all(history: &TimedHistory, with_etcdctl: bool) -> Vec<(&'static str, &'static [&'static str], TimedHistory)> {
+type TimedHistory = Vec<(Nanos, HistoryEvent)>;
+
+/// Plants an anomaly in a history. It panics if the history has no suitable event.
+pub type Mutation = Box<dyn FnOnce(&mut TimedHistory)>;
+
+/// Returns each mutation with the name of its anomaly and the checkers that may be the first to notice. `etcdctl` has
+/// the IDs of the clients that ran it.
+pub fn all(etcdctl: Option<Range<u32>>) -> Vec<(&'static str, &'static [&'static str], Mutation)> {
     use detcd_sim::check::{leases, serializability, watches};
     const ORDER: &[&str] = &[serializability::NAME];
     const EVENTS: &[&str] = &[watches::NAME];
-    // Watchers were told of what the store did, too.
+    // The watchers have received the events of the store, too.
     const STORE: &[&str] = &[serializability::NAME, watches::NAME];
-    let anybody = 0..u32::MAX;
-    let mut spoilt = vec![
-        ("a write that was acknowledged and that the store never did", STORE, without_revision(history)),
-        ("an acknowledged write deleted from its client's record", ORDER, without_write(history, anybody.clone())),
-        ("a read that was given an old answer", ORDER, with_stale_read(history)),
-        ("a read that was given an old value under a new revision", ORDER, with_stale_value(history)),
-        ("an event that a watcher did not get", EVENTS, without_watched_event(history, anybody)),
-        ("an event that a transaction did not do", STORE, without_event_of_txn(history)),
-        ("a lease that was gone before its time", &[leases::NAME], with_lost_lease(history)),
+    let write_of = |clients: Range<u32>| Box::new(move |history: &mut _| drop_write(history, clients)) as Mutation;
+    let event_of = |clients: Range<u32>| Box::new(move |history: &mut _| drop_event(history, clients)) as Mutation;
+    let mut all: Vec<(_, _, Mutation)> = vec![
+        ("an acknowledged write that the store never applied", STORE, Box::new(drop_revision)),
+        ("an acknowledged write deleted from its client's record", ORDER, write_of(0..u32::MAX)),
+        ("a read that returned an old response", ORDER, Box::new(make_read_stale)),
+        ("a read that returned an old value under a new revision", ORDER, Box::new(make_value_stale)),
+        ("an event that a watcher did not get", EVENTS, event_of(0..u32::MAX)),
+        ("a write that is missing from its transaction", STORE, Box::new(drop_event_of_txn)),
+        ("a lease that expired too early", &[leases::NAME], Box::new(expire_lease)),
     ];
-    if with_etcdctl {
-        let lost = without_write(history, ETCDCTL_CLIENTS);
-        spoilt.push(("an acknowledged write deleted from the record of etcdctl", ORDER, lost));
-        spoilt.push(("an event that etcdctl did not print", EVENTS, without_watched_event(history, ETCDCTL_CLIENTS)));
+    if let Some(clients) = etcdctl {
+        all.push(("an acknowledged write deleted from the record of etcdctl", ORDER, write_of(clients.clone())));
+        all.push(("an event that etcdctl did not print", EVENTS, event_of(clients)));
     }
-    spoilt
+    all
 }
 
-/// The acknowledged put of one of these clients in the middle: its operation and revision.
+/// Returns the operation and the revision of the middle one of the acknowledged puts of `clients`.
 fn middle_put(history: &TimedHistory, clients: Range<u32>) -> (OpId, i64) {
     let mut ops: BTreeSet<OpId> = BTreeSet::new();
     let mut puts: Vec<(OpId, i64)> = Vec::new();
@@ -50,12 +57,11 @@ fn middle_put(history: &TimedHistory, clients: Range<u32>) -> (OpId, i64) {
     *puts.get(puts.len() / 2).expect("something was put")
 }
 
-/// The store never did it: later revisions close the gap.
-fn without_revision(history: &TimedHistory) -> TimedHistory {
+/// Removes the revision of an acknowledged put, and renumbers the later ones to close the gap.
+fn drop_revision(history: &mut TimedHistory) {
     let (_, lost) = middle_put(history, 0..u32::MAX);
-    let mut spoilt = history.clone();
-    spoilt.retain(|(_, event)| !matches!(event, HistoryEvent::Revision { revision, .. } if *revision == lost));
-    for (_, event) in &mut spoilt {
+    history.retain(|(_, event)| !matches!(event, HistoryEvent::Revision { revision, .. } if *revision == lost));
+    for (_, event) in history {
         if let HistoryEvent::Revision { revision, events } = event
             && *revision > lost
         {
@@ -66,20 +72,18 @@ fn without_revision(history: &TimedHistory) -> TimedHistory {
             }
         }
     }
-    spoilt
 }
 
-fn without_write(history: &TimedHistory, clients: Range<u32>) -> TimedHistory {
+fn drop_write(history: &mut TimedHistory, clients: Range<u32>) {
     let (lost, _) = middle_put(history, clients);
-    let mut spoilt = history.clone();
-    spoilt.retain(|(_, event)| match event {
+    history.retain(|(_, event)| match event {
         HistoryEvent::Invoke { op, .. } | HistoryEvent::Return { op, .. } => *op != lost,
         _ => true,
     });
-    spoilt
 }
 
-/// Two reads of one key, with different values: the place of the later one's answer, and the earlier one's answer.
+/// Finds two linearizable reads of one key that returned different values. Returns the index of the later one's
+/// response, and the earlier one's response.
 fn two_reads(history: &TimedHistory) -> (usize, Response) {
     let mut open: BTreeMap<OpId, (Bytes, bool)> = BTreeMap::new();
     let mut first: BTreeMap<Bytes, Response> = BTreeMap::new();
@@ -87,9 +91,9 @@ fn two_reads(history: &TimedHistory) -> (usize, Response) {
     for (place, (_, event)) in history.iter().enumerate() {
         match event {
             HistoryEvent::Invoke { op, request: Request::Range(range), .. }
-                if range.range_end.is_empty() && !range.serializable && range.revision == 0 =>
+                if *range == (RangeRequest { key: range.key.clone(), ..Default::default() }) =>
             {
-                // A read that began after the earlier answer, and after the newer value was known to be there.
+                // The later read must begin after the earlier one has returned.
                 let known = first.contains_key(&range.key);
                 open.insert(*op, (range.key.clone(), known));
             }
@@ -111,52 +115,46 @@ fn two_reads(history: &TimedHistory) -> (usize, Response) {
     panic!("no key was read twice with different values");
 }
 
-fn with_stale_read(history: &TimedHistory) -> TimedHistory {
+fn make_read_stale(history: &mut TimedHistory) {
     let (place, old) = two_reads(history);
-    let mut spoilt = history.clone();
-    if let HistoryEvent::Return { outcome, .. } = &mut spoilt[place].1 {
+    if let HistoryEvent::Return { outcome, .. } = &mut history[place].1 {
         *outcome = Outcome::Ok(old);
     }
-    spoilt
 }
 
-fn with_stale_value(history: &TimedHistory) -> TimedHistory {
+fn make_value_stale(history: &mut TimedHistory) {
     let (place, old) = two_reads(history);
-    let mut spoilt = history.clone();
-    if let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(range)), .. } = &mut spoilt[place].1
+    if let HistoryEvent::Return { outcome: Outcome::Ok(Response::Range(range)), .. } = &mut history[place].1
         && let Response::Range(old) = old
     {
         range.kvs = old.kvs;
         range.count = old.count;
     }
-    spoilt
 }
 
-fn without_watched_event(history: &TimedHistory, clients: Range<u32>) -> TimedHistory {
+fn drop_event(history: &mut TimedHistory, clients: Range<u32>) {
     let of_them = |event: &HistoryEvent| match event {
         HistoryEvent::WatchOpen { watcher, client: ClientId(client), .. } if clients.contains(client) => Some(*watcher),
         _ => None,
     };
     let watchers: BTreeSet<_> = history.iter().filter_map(|(_, event)| of_them(event)).collect();
-    // Not the last of its batch: what ends a watcher's view is not missed.
+    // Another event must follow it, because the checker allows a watcher to end early.
     let of_two = |event: &HistoryEvent| match event {
         HistoryEvent::WatchReceive { watcher, response } => watchers.contains(watcher) && response.events.len() > 1,
         _ => false,
     };
     let places: Vec<usize> = (0..history.len()).filter(|place| of_two(&history[*place].1)).collect();
-    let place = *places.get(places.len() / 2).expect("a watcher was told of two events at once");
-    let mut spoilt = history.clone();
-    if let HistoryEvent::WatchReceive { response, .. } = &mut spoilt[place].1 {
+    let place = *places.get(places.len() / 2).expect("a watcher has received two events at once");
+    if let HistoryEvent::WatchReceive { response, .. } = &mut history[place].1 {
         response.events.remove(0);
     }
-    spoilt
 }
 
-/// A keepalive that found the lease alive, soon after an earlier one had, is told that it is gone.
-fn with_lost_lease(history: &TimedHistory) -> TimedHistory {
-    let mut open: BTreeMap<OpId, (u64, i64)> = BTreeMap::new();
-    let mut alive_until: BTreeMap<i64, u64> = BTreeMap::new();
-    for (place, (at, event)) in history.iter().enumerate() {
+/// Makes a renewal report that its lease has expired, although an earlier grant or renewal still guarantees it.
+fn expire_lease(history: &mut TimedHistory) {
+    let mut open: BTreeMap<OpId, (Nanos, i64)> = BTreeMap::new();
+    let mut alive_until: BTreeMap<i64, Nanos> = BTreeMap::new();
+    for (at, event) in history {
         match event {
             HistoryEvent::Invoke { op, request: Request::LeaseGrant(grant), .. } => {
                 open.insert(*op, (*at, grant.id));
@@ -167,37 +165,30 @@ fn with_lost_lease(history: &TimedHistory) -> TimedHistory {
             HistoryEvent::Return { op, outcome: Outcome::Ok(response) } => {
                 let Some((invoked, lease)) = open.remove(op) else { continue };
                 let ttl_s = match response {
-                    Response::LeaseGrant(told) => told.ttl,
-                    Response::LeaseKeepAlive(told) => told.ttl,
+                    Response::LeaseKeepAlive(renewed) if renewed.ttl > 0 && alive_until.get(&lease) > Some(&*at) => {
+                        return renewed.ttl = 0;
+                    }
+                    Response::LeaseKeepAlive(renewed) => renewed.ttl,
+                    Response::LeaseGrant(granted) => granted.ttl,
                     _ => continue,
                 };
-                if matches!(response, Response::LeaseKeepAlive(_)) && alive_until.get(&lease) > Some(at) {
-                    let mut spoilt = history.clone();
-                    if let HistoryEvent::Return { outcome: Outcome::Ok(Response::LeaseKeepAlive(told)), .. } =
-                        &mut spoilt[place].1
-                    {
-                        told.ttl = 0;
-                    }
-                    return spoilt;
-                }
-                let ttl_ns = u64::try_from(ttl_s).expect("a time to live") * 1_000_000_000;
-                alive_until.insert(lease, invoked + ttl_ns);
+                alive_until.insert(lease, invoked + u64::try_from(ttl_s).expect("a TTL") * 1_000_000_000);
             }
             _ => {}
         }
     }
-    panic!("no lease was kept alive twice");
+    panic!("no lease was renewed within its TTL");
 }
 
-fn without_event_of_txn(history: &TimedHistory) -> TimedHistory {
-    let mut spoilt = history.clone();
-    let middle = spoilt.len() / 2;
-    for (_, event) in &mut spoilt[middle..] {
+fn drop_event_of_txn(history: &mut TimedHistory) {
+    let middle = history.len() / 2;
+    for (_, event) in &mut history[middle..] {
         if let HistoryEvent::Revision { events, .. } = event
             && events.len() > 1
+            && events.last().is_some_and(|event| event.r#type() == EventType::Put)
         {
             *events = events[..events.len() - 1].into();
-            return spoilt;
+            return;
         }
     }
     panic!("no transaction wrote two keys");

@@ -21,7 +21,10 @@ const CRATES_MAY_USE: [(&str, &[&str]); 16] = [
     ("testbed/harness", &["detcd-core"]),
     ("testbed/real", &["detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
     ("testbed/load", &["detcd", "detcd-core", "detcd-harness"]),
-    ("tests", &["detcd", "detcd-core", "detcd-harness", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
+    (
+        "tests",
+        &["detcd", "detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"],
+    ),
     ("examples", &[]),
     ("core/source-digest", &[]),
 ];

@@ -8,122 +8,122 @@ use detcd_core::proto::{etcdserverpb as pb, mvccpb};
 use serde_json::Value;
 
 /// A put's response.
-pub(super) fn put(told: &Value) -> Option<pb::PutResponse> {
-    Some(pb::PutResponse { header: header(told, "header")?, prev_kv: key_value_if(told, "prev_kv")? })
+pub fn put(json: &Value) -> Option<pb::PutResponse> {
+    Some(pb::PutResponse { header: header(json, "header")?, prev_kv: key_value_if(json, "prev_kv")? })
 }
 
 /// A range's response.
-pub(super) fn range(told: &Value) -> Option<pb::RangeResponse> {
+pub fn range(json: &Value) -> Option<pb::RangeResponse> {
     Some(pb::RangeResponse {
-        header: header(told, "header")?,
-        kvs: list(told, "kvs", key_value)?,
-        more: boolean(told, "more")?,
-        count: number(told, "count")?,
+        header: header(json, "header")?,
+        kvs: list(json, "kvs", key_value)?,
+        more: boolean(json, "more")?,
+        count: number(json, "count")?,
     })
 }
 
 /// A deletion's response.
-pub(super) fn delete_range(told: &Value) -> Option<pb::DeleteRangeResponse> {
+pub fn delete_range(json: &Value) -> Option<pb::DeleteRangeResponse> {
     Some(pb::DeleteRangeResponse {
-        header: header(told, "header")?,
-        deleted: number(told, "deleted")?,
-        prev_kvs: list(told, "prev_kvs", key_value)?,
+        header: header(json, "header")?,
+        deleted: number(json, "deleted")?,
+        prev_kvs: list(json, "prev_kvs", key_value)?,
     })
 }
 
 /// A transaction's response.
-pub(super) fn txn(told: &Value) -> Option<pb::TxnResponse> {
+pub fn txn(json: &Value) -> Option<pb::TxnResponse> {
     Some(pb::TxnResponse {
-        header: header(told, "header")?,
-        succeeded: boolean(told, "succeeded")?,
-        responses: list(told, "responses", response_op)?,
+        header: header(json, "header")?,
+        succeeded: boolean(json, "succeeded")?,
+        responses: list(json, "responses", response_op)?,
     })
 }
 
-/// What a watcher is told. Which watcher it is goes unsaid: there is only one.
-pub(super) fn watch(told: &Value) -> Option<pb::WatchResponse> {
+/// A watch response. It has no watch ID, because the process has only one watcher.
+pub fn watch(json: &Value) -> Option<pb::WatchResponse> {
     Some(pb::WatchResponse {
-        header: header(told, "Header")?,
-        canceled: boolean(told, "Canceled")?,
-        compact_revision: number(told, "CompactRevision")?,
-        events: list(told, "Events", event)?,
+        header: header(json, "Header")?,
+        canceled: boolean(json, "Canceled")?,
+        compact_revision: number(json, "CompactRevision")?,
+        events: list(json, "Events", event)?,
         ..Default::default()
     })
 }
 
-fn response_op(told: &Value) -> Option<pb::ResponseOp> {
+fn response_op(json: &Value) -> Option<pb::ResponseOp> {
     use pb::response_op::Response;
-    let (kind, told) = told.get("Response")?.as_object()?.iter().next()?;
+    let (kind, json) = json.get("Response")?.as_object()?.iter().next()?;
     // The second names are those of etcdctl 3.7.
     let response = match kind.as_str() {
-        "ResponsePut" | "response_put" => Response::ResponsePut(put(told)?),
-        "ResponseRange" | "response_range" => Response::ResponseRange(range(told)?),
-        "ResponseDeleteRange" | "response_delete_range" => Response::ResponseDeleteRange(delete_range(told)?),
-        "ResponseTxn" | "response_txn" => Response::ResponseTxn(txn(told)?),
+        "ResponsePut" | "response_put" => Response::ResponsePut(put(json)?),
+        "ResponseRange" | "response_range" => Response::ResponseRange(range(json)?),
+        "ResponseDeleteRange" | "response_delete_range" => Response::ResponseDeleteRange(delete_range(json)?),
+        "ResponseTxn" | "response_txn" => Response::ResponseTxn(txn(json)?),
         _ => return None,
     };
     Some(pb::ResponseOp { response: Some(response) })
 }
 
-fn event(told: &Value) -> Option<mvccpb::Event> {
+fn event(json: &Value) -> Option<mvccpb::Event> {
     Some(mvccpb::Event {
-        r#type: i32::try_from(number(told, "type")?).ok()?,
-        kv: key_value_if(told, "kv")?,
-        prev_kv: key_value_if(told, "prev_kv")?,
+        r#type: i32::try_from(number(json, "type")?).ok()?,
+        kv: key_value_if(json, "kv")?,
+        prev_kv: key_value_if(json, "prev_kv")?,
     })
 }
 
-fn key_value(told: &Value) -> Option<mvccpb::KeyValue> {
+fn key_value(json: &Value) -> Option<mvccpb::KeyValue> {
     Some(mvccpb::KeyValue {
-        key: bytes(told, "key")?,
-        create_revision: number(told, "create_revision")?,
-        mod_revision: number(told, "mod_revision")?,
-        version: number(told, "version")?,
-        value: bytes(told, "value")?,
-        lease: number(told, "lease")?,
+        key: bytes(json, "key")?,
+        create_revision: number(json, "create_revision")?,
+        mod_revision: number(json, "mod_revision")?,
+        version: number(json, "version")?,
+        value: bytes(json, "value")?,
+        lease: number(json, "lease")?,
     })
 }
 
-/// The key in this field, if there is one; `None` if it makes no sense.
-fn key_value_if(told: &Value, field: &str) -> Option<Option<mvccpb::KeyValue>> {
-    match given(told, field) {
-        Some(told) => key_value(told).map(Some),
+/// The key in this field, if there is one; `None` if it is malformed.
+fn key_value_if(json: &Value, field: &str) -> Option<Option<mvccpb::KeyValue>> {
+    match given(json, field) {
+        Some(json) => key_value(json).map(Some),
         None => Some(None),
     }
 }
 
-fn header(told: &Value, field: &str) -> Option<Option<pb::ResponseHeader>> {
-    let unsigned = |told: &Value, field: &str| given(told, field).map_or(Some(0), Value::as_u64);
-    let Some(told) = given(told, field) else { return Some(None) };
+fn header(json: &Value, field: &str) -> Option<Option<pb::ResponseHeader>> {
+    let unsigned = |json: &Value, field: &str| given(json, field).map_or(Some(0), Value::as_u64);
+    let Some(json) = given(json, field) else { return Some(None) };
     Some(Some(pb::ResponseHeader {
-        cluster_id: unsigned(told, "cluster_id")?,
-        member_id: unsigned(told, "member_id")?,
-        revision: number(told, "revision")?,
-        raft_term: unsigned(told, "raft_term")?,
+        cluster_id: unsigned(json, "cluster_id")?,
+        member_id: unsigned(json, "member_id")?,
+        revision: number(json, "revision")?,
+        raft_term: unsigned(json, "raft_term")?,
     }))
 }
 
 /// The field's value, unless it is zero: then it is left out or, for lists, null.
-fn given<'a>(told: &'a Value, field: &str) -> Option<&'a Value> {
-    told.get(field).filter(|value| !value.is_null())
+fn given<'a>(json: &'a Value, field: &str) -> Option<&'a Value> {
+    json.get(field).filter(|value| !value.is_null())
 }
 
-fn number(told: &Value, field: &str) -> Option<i64> {
-    given(told, field).map_or(Some(0), Value::as_i64)
+fn number(json: &Value, field: &str) -> Option<i64> {
+    given(json, field).map_or(Some(0), Value::as_i64)
 }
 
-fn boolean(told: &Value, field: &str) -> Option<bool> {
-    given(told, field).map_or(Some(false), Value::as_bool)
+fn boolean(json: &Value, field: &str) -> Option<bool> {
+    given(json, field).map_or(Some(false), Value::as_bool)
 }
 
-fn bytes(told: &Value, field: &str) -> Option<Bytes> {
-    let Some(told) = given(told, field) else { return Some(Bytes::new()) };
-    BASE64_STANDARD.decode(told.as_str()?).ok().map(Bytes::from)
+fn bytes(json: &Value, field: &str) -> Option<Bytes> {
+    let Some(json) = given(json, field) else { return Some(Bytes::new()) };
+    BASE64_STANDARD.decode(json.as_str()?).ok().map(Bytes::from)
 }
 
-fn list<T>(told: &Value, field: &str, one: impl Fn(&Value) -> Option<T>) -> Option<Vec<T>> {
-    match given(told, field) {
-        Some(told) => told.as_array()?.iter().map(one).collect(),
+fn list<T>(json: &Value, field: &str, one: impl Fn(&Value) -> Option<T>) -> Option<Vec<T>> {
+    match given(json, field) {
+        Some(json) => json.as_array()?.iter().map(one).collect(),
         None => Some(Vec::new()),
     }
 }
@@ -132,7 +132,7 @@ fn list<T>(told: &Value, field: &str, one: impl Fn(&Value) -> Option<T>) -> Opti
 mod tests {
     use super::*;
 
-    fn told(text: &str) -> Value {
+    fn parsed(text: &str) -> Value {
         serde_json::from_str(text).expect("JSON")
     }
 
@@ -155,8 +155,8 @@ mod tests {
             {"Response":{"ResponseRange":{"header":{"revision":4},"kvs":[{"key":"YQ==","create_revision":2,
             "mod_revision":4,"version":3,"value":"eC4x"}],"count":1}}}]}"#;
         let of_3_7 = text.replace("ResponsePut", "response_put").replace("ResponseRange", "response_range");
-        let txn = txn(&told(text)).expect("a response");
-        assert_eq!(super::txn(&told(&of_3_7)), Some(txn.clone()));
+        let txn = txn(&parsed(text)).expect("a response");
+        assert_eq!(super::txn(&parsed(&of_3_7)), Some(txn.clone()));
         let header = txn.header.expect("a header");
         assert_eq!((header.cluster_id, header.revision), (12_594_610_892_185_013_773, 4));
         let [put, range] = &txn.responses[..] else { panic!("{txn:?}") };
@@ -173,7 +173,7 @@ mod tests {
             "version":2,"value":"Mg=="},"prev_kv":{"key":"YQ==","create_revision":2,"mod_revision":2,"version":1,
             "value":"MQ=="}},{"type":1,"kv":{"key":"YQ==","mod_revision":5}}],"CompactRevision":0,"Canceled":false,
             "Created":false}"#;
-        let response = watch(&told(text)).expect("a response");
+        let response = watch(&parsed(text)).expect("a response");
         assert_eq!((response.canceled, response.compact_revision), (false, 0));
         let put = mvccpb::Event { r#type: 0, kv: Some(kv("2", 3, 2)), prev_kv: Some(kv("1", 2, 1)) };
         let gone = mvccpb::KeyValue { key: "a".into(), mod_revision: 5, ..Default::default() };
@@ -185,15 +185,15 @@ mod tests {
     #[test]
     fn a_watch_that_has_ended_reads_back_without_events() {
         let text = r#"{"Header":{},"Events":null,"CompactRevision":0,"Canceled":true,"Created":false}"#;
-        let response = watch(&told(text)).expect("a response");
+        let response = watch(&parsed(text)).expect("a response");
         assert_eq!((response.canceled, response.events.len()), (true, 0));
     }
 
     #[test]
-    fn what_makes_no_sense_is_not_taken_for_nothing() {
+    fn a_malformed_field_is_not_taken_for_an_omitted_one() {
         for text in [r#"{"kvs":7}"#, r#"{"count":"many"}"#, r#"{"kvs":[{"key":"?"}]}"#, r#"{"header":{"revision":""}}"#]
         {
-            assert_eq!(range(&told(text)), None, "{text}");
+            assert_eq!(range(&parsed(text)), None, "{text}");
         }
     }
 }
