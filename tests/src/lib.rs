@@ -7,7 +7,7 @@ pub mod differential;
 pub mod fault_cycle;
 
 pub use detcd::rpc;
-pub use detcd_harness::{certificates, cluster, etcd, launch};
+pub use detcd_harness::{certificates, cluster, etcd, http1, launch};
 
 /// Runs `future` to completion on a new runtime.
 ///

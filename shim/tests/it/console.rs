@@ -1,6 +1,6 @@
 //! Tests the server's side of the console, and `detcd top`. `shim/console/tests/` tests the pages in a browser.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use detcd::rpc::watch_client::WatchClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_harness::certificates::Authority;
 use detcd_harness::cluster::{Cluster, ClusterOptions, free_port};
+use detcd_harness::http1::{Request, Response};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
@@ -40,7 +41,7 @@ fn wait_for(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-fn read_until(stream: &mut TcpStream, end: &str) -> String {
+fn read_until(stream: &mut BufReader<TcpStream>, end: &str) -> String {
     let (mut text, mut byte) = (String::new(), [0]);
     while !text.ends_with(end) {
         stream.read_exact(&mut byte).expect(&text);
@@ -60,13 +61,8 @@ impl Session {
 
     /// Returns the status, the head in lower case and the body of the response.
     fn http(&self, line: &str, fields: &str, body: &str) -> (u16, String, String) {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
-        let request = format!("{line} HTTP/1.0\r\n{fields}Content-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(request.as_bytes()).expect("written");
-        let mut text = String::new();
-        stream.read_to_string(&mut text).expect("a response");
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-        (head[9..12].parse().expect("a status"), head.to_lowercase(), body.into())
+        let response = Request::http10(line).fields(fields).body(body).send(self.port);
+        (response.status, response.head.to_lowercase(), response.body)
     }
 
     fn try_call(&self, call: &str, body: Value) -> Result<Value, u16> {
@@ -104,14 +100,11 @@ impl Session {
     }
 
     /// Sends the head of a call, and leaves its body of `length` bytes to the caller.
-    fn begin(&self, call: &str, length: usize) -> TcpStream {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-        let token = self.token.as_ref().expect("a token");
-        let fields = format!("Host: localhost\r\nDetcd-Console: 1\r\nAuthorization: {token}\r\nExpect: 100-continue");
-        write!(stream, "POST /console/api/{call} HTTP/1.1\r\n{fields}\r\nContent-Length: {length}\r\n\r\n")
-            .expect("written");
-        read_until(&mut stream, "100 Continue\r\n\r\n");
+    fn begin(&self, call: &str, length: usize) -> BufReader<TcpStream> {
+        let request = Request::http11(&format!("POST /console/api/{call}"), "localhost").field("Detcd-Console", 1);
+        let request = request.field("Authorization", self.token.as_ref().expect("a token"));
+        let mut stream = request.field("Expect", "100-continue").field("Content-Length", length).send_head(self.port);
+        assert_eq!(Response::read_head(&mut stream).expect("a response").status, 100);
         stream
     }
 
@@ -266,8 +259,8 @@ fn requests_that_wait_for_their_bodies_block_nobody_and_keep_no_rights() {
     member.call("tree", json!({}));
     member.call("v3/auth/user/revoke", json!({"name": "app", "role": "app"}));
     for mut stream in waiting {
-        stream.write_all(body.as_bytes()).expect("written");
-        assert_eq!(read_until(&mut stream, "\r\n"), "HTTP/1.1 403 Forbidden\r\n");
+        stream.get_mut().write_all(body.as_bytes()).expect("written");
+        assert_eq!(Response::read_head(stream).expect("a response").status, 403);
     }
 }
 
@@ -278,7 +271,7 @@ fn a_watch_stream_counts_each_creation_and_keeps_its_user_after_its_token() {
     member.log_in("app");
     let body = format!("{}\n", json!({"create_request": {"key": base64("k")}})).repeat(3);
     let mut stream = member.begin("v3/watch", body.len());
-    stream.write_all(body.as_bytes()).expect("written");
+    stream.get_mut().write_all(body.as_bytes()).expect("written");
     (0..3).for_each(|_| drop(read_until(&mut stream, "created")));
     let token = member.token.take();
     member.log_in("root");

@@ -1,22 +1,12 @@
 //! Tests members that cannot simply dial each other, and what they report about their peers.
 
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 
 use detcd_tests::cluster::{Cluster, ClusterOptions, free_port};
 use detcd_tests::launch;
 
 use crate::members::{add_flags, flag, wait_for, write_everywhere};
-
-/// Returns the sum of a metric's series on the first member.
-fn metric(cluster: &Cluster, name: &str) -> u64 {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.members()[0].client_port())).expect("it listens");
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("written");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("a page");
-    let series = page.lines().filter(|line| line.starts_with(&format!("{name}{{")));
-    series.map(|line| line.rsplit(' ').next().and_then(|value| value.parse::<u64>().ok()).expect("a number")).sum()
-}
+use crate::monitoring::metric;
 
 #[test]
 fn a_member_behind_a_dead_proxy_works_over_its_own_connection_and_can_be_forced_out() {
@@ -29,7 +19,10 @@ fn a_member_behind_a_dead_proxy_works_over_its_own_connection_and_can_be_forced_
     cluster.start_all().expect("one connection is enough");
     write_everywhere(&cluster, &[0, 1], "both");
     write_everywhere(&cluster, &[1, 0], "both again");
-    assert_eq!([metric(&cluster, "etcd_network_active_peers"), metric(&cluster, "etcd_network_known_peers")], [1, 2]);
+    assert_eq!(
+        [metric(&cluster, 0, "etcd_network_active_peers", &[]), metric(&cluster, 0, "etcd_network_known_peers", &[])],
+        [1.0, 2.0]
+    );
 
     cluster.kill(1);
     for message in [
@@ -42,8 +35,8 @@ fn a_member_behind_a_dead_proxy_works_over_its_own_connection_and_can_be_forced_
         let names_the_peer = |line: &str| line.contains(message) && line.contains(r#"peer-name":"m2""#);
         wait_for(message, || cluster.members()[0].log().lines().any(names_the_peer));
     }
-    assert_eq!(metric(&cluster, "etcd_network_active_peers"), 0);
-    assert!(metric(&cluster, "etcd_network_disconnected_peers_total") > 0);
+    assert_eq!(metric(&cluster, 0, "etcd_network_active_peers", &[]), 0.0);
+    assert!(metric(&cluster, 0, "etcd_network_disconnected_peers_total", &[]) > 0.0);
 
     cluster.kill(0);
     add_flags(&mut cluster, 0, &["--force-new-cluster"]);

@@ -4,11 +4,9 @@ mod log;
 mod memory;
 mod metrics;
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use detcd_tests::calls::wait_for;
 use detcd_tests::cluster::{Cluster, ClusterOptions};
+use detcd_tests::http1::Request;
 use detcd_tests::launch;
 use etcd_client::Client;
 use serde_json::Value;
@@ -24,11 +22,7 @@ async fn client(cluster: &Cluster, member: usize) -> Client {
 
 /// Returns the body of the response to an HTTP GET.
 fn get(cluster: &Cluster, member: usize, path: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.members()[member].client_port())).expect("it listens");
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).expect("written");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("a response");
-    text.split_once("\r\n\r\n").expect("a head").1.to_string()
+    Request::http10(&format!("GET {path}")).send(cluster.members()[member].client_port()).body
 }
 
 /// Returns the sum of the series of a metric whose labels contain all of `labels`.

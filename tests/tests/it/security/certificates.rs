@@ -176,7 +176,7 @@ fn a_member_may_dial_with_another_certificate_whose_names_are_checked_as_flags_s
 fn dial(cluster: &Cluster, shown: &Identity, options: &str, request: &str) -> String {
     let [identity, asked] = ["identity", "asked"].map(|name| cluster.folder().join(name));
     std::fs::write(&identity, format!("{}{}", shown.certificate, shown.key)).expect("written");
-    std::fs::write(&asked, format!("{request} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}")).expect("written");
+    std::fs::write(&asked, detcd_tests::http1::Request::http10(request).body("{}").to_bytes()).expect("written");
     let mut command = Command::new("openssl");
     command.args(["s_client", "-quiet", "-connect", &cluster.endpoints()[0]["https://".len()..], "-cert"]);
     command.arg(identity).args(options.split_whitespace()).stdin(std::fs::File::open(asked).expect("it is there"));

@@ -1,21 +1,18 @@
 //! Passwords and tokens (contract, section 1.6).
 
-use std::io::{Read, Write};
-
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use detcd_tests::cluster::image;
+use detcd_tests::http1;
 use detcd_tests::rpc::watch_client::WatchClient;
 use serde_json::Value;
 
 use super::*;
 
-fn http(cluster: &Cluster, head: &str, token: &str, body: &str) -> String {
-    let mut stream = std::net::TcpStream::connect(&cluster.endpoints()[0]["http://".len()..]).expect("it listens");
-    write!(stream, "{head} HTTP/1.0\r\nAuthorization: {token}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-        .expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    answer
+/// Returns the head and the body of the response.
+fn http(cluster: &Cluster, line: &str, token: &str, body: &str) -> String {
+    let request = http1::Request::http10(line).field("Authorization", token).body(body);
+    let response = request.send(cluster.members()[0].client_port());
+    response.head + &response.body
 }
 
 async fn change_password(channel: &Channel, token: &str, name: &str) -> Code {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::gateway_transports::{Call, Transport};
 use super::*;
 
 /// Calls; the status and what came.
@@ -10,50 +11,10 @@ async fn call(port: u16, path: &str, body: &str) -> (u16, Value) {
     (code, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path}: {error}: {text}")))
 }
 
-/// A watch over HTTP, whose client never says that it has asked all.
-struct Watching {
-    stream: TcpStream,
-    read: String,
-}
-
-impl Watching {
-    async fn begin(port: u16, question: &str) -> Watching {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("connected");
-        let head = "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
-        stream.write_all(head.as_bytes()).await.expect("written");
-        let mut watching = Watching { stream, read: String::new() };
-        watching.ask(question).await;
-        watching
-    }
-
-    async fn ask(&mut self, question: &str) {
-        // In two pieces, as a network may cut it.
-        let (begin, end) = question.split_at(question.len() / 2);
-        // Many end each object with a new line.
-        for piece in [begin, end, "\n"] {
-            let chunk = format!("{:x}\r\n{piece}\r\n", piece.len());
-            self.stream.write_all(chunk.as_bytes()).await.expect("written");
-        }
-    }
-
-    async fn next(&mut self) -> Value {
-        loop {
-            // Between chunks stand their lengths.
-            if let Some((line, rest)) = self.read.split_once('\n') {
-                let message = line.starts_with('{').then(|| serde_json::from_str(line).expect("JSON"));
-                self.read = rest.to_string();
-                match message {
-                    Some(message) => return message,
-                    None => continue,
-                }
-            }
-            let mut bytes = [0; 4096];
-            let read = tokio::time::timeout(TIMEOUT, self.stream.read(&mut bytes)).await.expect("in time");
-            let length = read.expect("read");
-            assert!(length > 0, "it has ended: {}", self.read);
-            self.read += std::str::from_utf8(&bytes[..length]).expect("a text");
-        }
-    }
+/// Sends a request on a stream in several chunks, as a network may split it, and ends it with a newline.
+fn send_in_pieces(stream: &Call, request: &str) {
+    let (begin, end) = request.split_at(request.len() / 2);
+    [begin, end, "\n"].into_iter().for_each(|piece| stream.send(piece));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,14 +31,15 @@ async fn calls_and_watches_work_with_json_as_well() {
         assert_eq!((code, &answer["kvs"][0]["value"], &answer["count"]), (200, &json!("YmFy"), &json!("1")));
     }
 
-    let mut watching = Watching::begin(port, r#"{"create_request":{"key":"Zm9v","start_revision":2}}"#).await;
-    assert_eq!(watching.next().await["result"]["created"], json!(true));
-    assert_eq!(watching.next().await["result"]["events"][0]["kv"]["value"], json!("YmFy"));
-    watching.ask(r#"{"create_request":{"key":"YQ=="}}"#).await;
-    assert_eq!(watching.next().await["result"]["watch_id"], json!("1"));
+    let mut watching = Call::open(Transport::Http1, port, "watch", "");
+    send_in_pieces(&watching, r#"{"create_request":{"key":"Zm9v","start_revision":2}}"#);
+    assert_eq!(watching.json().await["result"]["created"], json!(true));
+    assert_eq!(watching.json().await["result"]["events"][0]["kv"]["value"], json!("YmFy"));
+    send_in_pieces(&watching, r#"{"create_request":{"key":"YQ=="}}"#);
+    assert_eq!(watching.json().await["result"]["watch_id"], json!("1"));
     let (_, txn) = call(port, "/v3/kv/txn", r#"{"success":[{"request_put":{"key":"YQ==","value":"Yg=="}}]}"#).await;
     assert_eq!(txn["succeeded"], json!(true));
-    assert_eq!(watching.next().await["result"]["watch_id"], json!("1"));
+    assert_eq!(watching.json().await["result"]["watch_id"], json!("1"));
 
     for (path, body, status, code) in [
         ("/v3/kv/range", "{}", 400, 3),

@@ -10,7 +10,7 @@ use tower::ServiceExt as _;
 use super::*;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Transport {
+pub enum Transport {
     Http1,
     Http2,
     WebSocket,
@@ -22,7 +22,7 @@ const WATCH: &str = r#"{"create_request":{"key":"dw=="}}"#;
 type Timeout = &'static str;
 
 /// A call whose request stays open until `None` is sent.
-struct Call {
+pub struct Call {
     requests: mpsc::UnboundedSender<Option<String>>,
     responses: mpsc::UnboundedReceiver<Received>,
 }
@@ -41,7 +41,7 @@ type Requests = UnboundedReceiverStream<Option<String>>;
 type Responses = mpsc::UnboundedSender<Received>;
 
 impl Call {
-    fn open(transport: Transport, port: u16, path: &str, timeout: Timeout) -> Call {
+    pub fn open(transport: Transport, port: u16, path: &str, timeout: Timeout) -> Call {
         let ((requests, sent), (received, responses)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let (path, sent) = (format!("/v3/{path}"), Requests::new(sent));
         match transport {
@@ -52,7 +52,7 @@ impl Call {
         Call { requests, responses }
     }
 
-    fn send(&self, text: &str) {
+    pub fn send(&self, text: &str) {
         drop(self.requests.send(Some(text.into())));
     }
 
@@ -60,7 +60,7 @@ impl Call {
         tokio::time::timeout(TIMEOUT, self.responses.recv()).await.expect("in time").expect("the call is not cut off")
     }
 
-    async fn json(&mut self) -> Value {
+    pub async fn json(&mut self) -> Value {
         loop {
             match self.next().await {
                 Received::Status(_) => {}
@@ -85,14 +85,14 @@ fn report(text: &mut Vec<u8>, responses: &Responses) {
     text.drain(..used);
 }
 
-/// Sends a request, with `encode` framing its body. Reports the status, and returns the headers and the socket.
-async fn exchange(
+/// Sends a request, with `encode` framing its body. Reports the status, and returns the head and the socket.
+async fn begin(
     port: u16,
     head: String,
     mut requests: Requests,
     encode: fn(Option<String>) -> Vec<u8>,
     responses: &Responses,
-) -> (String, BufReader<tokio::net::tcp::OwnedReadHalf>) {
+) -> (http1::Response, BufReader<tokio::net::tcp::OwnedReadHalf>) {
     let (reader, mut writer) = TcpStream::connect(("127.0.0.1", port)).await.expect("connected").into_split();
     writer.write_all(head.as_bytes()).await.expect("written");
     let (upgraded, is_upgraded) = tokio::sync::oneshot::channel::<()>();
@@ -108,17 +108,19 @@ async fn exchange(
     let (mut reader, mut fields) = (BufReader::new(reader), String::new());
     while reader.read_line(&mut fields).await.expect("a header") > 2 {}
     drop(upgraded);
-    drop(responses.send(Received::Status(fields[9..12].parse().expect("a status"))));
-    (fields, reader)
+    let response = http1::Response::read_head(fields.as_bytes()).expect("a response");
+    drop(responses.send(Received::Status(response.status)));
+    (response, reader)
 }
 
 async fn http1(port: u16, path: String, timeout: Timeout, requests: Requests, responses: Responses) -> Option<()> {
-    let head =
-        format!("POST {path} HTTP/1.1\r\nHost: a\r\nGrpc-Timeout: {timeout}\r\nTransfer-Encoding: chunked\r\n\r\n");
-    let (fields, mut reader) = exchange(port, head, requests, chunk_of, &responses).await;
+    let request = http1::Request::http11(&format!("POST {path}"), "a").field("Grpc-Timeout", timeout);
+    let request = request.field("Transfer-Encoding", "chunked");
+    let encode = |text: Option<String>| http1::chunk(&text.unwrap_or_default());
+    let (response, mut reader) = begin(port, request.head(), requests, encode, &responses).await;
     let mut text = Vec::new();
-    if let Some(length) = fields.lines().find_map(|line| line.strip_prefix("Content-Length: ")) {
-        reader.take(length.parse().ok()?).read_to_end(&mut text).await.ok()?;
+    if let Some(length) = response.content_length() {
+        reader.take(length).read_to_end(&mut text).await.ok()?;
         report(&mut text, &responses);
         return responses.send(Received::End).ok();
     }
@@ -133,11 +135,6 @@ async fn http1(port: u16, path: String, timeout: Timeout, requests: Requests, re
         reader.read_u16().await.ok()?;
         report(&mut text, &responses);
     }
-}
-
-fn chunk_of(text: Option<String>) -> Vec<u8> {
-    let text = text.unwrap_or_default();
-    format!("{:x}\r\n{text}\r\n", text.len()).into()
 }
 
 async fn http2(port: u16, path: String, timeout: Timeout, requests: Requests, responses: Responses) -> Option<()> {
@@ -157,12 +154,11 @@ async fn http2(port: u16, path: String, timeout: Timeout, requests: Requests, re
 
 async fn websocket(port: u16, path: String, timeout: Timeout, requests: Requests, responses: Responses) -> Option<()> {
     // The key and its hash are the example of RFC 6455, section 1.3.
-    let head = format!(
-        "GET {path} HTTP/1.1\r\nHost: a\r\nGrpc-Timeout: {timeout}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-    );
-    let (fields, mut reader) = exchange(port, head, requests, frame_of, &responses).await;
-    assert!(fields.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{fields}");
+    let request = http1::Request::http11(&format!("GET {path}"), "a").field("Grpc-Timeout", timeout);
+    let request = request.field("Connection", "Upgrade").field("Upgrade", "websocket");
+    let request = request.field("Sec-WebSocket-Version", 13).field("Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ==");
+    let (response, mut reader) = begin(port, request.head(), requests, frame_of, &responses).await;
+    assert!(response.head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{response:?}");
     let mut text = Vec::new();
     loop {
         let [first, marker] = reader.read_u16().await.ok()?.to_be_bytes();

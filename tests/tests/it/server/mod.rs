@@ -15,7 +15,8 @@ use detcd::rpc::watch_client::WatchClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_tests::cluster::{Cluster, ClusterOptions, free_port};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use detcd_tests::http1;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -114,23 +115,26 @@ async fn value(channel: &Channel, key: &str) -> Option<String> {
     response.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
 }
 
-/// An HTTP/1.1 request on the client port: the status line's code and the body.
+/// Sends an HTTP/1 request after which the member closes `stream`. Returns `None` if it sends no byte in return.
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: http1::Request) -> Option<http1::Response> {
+    stream.write_all(&request.to_bytes()).await.ok()?;
+    // The response may be complete even if the connection is then reset, or closed without a TLS alert.
+    let mut bytes = Vec::new();
+    let _ = stream.read_to_end(&mut bytes).await;
+    (!bytes.is_empty()).then(|| http1::Response::read(&bytes[..]).expect("a complete response"))
+}
+
+/// Sends an HTTP/1.1 request without a body, and returns the status and the body of the response.
 async fn http(port: u16, method: &str, path: &str) -> (u16, String) {
     http_with(port, method, path, "").await
 }
 
-/// The same with a body.
+/// Like [`http`], with a body.
 async fn http_with(port: u16, method: &str, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("connected");
-    let length = body.len();
-    let fields = format!("Host: localhost\r\nConnection: close\r\nContent-Length: {length}");
-    let request = format!("{method} {path} HTTP/1.1\r\n{fields}\r\n\r\n{body}");
-    stream.write_all(request.as_bytes()).await.expect("written");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.expect("an answer");
-    let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-    let code = head.split(' ').nth(1).expect("a status").parse().expect("a number");
-    (code, body.to_string())
+    let request = http1::Request::http11(&format!("{method} {path}"), "localhost").field("Connection", "close");
+    let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("connected");
+    let response = exchange(stream, request.body(body)).await.expect("a response");
+    (response.status, response.body)
 }
 
 #[tokio::test(flavor = "multi_thread")]

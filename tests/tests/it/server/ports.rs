@@ -1,6 +1,5 @@
 //! Tests the listeners for clients and for monitoring.
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 use super::*;
@@ -73,11 +72,8 @@ async fn etcds_dashboard_finds_what_it_reads_and_it_moves() {
     }
 }
 
-async fn health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
-    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").await.expect("written");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.expect("an answer");
-    text
+async fn health(stream: impl AsyncRead + AsyncWrite + Unpin) -> u16 {
+    exchange(stream, http1::Request::http10("GET /health")).await.expect("a response").status
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,9 +92,9 @@ async fn clients_come_by_either_family_and_by_a_socket() {
         assert_eq!(code, 200, "by IPv4");
         // Not every machine has IPv6.
         if let Ok(stream) = TcpStream::connect(("::1", port)).await {
-            assert!(health(stream).await.contains("200 OK"));
+            assert_eq!(health(stream).await, 200);
         }
-        assert!(health(UnixStream::connect(&path).await.expect("it listens there")).await.contains("200 OK"));
+        assert_eq!(health(UnixStream::connect(&path).await.expect("it listens there")).await, 200);
         stop(member).await;
         // What is left of the socket is no obstacle.
     }

@@ -12,9 +12,9 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use detcd_tests::certificates::{Authority, Identity};
 
+/// Returns the status of `/health`, or `None` if either side rejects the other.
 #[expect(deprecated, reason = "as the server")]
-/// Asks for a page. What the server said, or nothing if it did not let the client in.
-async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option<String> {
+async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option<u16> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(trusted.pem().as_bytes()).expect("a certificate")).expect("a root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -30,12 +30,8 @@ async fn ask(port: u16, trusted: &Authority, shown: Option<&Identity>) -> Option
     };
     let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
     let name = ServerName::try_from("127.0.0.1").expect("an address");
-    let mut stream = TlsConnector::from(Arc::new(client)).connect(name, stream).await.ok()?;
-    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").await.ok()?;
-    let mut text = String::new();
-    // Who closes without a word may have said all before.
-    let _ = stream.read_to_string(&mut text).await;
-    (!text.is_empty()).then_some(text)
+    let stream = TlsConnector::from(Arc::new(client)).connect(name, stream).await.ok()?;
+    Some(exchange(stream, http1::Request::http10("GET /health")).await?.status)
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> String {
@@ -66,8 +62,7 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     ready(&member).await;
 
     let good = ours.sign(&["127.0.0.1"], |_| {});
-    let told = ask(port, &ours, Some(&good)).await.expect("it is let in");
-    assert!(told.contains("200 OK"), "{told}");
+    assert_eq!(ask(port, &ours, Some(&good)).await, Some(200));
     let expired = |wanted: &mut CertificateParams| wanted.not_after = date_time_ymd(2020, 1, 1);
     for (why, shown) in [
         ("none", None),
@@ -84,7 +79,7 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     assert!(ask(port, &ours, Some(&elsewhere)).await.is_some(), "as with etcd, a client may come from anywhere");
     // Who speaks no TLS gets no answer, and holds up nobody.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
-    plain.write_all(b"GET /health HTTP/1.0\r\n\r\n").await.expect("written");
+    plain.write_all(&http1::Request::http10("GET /health").to_bytes()).await.expect("written");
     let mut text = Vec::new();
     let _ = plain.read_to_end(&mut text).await;
     assert!(!text.starts_with(b"HTTP"), "{text:?}");

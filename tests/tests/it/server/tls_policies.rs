@@ -6,7 +6,6 @@ use detcd_tests::certificates::Authority;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -27,11 +26,9 @@ async fn secure(port: u16, ca: &Authority) -> TlsStream<TcpStream> {
 }
 
 /// Returns the status of a request whose host is not in the whitelist.
-async fn status(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
-    stream.write_all(b"GET /version HTTP/1.1\r\nHost: other\r\n\r\n").await.expect("written");
-    let mut line = [0; 12];
-    stream.read_exact(&mut line).await.expect("a status line");
-    String::from_utf8_lossy(&line[9..]).into_owned()
+async fn status(stream: impl AsyncRead + AsyncWrite + Unpin) -> u16 {
+    let request = http1::Request::http11("GET /version", "other").field("Connection", "close");
+    exchange(stream, request).await.expect("a response").status
 }
 
 /// Sends ten pings without a call. Returns whether all are answered, rather than by `too_many_pings`.
@@ -71,7 +68,7 @@ async fn with_tls_any_host_is_served_and_pings_are_limited_only_on_a_port_for_gr
         key.display()
     );
     let member = plan.start(0).await;
-    assert_eq!([status(plain(port).await).await, status(secure(port, &ca).await).await], ["421", "200"]);
+    assert_eq!([status(plain(port).await).await, status(secure(port, &ca).await).await], [421, 200]);
     assert!(!answers_pings(plain(port).await).await);
     assert!(answers_pings(secure(port, &ca).await).await);
     stop(member).await;
