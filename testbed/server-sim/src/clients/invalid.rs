@@ -11,6 +11,7 @@ use super::Clients;
 use super::connection::over_http1;
 use super::frames::GRPC;
 use super::raw::Protocol;
+use super::raw::websocket::HANDSHAKE;
 use crate::world::{host_name, within};
 
 type Fields = &'static [(&'static str, &'static str)];
@@ -19,9 +20,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 /// A `RangeRequest` for the key `k`, as a gRPC message and as JSON.
 const MESSAGE: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
 const JSON: &[u8] = br#"{"key":"aw=="}"#;
-const UPGRADE: [(&str, &str); 2] = [("connection", "upgrade"), ("upgrade", "websocket")];
-const VERSION: (&str, &str) = ("sec-websocket-version", "13");
-const KEY: (&str, &str) = ("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==");
+const FOREIGN_ORIGIN: (&str, &str) = ("origin", "http://elsewhere.sim");
 
 /// The method, path, header fields and body of each request.
 const REQUESTS: [(&str, &str, Fields, &[u8]); 25] = [
@@ -47,9 +46,9 @@ const REQUESTS: [(&str, &str, Fields, &[u8]); 25] = [
     ("POST", "/v3/auth/user/add", &[], br#"{"name":""}"#),
     ("POST", "/health", &[], b""),
     ("PUT", "/version", &[], b""),
-    ("POST", "/v3/watch", &[UPGRADE[0], UPGRADE[1], VERSION, KEY], b""),
-    ("GET", "/v3/watch", &[UPGRADE[0], UPGRADE[1], VERSION], b""),
-    ("GET", "/v3/watch", &[UPGRADE[0], UPGRADE[1], VERSION, KEY, ("origin", "http://elsewhere.sim")], b""),
+    ("POST", "/v3/watch", &HANDSHAKE, b""),
+    ("GET", "/v3/watch", &[HANDSHAKE[0], HANDSHAKE[1], HANDSHAKE[2]], b""),
+    ("GET", "/v3/watch", &[HANDSHAKE[0], HANDSHAKE[1], HANDSHAKE[2], HANDSHAKE[3], FOREIGN_ORIGIN], b""),
 ];
 
 pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {

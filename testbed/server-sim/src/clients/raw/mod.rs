@@ -4,7 +4,7 @@
 
 mod grpc;
 mod json;
-mod websocket;
+pub(super) mod websocket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
