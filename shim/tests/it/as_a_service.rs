@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long anything may take that does happen, on a machine that does much else.
+/// The timeout for anything that must happen. It is generous because test machines are busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ends by itself, whatever a test finds.
+/// A process that is killed when this is dropped, even if the test fails.
 struct Running(Child);
 
 impl Drop for Running {
@@ -21,7 +21,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn systemd_learns_that_a_member_serves_that_it_lives_and_that_it_stops() {
+fn systemd_gets_readiness_watchdog_and_stopping_notifications() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
     let anywhere = "http://127.0.0.1:0";
@@ -31,8 +31,8 @@ fn systemd_learns_that_a_member_serves_that_it_lives_and_that_it_stops() {
         path("data").display()
     );
     std::fs::write(path("etcd.yaml"), text).expect("written");
-    let told = UnixDatagram::bind(path("notify")).expect("a socket");
-    told.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
+    let notifications = UnixDatagram::bind(path("notify")).expect("a socket");
+    notifications.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
     let child = Command::new(env!("CARGO_BIN_EXE_detcd"))
         .args(["--config-file", path("etcd.yaml").to_str().expect("a text"), "--name", "does-not-count"])
         .env("NOTIFY_SOCKET", path("notify"))
@@ -42,7 +42,7 @@ fn systemd_learns_that_a_member_serves_that_it_lives_and_that_it_stops() {
     let mut running = Running(child);
     let next = || {
         let mut words = [0; 100];
-        let length = told.recv(&mut words).expect("a word in time");
+        let length = notifications.recv(&mut words).expect("a word in time");
         String::from_utf8_lossy(&words[..length]).trim().to_string()
     };
     assert_eq!([next(), next(), next()], ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
@@ -53,7 +53,7 @@ fn systemd_learns_that_a_member_serves_that_it_lives_and_that_it_stops() {
     assert!(path("data/member").is_dir());
 }
 
-/// Clients that leak connections, or a machine that allows few files.
+/// This happens with clients that leak connections, or with a low limit on open files.
 #[tokio::test]
 async fn idle_connections_leave_files_for_the_disk() {
     const FILES: usize = 60;

@@ -131,7 +131,7 @@ async fn a_log_with_a_flipped_byte_in_the_middle_is_named_with_file_and_offset()
         .into_iter()
         .find(|(path, _)| path.extension().is_some_and(|extension| extension == "wal"))
         .expect("a log");
-    // Within a value of the tenth of twenty writes.
+    // The byte is in the value of the tenth of twenty writes.
     let middle = bytes.windows(500).position(|window| window.iter().all(|byte| *byte == 10)).expect("a value");
     let file = std::fs::OpenOptions::new().write(true).open(&path).expect("the log");
     file.write_all_at(&[11], u64::try_from(middle).expect("an offset")).expect("written");
@@ -159,7 +159,7 @@ fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn the_version_is_told_as_etcd_tells_it() {
+fn the_version_is_printed_in_the_format_of_etcd() {
     let folder = tempfile::tempdir().expect("a folder");
     for flag in ["--version", "-version"] {
         let output = detcd(folder.path(), &[flag]);

@@ -72,7 +72,7 @@ impl Authority {
         };
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2021, 1, 1),
-            // As old lists count in etcd, they do here.
+            // etcd also honours a revocation list that is out of date.
             next_update: date_time_ymd(2021, 2, 1),
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,

@@ -216,7 +216,7 @@ impl MemberProcess {
 
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended by itself; whoever cares looks at its log.
+            // It may have exited already.
             let _ = child.kill();
             // If it leads a process group, it may be a script that has forked the server.
             let _ = rustix::process::kill_process_group(Pid::from_child(&child), Signal::KILL);
@@ -291,8 +291,8 @@ impl Cluster {
     pub fn prepare_joining(&mut self, present: &[usize]) -> usize {
         let index = self.members.len();
         self.members.push(MemberProcess::new(index + 1, self.folder(), &self.flags));
-        let told_of = present.iter().chain([&index]).map(|index| &self.members[*index]);
-        let peers = initial_cluster(told_of);
+        let listed = present.iter().chain([&index]).map(|index| &self.members[*index]);
+        let peers = initial_cluster(listed);
         let more = [&self.flags[..], &["--initial-cluster-state".into(), "existing".into()]].concat();
         self.members[index].configure(&peers, &more);
         index
@@ -416,8 +416,11 @@ impl Cluster {
     pub fn versions(&self) -> impl Iterator<Item = u64> {
         let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse().ok();
         // The second message is that of released versions.
-        let tells = |line: &&str| line.contains("updated cluster version") || line.contains("is listed in a cluster");
-        self.members.iter().map(move |member| member.log().lines().filter(tells).filter_map(version).max().unwrap_or(1))
+        let is_about_version =
+            |line: &&str| line.contains("updated cluster version") || line.contains("is listed in a cluster");
+        self.members
+            .iter()
+            .map(move |member| member.log().lines().filter(is_about_version).filter_map(version).max().unwrap_or(1))
     }
 
     /// Returns the members, in index order.
@@ -479,7 +482,7 @@ pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
     let mut taken = TAKEN.lock().expect("nobody panics with it");
-    // Processes that run side by side begin apart.
+    // Concurrent test processes start their searches at different ports.
     let own = std::process::id() % u32::from(COUNT) * 97 + u32::try_from(taken.len()).expect("few ports");
     for offset in 0..u32::from(COUNT) {
         let port = FIRST + u16::try_from((own + offset) % u32::from(COUNT)).expect("less than COUNT");

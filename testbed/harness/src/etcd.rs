@@ -80,7 +80,7 @@ fn suitable(name: &str, untested: &str, check: impl Fn(&str) -> Result<(), Strin
 /// Runs `program` to get its version, or returns a short description of the failure.
 fn version_of(name: &str, program: &Path) -> Result<String, String> {
     let argument = if name == "etcd" { "--version" } else { "version" };
-    // Without the variable, tools before 3.4 speak the second version of the protocol.
+    // Without the variable, etcdctl before 3.4 uses the v2 API.
     let output = Command::new(program).arg(argument).env("ETCDCTL_API", "3").output();
     let output = output.map_err(|error| format!("does not start: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).to_lowercase();
@@ -96,7 +96,7 @@ pub fn minor(version: &str) -> Option<u32> {
 /// Prints `SKIPPED: what`. It writes directly to stderr, because the test runner hides the captured output of a test
 /// that passes.
 pub fn skipped(what: &str) {
-    // Without a stderr nobody can be told.
+    // If stderr is closed, there is nowhere to report that.
     let _ = writeln!(std::io::stderr(), "SKIPPED: {what}");
 }
 

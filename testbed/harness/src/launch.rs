@@ -3,7 +3,7 @@
 //! A member that outlived its test would hold ports and CPU forever. Linux prevents this with `PR_SET_PDEATHSIG`, which
 //! has two constraints. The child must set it itself, so every child starts as `detcd-load exec`, which sets it and
 //! then executes the real program. And the signal fires when the parent *thread* exits, so all children are spawned by
-//! one thread that lives as long as the process.
+//! one thread that runs until the process exits.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,7 +17,7 @@ pub const EXEC: &str = "exec";
 
 type Job = (Command, Sender<io::Result<Child>>);
 
-/// Spawns `command` from a dedicated thread that lives as long as this process.
+/// Spawns `command` from a dedicated thread that runs until this process exits.
 ///
 /// # Errors
 /// Fails if the process cannot be spawned.
@@ -27,7 +27,7 @@ pub fn spawn(command: Command) -> io::Result<Child> {
         let (sender, receiver) = channel::<Job>();
         std::thread::spawn(move || {
             for (mut command, answer) in receiver {
-                // Whoever asked may have given up; then the child is killed by nobody but its own parent's death.
+                // If the caller is gone, the child runs until this process exits.
                 let _ = answer.send(command.spawn());
             }
         });
@@ -65,7 +65,7 @@ pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
         if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
             return error.into();
         }
-        // The parent may have died before we asked; then we belong to the init process by now.
+        // If the parent has died before that request, init has adopted this process.
         if getppid().is_none_or(rustix::process::Pid::is_init) {
             return io::Error::other("the parent process has exited");
         }
@@ -127,7 +127,7 @@ fn build(package: &str, names: &[&str], folder: &Path) {
         }
     }
     let built = cargo
-        // With any test beside them, they take the libraries that `cargo test --workspace` has built.
+        // Selecting a test target makes cargo reuse the libraries that `cargo test --workspace` has built.
         .args(["build", "--quiet", "--workspace", "--test", "it"])
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--profile", if profile == "debug" { "dev" } else { profile }, "--target-dir"])

@@ -78,8 +78,8 @@ impl Runner {
     }
 }
 
-/// Makes a run for a test, in which `script` starts the clients and the faults. Otherwise it is like [`Runner::record`],
-/// but it catches no signals, and has no relays: members can join, and network faults have no effect.
+/// Makes a run for a test, in which `script` starts the clients and the faults. Unlike [`Runner::record`], it catches
+/// no signals and has no relays: members can join, and network faults have no effect.
 pub fn record_script(
     setup: &Setup,
     directory: &Path,

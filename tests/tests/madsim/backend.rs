@@ -22,10 +22,10 @@ use tokio::sync::Notify;
 
 use crate::record::{Recorder, Seen, now};
 
-/// The datagrams of members among each other.
+/// The tag of peer datagrams.
 pub const PEER_TAG: u64 = 1;
 
-/// How long a disk takes for an action, in microseconds: so differently long that they complete in any order.
+/// The latency of a disk action, in microseconds. The spread makes actions complete in any order.
 const DISK_MICROS: std::ops::Range<u64> = 1_000..6_000;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -41,7 +41,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// An open one.
+    /// Creates an open queue.
     pub fn new() -> Arc<Queue> {
         Arc::new(Queue { items: Mutex::new(Some(Vec::new())), filled: Notify::new() })
     }
@@ -63,7 +63,7 @@ impl Queue {
 #[derive(Clone, Debug, Default)]
 pub struct KeptDisk {
     disk: Arc<Mutex<Disk>>,
-    /// It says that a sync is done and does nothing: what the tests of the tests need.
+    /// Whether it acknowledges fsyncs without making anything durable, which is a planted host bug.
     lies: bool,
 }
 
@@ -104,9 +104,9 @@ impl KeptDisk {
     }
 }
 
-/// What one life of a member works with.
+/// The I/O of one incarnation of a member.
 pub struct MadsimBackend {
-    /// The member's place.
+    /// The member's index.
     pub place: usize,
     /// Where inputs come from.
     pub queue: Arc<Queue>,
@@ -116,7 +116,7 @@ pub struct MadsimBackend {
     pub endpoint: Endpoint,
     /// Where each member listens.
     pub peers: Arc<BTreeMap<NodeId, SocketAddr>>,
-    /// Who observes.
+    /// The recorder of the run.
     pub recorder: Arc<Recorder>,
 }
 
@@ -127,10 +127,10 @@ impl Body for MadsimBackend {
 
     async fn take(&mut self, wait_max: Duration, into: &mut Vec<Item>) {
         if wait_max.is_zero() {
-            // Time goes on only between tasks.
+            // Virtual time advances only while tasks are suspended.
             task::yield_now().await;
         } else if self.queue.is_empty() {
-            // Nothing has come, or something: both are seen below.
+            // The code below handles both a timeout and new items.
             let _ = timeout(wait_max, self.queue.filled.notified()).await;
         }
         if let Some(items) = lock(&self.queue.items).as_mut() {
@@ -141,7 +141,7 @@ impl Body for MadsimBackend {
     fn send(&mut self, to: NodeId, frame: Bytes) {
         let (endpoint, address) = (self.endpoint.clone(), self.peers[&to]);
         task::spawn(async move {
-            // Without its receiver it is lost, as on any network.
+            // If the receiver is down, the frame is lost.
             let _ = endpoint.send_to(address, PEER_TAG, &frame).await;
         });
     }
@@ -164,7 +164,7 @@ impl Body for MadsimBackend {
     }
 
     fn close(&mut self) {
-        // What is dropped may wake others, which is nothing to hold a lock for.
+        // Dropping the items may wake other tasks, so the lock is released first.
         let dropped = lock(&self.queue.items).take();
         drop(dropped);
     }

@@ -9,11 +9,11 @@ use crate::member::{Answered, Asked, Door};
 /// What a host does wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostBug {
-    /// Its disk says that a sync is done, and forgets at a loss of power what it never wrote.
+    /// Its disk acknowledges fsyncs, but loses the data in a power loss.
     SyncForgotten,
     /// Some puts are acknowledged and never handed to the node.
     PutDropped,
-    /// Reads are executed on what the node shows when they are asked, and not on the view that comes with the answer.
+    /// Reads use the view that is published when they arrive, instead of the one that the node returns for them.
     ViewTooEarly,
 }
 

@@ -28,7 +28,7 @@ use crate::record::{Recorder, Seen, now};
 
 /// How many members there are.
 pub const MEMBERS: usize = 3;
-/// The datagrams in which clients call.
+/// The tag of the clients' calls.
 pub const CALL_TAG: u64 = 2;
 
 const DATAGRAM_PORT: u16 = 2380;
@@ -56,9 +56,9 @@ pub struct Asked {
 /// The answer to a call as it crosses the network.
 pub type Answered = Result<Response, Status>;
 
-/// What of a member outlives its crashes, and what the test knows of it.
+/// The state of a member that survives its crashes.
 pub struct Site {
-    /// Its place.
+    /// The member's index.
     pub place: usize,
     /// Its disk.
     pub disk: KeptDisk,
@@ -66,9 +66,9 @@ pub struct Site {
     pub boots: AtomicU64,
     /// The seed of the run.
     pub seed: u64,
-    /// Who observes.
+    /// The recorder of the run.
     pub recorder: Arc<Recorder>,
-    /// How the member spoils what it is asked for.
+    /// The bug that is planted in its host, if any.
     pub lie: Option<HostBug>,
 }
 
@@ -109,7 +109,7 @@ fn config(site: &Site, boot: u64) -> NodeConfig {
     }
 }
 
-/// One life of a member; says how it ended, if it was not killed.
+/// Runs one incarnation of a member. Returns how it ended, unless it is killed.
 pub async fn live(site: Arc<Site>) -> End {
     let boot = site.boots.fetch_add(1, Ordering::Relaxed) + 1;
     let endpoint = Endpoint::bind(datagrams_of(site.place)).await.expect("the address is the member's own");
@@ -143,12 +143,12 @@ pub async fn live(site: Arc<Site>) -> End {
     driver.run().await
 }
 
-/// The way from the network to the node.
+/// Passes frames, calls and watch streams from the network to the node.
 pub struct Door {
     queue: Arc<Queue>,
     /// The member's id.
     pub member_id: u64,
-    /// What the node shows.
+    /// The node's published status and view.
     pub published: Arc<Published>,
     next_call: AtomicU64,
     next_stream: AtomicU64,
@@ -156,7 +156,7 @@ pub struct Door {
     lie: Option<HostBug>,
 }
 
-/// Hands over what other members send.
+/// Passes peer frames to the node.
 async fn frames(endpoint: Endpoint, door: Arc<Door>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while let Ok((length, from)) = endpoint.recv_from(PEER_TAG, &mut buffer).await {
@@ -166,7 +166,7 @@ async fn frames(endpoint: Endpoint, door: Arc<Door>) {
     }
 }
 
-/// Hands over what clients ask, each beside the others.
+/// Serves the clients' calls concurrently.
 async fn calls(endpoint: Endpoint, door: Arc<Door>) {
     while let Ok((asked, from)) = endpoint.recv_from_raw(CALL_TAG).await {
         let asked = *asked.downcast::<Asked>().expect("only clients use this tag");
@@ -177,7 +177,7 @@ async fn calls(endpoint: Endpoint, door: Arc<Door>) {
                 Some(lie) => lie.answer(&door, asked).await,
                 None => door.call(asked).await,
             };
-            // A client that went away does not want it any more.
+            // The client may have timed out.
             let _ = endpoint.send_to_raw(from, reply_tag, Box::new(answered)).await;
         });
     }
@@ -190,7 +190,7 @@ impl Door {
         match answer {
             Answer::Reply(result) => result,
             Answer::Read { request, view, header } => {
-                // A read is executed when its thread has time.
+                // This models the wait for a reader thread.
                 sleep(Duration::from_micros(thread_rng().gen_range(0..20_000))).await;
                 read::execute(&view, &request, header)
             }
@@ -214,14 +214,14 @@ async fn streams(listener: TcpListener, door: Arc<Door>) {
         let door = Arc::clone(&door);
         task::spawn(async move {
             let stream = StreamId(door.next_stream.fetch_add(1, Ordering::Relaxed));
-            // A connection that breaks is the client's affair.
+            // The client resumes by itself if the connection breaks.
             let _ = watch(&door, stream, connection).await;
             door.queue.put(Input::Stream { stream, op: StreamOp::Close });
         });
     }
 }
 
-/// One request, and then responses for as long as there is a client.
+/// Reads one watch request, and sends its responses until the client disconnects.
 async fn watch(door: &Door, stream: StreamId, mut connection: TcpStream) -> io::Result<()> {
     let Some(request) = read_message::<pb::WatchRequest>(&mut connection).await? else { return Ok(()) };
     let (pushes, mut pushed) = mpsc::unbounded_channel();

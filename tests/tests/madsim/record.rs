@@ -12,20 +12,20 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::observe::{Notes, Observation, Observed};
 use madsim::time::TimeHandle;
 
-/// One thing that was seen.
+/// An observed event.
 #[derive(Clone, Debug)]
 pub enum Seen {
     /// A member was opened on what its disk holds.
     Opened(usize),
     /// A member took a step.
     Stepped {
-        /// Its place.
+        /// The member's index.
         node: usize,
-        /// What happened inside.
+        /// The notes of the step.
         notes: Vec<Note>,
-        /// How it stood then.
+        /// Its status after the step.
         status: NodeStatus,
-        /// What it showed then.
+        /// Its store after the step.
         view: StoreView,
     },
     /// A member died.
@@ -49,20 +49,20 @@ impl Seen {
     }
 }
 
-/// Everything that was seen, with its time.
+/// All observed events, with their times.
 pub type Record = Vec<(Nanos, Seen)>;
 
-/// Takes down what is seen.
+/// Collects the events of a run.
 #[derive(Debug, Default)]
 pub struct Recorder(Mutex<Record>);
 
 impl Recorder {
-    /// Takes down one thing, at the time of the runtime.
+    /// Records an event at the current virtual time.
     pub fn see(&self, seen: Seen) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((now(), seen));
     }
 
-    /// The record so far, which begins anew.
+    /// Returns the events so far, and clears the record.
     pub fn take(&self) -> Record {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -73,7 +73,7 @@ pub fn now() -> Nanos {
     nanos(TimeHandle::current().elapsed())
 }
 
-/// Where two records of the same seed part; `None` if they do not.
+/// Describes the first difference between two records, if there is one.
 pub fn parting(one: &Record, other: &Record) -> Option<String> {
     let same = |((at, seen), (other_at, other)): &(&(Nanos, Seen), &(Nanos, Seen))| at == other_at && seen.is_as(other);
     let place = one.iter().zip(other).take_while(same).count();
@@ -82,7 +82,7 @@ pub fn parting(one: &Record, other: &Record) -> Option<String> {
 }
 
 /// Judges a record with every checker of the simulator or, if only clients are of interest, with those that can judge
-/// without a look into members. The first replica that reaches a revision is the witness.
+/// from the history alone. The first replica that reaches a revision serves as the reference watcher.
 ///
 /// # Errors
 /// The violation that it proves.
@@ -113,7 +113,7 @@ fn tell(checkers: &mut [Box<dyn Checker>], at: Nanos, what: Observation<'_>) -> 
     checkers.iter_mut().filter(|checker| checker.interest().covers(&seen.what)).try_for_each(|c| c.observe(&seen))
 }
 
-/// Tells what the revisions did that nobody had reached before.
+/// Reports the events of the revisions that no replica had reached before.
 fn witness(
     checkers: &mut [Box<dyn Checker>],
     at: Nanos,
@@ -125,12 +125,12 @@ fn witness(
         return Ok(());
     }
     let first = *witnessed + 1;
-    // Clients give up only what was seen, and what was seen was reached by a replica before.
+    // Clients compact only up to revisions that they have seen, which some replica has reached earlier.
     assert!(view.compacted() <= first, "revision {first} was compacted before anybody reached it");
-    let mut told = view.events_since(first).peekable();
+    let mut remaining = view.events_since(first).peekable();
     for revision in first..=newest {
         let of_next = |event: &Event| event.kv.as_ref().is_none_or(|kv| kv.mod_revision <= revision);
-        let events = std::iter::from_fn(|| told.next_if(of_next)).collect();
+        let events = std::iter::from_fn(|| remaining.next_if(of_next)).collect();
         tell(checkers, at, Observation::History(&HistoryEvent::Revision { revision, events }))?;
     }
     *witnessed = newest;

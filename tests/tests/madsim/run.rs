@@ -25,13 +25,13 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(300);
 /// Which keys watchers follow.
 const WATCHED: [(&str, &str); 3] = [("k/0000", "k/0100"), ("k/0250", "k/0251"), ("k/", "k0")];
 
-/// What a run was.
+/// The result of a run.
 pub struct Run {
     /// What was seen.
     pub record: Record,
     /// Writes that were acknowledged.
     pub writes: u64,
-    /// Operations of which nobody knows how they ended.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
     /// Faults.
     pub done: Done,
@@ -54,7 +54,7 @@ impl Run {
     }
 }
 
-/// Runs a seed, on hosts that do as they should or have a fault of their own.
+/// Runs a seed, on correct hosts or on hosts with a planted bug.
 ///
 /// # Panics
 /// A member panics.

@@ -20,7 +20,7 @@ fn seeds() -> std::ops::Range<u64> {
 /// What the runs of all seeds together did.
 #[derive(Debug, Default)]
 struct Total {
-    lives: usize,
+    incarnations: usize,
     elections_won: usize,
     snapshots_installed: usize,
     events_watched: usize,
@@ -34,7 +34,7 @@ impl Total {
         self.unknown += run.unknown;
         for (_, seen) in &run.record {
             match seen {
-                Seen::Opened(_) => self.lives += 1,
+                Seen::Opened(_) => self.incarnations += 1,
                 Seen::Stepped { notes, .. } => {
                     let count = |what: fn(&Note) -> bool| notes.iter().filter(|note| what(note)).count();
                     self.elections_won += count(|note| matches!(note, Note::Role { role: Role::Leader, .. }));
@@ -49,7 +49,7 @@ impl Total {
     }
 }
 
-/// Fails unless the run did what it is for, and everything was right.
+/// Fails if a checker finds a violation, or if the run had too few faults or writes.
 fn expect_right(seed: u64, run: &Run) {
     eprintln!("seed {seed}: {} writes, {} unknown outcomes, {:?}", run.writes, run.unknown, run.done);
     assert_eq!(run.ends, [], "seed {seed}: members ended that nobody had killed");
@@ -65,7 +65,7 @@ fn expect_right(seed: u64, run: &Run) {
 }
 
 #[test]
-fn members_under_madsim_keep_every_promise() {
+fn members_under_madsim_pass_all_checkers() {
     let mut total = Total::default();
     for seed in seeds() {
         let run = run(seed, None);
@@ -83,7 +83,7 @@ fn a_seed_gives_the_same_run_again() {
     assert!(parting(&one.record, &run(2, None).record).is_some(), "another seed gives another run");
 }
 
-/// The violation that clients see in the first seed that shows one; what members show has one then, too.
+/// Returns the first violation that a history alone proves. The full set of checkers must then find one, too.
 fn noticed(lie: HostBug) -> Violation {
     let judged = (0..SEEDS).find_map(|seed| {
         let record = run(seed, Some(lie)).record;
@@ -98,7 +98,7 @@ fn noticed(lie: HostBug) -> Violation {
 #[test]
 fn a_host_that_acknowledges_a_sync_and_loses_it_is_noticed() {
     let violation = noticed(HostBug::SyncForgotten);
-    // What is lost may be a write, a lease, or a revision that somebody was told of: whoever sees it first says so.
+    // The loss may be a write, a lease or a revision that a client has seen, and each has its own checker.
     let losses = [serializability::NAME, leases::NAME, revisions::NAME];
     assert!(losses.contains(&violation.checker), "{violation}");
 }

@@ -9,17 +9,17 @@ use etcd_client::{Client, MemberAddOptions};
 use crate::members::{WITHIN, add_flags, added, block_on, empty, flag, members, operator, urls, write_everywhere};
 
 #[test]
-fn who_was_not_added_is_told_what_to_do_and_ends() {
+fn a_member_that_was_not_added_exits_with_instructions() {
     let mut cluster = members(1);
-    let stranger = cluster.prepare_joining(&[0]);
-    cluster.launch(stranger).expect("it starts");
-    let status = cluster.wait_exit(stranger, WITHIN).expect("it ends");
-    let log = cluster.members()[stranger].log();
+    let unlisted = cluster.prepare_joining(&[0]);
+    cluster.launch(unlisted).expect("it starts");
+    let status = cluster.wait_exit(unlisted, WITHIN).expect("it ends");
+    let log = cluster.members()[unlisted].log();
     assert!(!status.success() && log.contains("add it first, with `etcdctl member add`"), "{status}: {log}");
 }
 
 #[test]
-fn a_member_that_was_emptied_joins_again_only_when_it_is_added_anew() {
+fn a_wiped_member_rejoins_only_after_it_is_added_again() {
     let mut cluster = members(2);
     let (third, old) = added(&mut cluster, &[0, 1]);
     cluster.restart(third).expect("it joins");
@@ -31,7 +31,7 @@ fn a_member_that_was_emptied_joins_again_only_when_it_is_added_anew() {
     let log = cluster.members()[third].log();
     assert!(!status.success() && log.contains("remove the member and add it again"), "{status}: {log}");
 
-    // The same ports, the same flags, and another member.
+    // The replacement has the same ports and flags, but a new ID.
     let others = urls(&cluster, &[0, 1]);
     block_on(operator::remove(&others, old));
     let new = block_on(operator::add(&others, &cluster.members()[third].peer_url(), false));
@@ -65,17 +65,17 @@ fn a_member_that_is_killed_at_any_moment_of_its_first_start_joins_with_the_same_
     let mut cluster = members(1);
     let mut present = vec![0];
     write_everywhere(&cluster, &present, "before");
-    for life_ms in [3, 10, 30, 100, 300] {
+    for uptime_ms in [3, 10, 30, 100, 300] {
         let (place, id) = added(&mut cluster, &present);
         for _ in 0..3 {
             cluster.launch(place).expect("it starts");
-            std::thread::sleep(Duration::from_millis(life_ms));
+            std::thread::sleep(Duration::from_millis(uptime_ms));
             cluster.kill(place);
         }
         cluster.restart(place).expect("it joins");
         present.push(place);
-        write_everywhere(&cluster, &present, &format!("after {life_ms} ms"));
-        // Two are enough to see it, and quicker.
+        write_everywhere(&cluster, &present, &format!("after {uptime_ms} ms"));
+        // Two members are enough for this test, and faster than more.
         present.pop();
         block_on(operator::remove(&urls(&cluster, &present), id));
         assert!(cluster.wait_exit(place, WITHIN).expect("it ends").success());

@@ -11,7 +11,7 @@ fn a_learner_that_is_promoted_votes() {
     cluster.restart(second).expect("it joins");
     block_on(operator::promote(&first, id));
     write_everywhere(&cluster, &[0, second], "both have it");
-    // Without its vote the other one can write nothing.
+    // The other member can no longer commit without this one.
     cluster.pause(second);
     let alone = async {
         tokio::time::timeout(std::time::Duration::from_secs(2), crate::members::put(&first[0], "alone")).await
@@ -22,7 +22,7 @@ fn a_learner_that_is_promoted_votes() {
 }
 
 #[test]
-fn a_learner_that_is_to_promote_itself_does() {
+fn a_learner_with_auto_promotion_becomes_a_voter() {
     let mut cluster = members(1);
     let second = cluster.prepare_joining(&[0]);
     add_flags(&mut cluster, second, &["--auto-promote-learner"]);

@@ -9,7 +9,7 @@ use crate::members::{
 
 const FORCE: &str = "--force-new-cluster";
 
-/// One of three members, of which two are lost, goes on alone.
+/// Loses two of three members, and continues with the third alone.
 fn sole_survivor() -> Cluster {
     let mut cluster = members(3);
     write_everywhere(&cluster, &[0, 1, 2], "of three");
@@ -29,7 +29,7 @@ fn the_last_member_goes_on_with_all_keys_and_the_cluster_grows_to_three_again() 
     cluster.restart(fourth).expect("it joins");
     write_everywhere(&cluster, &[0, third, fourth], "of three again");
 
-    // The flag still stands there.
+    // The flag is still on its command line.
     cluster.terminate(0).expect("it stops");
     cluster.restart(0).expect("it has its data");
     assert!(cluster.members()[0].log().contains("was given at an earlier start"), "{}", cluster.members()[0].log());
@@ -37,7 +37,7 @@ fn the_last_member_goes_on_with_all_keys_and_the_cluster_grows_to_three_again() 
 }
 
 #[test]
-fn a_former_member_that_comes_back_keeps_apart_until_it_is_added_anew() {
+fn a_former_member_that_comes_back_is_excluded_until_it_is_added_again() {
     let mut cluster = sole_survivor();
     let url = urls(&cluster, &[0]);
     block_on(put(&url[0], "alone")).expect("it writes");

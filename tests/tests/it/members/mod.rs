@@ -16,7 +16,7 @@ use detcd_tests::calls::{WITHIN, own_value, put, wait_for};
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, launch};
 
-/// Members that know each other: only then others can come, and these go.
+/// Starts members, and waits until all have contacted each other. Only then can the membership change.
 fn members(count: usize) -> Cluster {
     let flags = vec!["--strict-reconfig-check=false".to_owned()];
     let options = ClusterOptions { program: launch::detcd(), members: count, flags };
@@ -25,26 +25,26 @@ fn members(count: usize) -> Cluster {
     cluster
 }
 
-/// Adds one more to the members at the places `present`, but does not start it. Gives its place and its id.
+/// Adds a member to those with the indexes `present`, but does not start it. Returns its index and its ID.
 fn added(cluster: &mut Cluster, present: &[usize]) -> (usize, u64) {
     let place = cluster.prepare_joining(present);
     let id = block_on(operator::add(&urls(cluster, present), &cluster.members()[place].peer_url(), false));
     (place, id)
 }
 
-/// Where clients reach the members at these places.
+/// Returns the client URLs of the members with these indexes.
 fn urls(cluster: &Cluster, places: &[usize]) -> Vec<String> {
     places.iter().map(|place| cluster.members()[*place].client_url()).collect()
 }
 
-/// The value of the flag of this name, as its member has it last.
+/// Returns the last value of the flag `name` on a member's command line.
 fn flag(cluster: &Cluster, place: usize, name: &str) -> String {
     let arguments = cluster.members()[place].arguments();
     let at = arguments.iter().rposition(|argument| argument == name).expect("every member has this flag");
     arguments[at + 1].clone()
 }
 
-/// From its next start on the member has these flags, too. The last one of a name counts.
+/// Appends flags for the member's next starts. If a flag is repeated, its last value counts.
 fn add_flags(cluster: &mut Cluster, place: usize, flags: &[&str]) {
     let more = flags.iter().map(ToString::to_string).collect();
     cluster.set_arguments(place, [cluster.members()[place].arguments().to_vec(), more].concat());

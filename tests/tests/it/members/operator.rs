@@ -9,7 +9,7 @@ use etcd_client::{Client, ConnectOptions, Error, Member, MemberAddOptions};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
-/// Between two attempts.
+/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Adds a member that will listen at `peer_url`, and gives its id.
@@ -34,7 +34,7 @@ pub async fn remove(urls: &[String], id: u64) {
     ask(urls, "remove a member", async |client| done(client.member_remove(id).await, "member not found")).await;
 }
 
-/// Gives a learner its vote.
+/// Promotes a learner to a voter.
 pub async fn promote(urls: &[String], id: u64) {
     ask(urls, "promote a learner", async |client| {
         done(client.member_promote(id).await, "can only promote a learner member")
@@ -42,12 +42,12 @@ pub async fn promote(urls: &[String], id: u64) {
     .await;
 }
 
-/// Tells the others that a member will listen elsewhere.
+/// Updates a member's peer URL.
 pub async fn relocate(urls: &[String], id: u64, peer_url: &str) {
     ask(urls, "update a member", async |client| client.member_update(id, [peer_url.to_owned()]).await).await;
 }
 
-/// Who belongs to the cluster.
+/// Lists the members.
 pub async fn list(urls: &[String]) -> Vec<Member> {
     ask(urls, "list the members", async |client| Ok(client.member_list().await?.members().to_vec())).await
 }
@@ -58,7 +58,7 @@ pub async fn id_at(urls: &[String], peer_url: &str) -> u64 {
     listed.iter().find(|member| member.peer_urls() == [peer_url]).expect("it is listed").id()
 }
 
-/// A change was made, now or by an earlier attempt, after which it is refused in these words.
+/// Treats an error that contains `words` as success, because it shows that an earlier attempt has made the change.
 fn done<T>(answer: Result<T, Error>, words: &str) -> Result<(), Error> {
     match answer {
         Err(error) if !says(&error, words) || says(&error, "in sync") => Err(error),
@@ -70,7 +70,7 @@ fn says(error: &Error, words: &str) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().contains(words))
 }
 
-/// Asks one member after the other until one does it.
+/// Tries one member after the other until an attempt succeeds.
 async fn ask<T>(urls: &[String], what: &str, attempt: impl AsyncFn(&mut Client) -> Result<T, Error>) -> T {
     let begin = Instant::now();
     for url in urls.iter().cycle() {

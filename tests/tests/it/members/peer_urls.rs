@@ -6,10 +6,10 @@ use detcd_tests::cluster::{Cluster, free_port};
 
 use crate::members::{add_flags, added, block_on, flag, members, operator, urls, wait_for, write_everywhere};
 
-/// Tells the others, and starts the member anew at another port, with flags that say the same.
-fn relocate(cluster: &mut Cluster, place: usize, told: &[usize]) {
+/// Updates a member's peer URL through the members `through`, and restarts it on the new port.
+fn relocate(cluster: &mut Cluster, place: usize, through: &[usize]) {
     let (old, new) = (flag(cluster, place, "--listen-peer-urls"), format!("http://127.0.0.1:{}", free_port()));
-    let others = urls(cluster, told);
+    let others = urls(cluster, through);
     let id = block_on(operator::id_at(&others, &old));
     block_on(operator::relocate(&others, id, &new));
     if cluster.members()[place].pid().is_some() {
@@ -28,7 +28,7 @@ fn members_whose_peer_url_changes_are_reached_there() {
     let (third, _) = added(&mut cluster, &[0, 1]);
     cluster.restart(third).expect("it joins");
     write_everywhere(&cluster, &[0, 1, third], "before");
-    // One that has founded the cluster, and one that has joined it.
+    // Move an initial member, and one that has joined later.
     for place in [0, third] {
         relocate(&mut cluster, place, &[0, 1, third]);
         write_everywhere(&cluster, &[place, 0, 1, third], &format!("{place} is there"));
@@ -36,12 +36,12 @@ fn members_whose_peer_url_changes_are_reached_there() {
 }
 
 #[test]
-fn a_member_that_is_to_listen_elsewhere_works_where_it_does_until_it_moves() {
+fn a_member_whose_peer_url_was_updated_works_on_the_old_one_until_it_moves() {
     let mut cluster = members(2);
     let both = urls(&cluster, &[0, 1]);
     let id = block_on(operator::id_at(&both, &cluster.members()[0].peer_url()));
     block_on(operator::relocate(&both, id, &format!("http://127.0.0.1:{}", free_port())));
-    // Longer than a leader stays that hears nobody.
+    // This is longer than a leader remains in office without a quorum.
     std::thread::sleep(Duration::from_secs(3));
     write_everywhere(&cluster, &[0, 1], "both are there");
     cluster.kill(0);

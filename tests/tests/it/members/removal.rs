@@ -3,7 +3,7 @@
 use crate::members::{WITHIN, added, block_on, members, operator, urls, write_everywhere};
 
 #[test]
-fn a_member_that_is_removed_ends_well_and_ends_so_again_when_it_is_started_later() {
+fn a_removed_member_exits_with_status_0_and_does_so_again_when_it_is_restarted() {
     let mut cluster = members(3);
     let left = urls(&cluster, &[0, 1]);
     let id = block_on(operator::id_at(&left, &cluster.members()[2].peer_url()));
@@ -17,7 +17,7 @@ fn a_member_that_is_removed_ends_well_and_ends_so_again_when_it_is_started_later
 }
 
 #[test]
-fn a_member_that_was_removed_while_it_was_down_ends_well_when_it_is_started() {
+fn a_member_that_was_removed_while_it_was_down_exits_with_status_0_when_it_is_started() {
     let mut cluster = members(2);
     let (third, id) = added(&mut cluster, &[0, 1]);
     cluster.restart(third).expect("it joins");

@@ -32,7 +32,7 @@ fn deletion_and_compaction_end_the_alarm_under_a_small_limit() {
 
 /// The tombstones take as much memory as the keys, and compaction keeps them.
 #[test]
-fn the_alarm_leaves_room_for_the_tombstones_of_long_keys() {
+fn the_alarm_reserves_memory_for_the_tombstones_of_long_keys() {
     fill_and_delete(50_000, 0);
 }
 

@@ -56,7 +56,7 @@ fn members_that_are_killed_under_load_are_judged_and_replayed_to_the_same_digest
     assert_eq!(said.iter().filter(|line| line.contains("steps from 2 starts;")).count(), 3, "{said:?}");
 }
 
-/// A stopped member with a long log and a small store, which records from its next start on; and where.
+/// Returns a stopped member with a long log and a small store that records from its next start, and its recording.
 fn with_long_log(bytes_max: u64) -> (Cluster, Which) {
     let mut cluster =
         Cluster::start(&ClusterOptions { members: 1, ..ClusterOptions::three(launch::detcd()) }).expect("it comes up");
@@ -80,7 +80,7 @@ fn with_long_log(bytes_max: u64) -> (Cluster, Which) {
 }
 
 #[test]
-fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_start_has_room() {
+fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_recovery_fits_into_it() {
     for (bytes_max, has_space) in [(1 << 20, false), (1 << 30, true)] {
         let (mut cluster, which) = with_long_log(bytes_max);
         cluster.restart(0).expect("it comes back");
@@ -93,7 +93,7 @@ fn a_recording_that_begins_late_has_the_keys_whether_or_not_the_start_has_room()
 }
 
 #[test]
-fn a_start_that_has_no_room_leaves_why_it_failed() {
+fn a_recovery_that_exceeds_the_recording_still_records_why_it_failed() {
     let (mut cluster, which) = with_long_log(1 << 20);
     let log = cluster.members()[0].data_dir().join("member/wal/0000000000000000-0000000000000000.wal");
     let log = std::fs::File::options().write(true).open(log).expect("it is there");

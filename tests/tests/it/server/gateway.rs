@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::gateway_transports::{Call, Transport};
 use super::*;
 
-/// Calls; the status and what came.
+/// Makes a call, and returns the status and the JSON of the response.
 async fn call(port: u16, path: &str, body: &str) -> (u16, Value) {
     let (code, text) = http_with(port, "POST", path, body).await;
     (code, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{path}: {error}: {text}")))
@@ -48,8 +48,8 @@ async fn calls_and_watches_work_with_json_as_well() {
         ("/v3/election/leader", r#"{"name":"YQ=="}"#, 500, 2),
         ("/v3/nothing", "{}", 404, 5),
     ] {
-        let (told, answer) = call(port, path, body).await;
-        assert_eq!((told, &answer["code"]), (status, &json!(code)), "{path} {body}: {answer}");
+        let (actual, answer) = call(port, path, body).await;
+        assert_eq!((actual, &answer["code"]), (status, &json!(code)), "{path} {body}: {answer}");
     }
     let (code, _) = http(port, "GET", "/v3/kv/range").await;
     assert_eq!(code, 501);

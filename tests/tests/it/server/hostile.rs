@@ -6,10 +6,10 @@ use tower::ServiceExt as _;
 
 use super::*;
 
-/// How long a put may take beside what a hostile client does.
+/// How long a put may take while a hostile client is active.
 const SOON: Duration = Duration::from_secs(10);
 
-/// One gRPC message that says to be so long.
+/// Returns a gRPC message whose prefix announces `len` bytes.
 fn message(len: u32, bytes: &[u8]) -> Vec<u8> {
     let mut framed = BytesMut::new();
     framed.put_u8(0);
@@ -18,13 +18,13 @@ fn message(len: u32, bytes: &[u8]) -> Vec<u8> {
     framed.to_vec()
 }
 
-/// Posts bytes as they are; gRPC's code, if it comes with the head of the answer.
+/// Posts raw bytes. Returns the gRPC code if it is in the response headers.
 async fn post(channel: &Channel, path: &str, body: Vec<u8>) -> Option<i32> {
-    told(channel, path, body).await.map(|status| status.code() as i32)
+    post_for_status(channel, path, body).await.map(|status| status.code() as i32)
 }
 
-/// The same with gRPC's words.
-async fn told(channel: &Channel, path: &str, body: Vec<u8>) -> Option<tonic::Status> {
+/// Like [`post`], but returns the whole gRPC status.
+async fn post_for_status(channel: &Channel, path: &str, body: Vec<u8>) -> Option<tonic::Status> {
     let request = http::Request::post(format!("http://127.0.0.1{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -72,7 +72,7 @@ async fn malformed_and_oversized_messages_are_refused_and_nothing_else_happens()
     let resource_exhausted = Code::ResourceExhausted as i32;
     assert_eq!(post(&channel, PUT, message(0x7fff_ffff, b"short")).await, Some(resource_exhausted), "2 GiB, it says");
     still_serves(&channel, "after 2 GiB").await;
-    // A key that says to be longer than the message, and bytes that are no message.
+    // A key whose length exceeds the message, and bytes that are not protobuf.
     for body in [&[0x0a, 0xff, 0xff, 0xff, 0xff, 0x07, 1][..], &[0xff; 40], &[0x0a]] {
         let status = post(&channel, PUT, message(u32::try_from(body.len()).expect("short"), body)).await;
         assert_eq!(status, Some(Code::Internal as i32), "{body:?}");
@@ -195,7 +195,7 @@ async fn a_flood_of_watchers_on_one_stream_holds_up_nobody() {
     stop(member).await;
 }
 
-/// In the words of gRPC's library for Go, so that `etcdctl` says what is missing.
+/// The message is that of grpc-go, so that `etcdctl` names the missing method.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_method_that_is_not_there_is_named() {
     let plan = Plan::new(1);
@@ -207,7 +207,7 @@ async fn a_method_that_is_not_there_is_named() {
         ("/etcdserverpb.Nobody/Nothing", "unknown service etcdserverpb.Nobody"),
         ("/nothing", "unknown service nothing"),
     ] {
-        let status = told(&channel, path, message(0, &[])).await.expect("a status");
+        let status = post_for_status(&channel, path, message(0, &[])).await.expect("a status");
         assert_eq!((status.code(), status.message()), (Code::Unimplemented, expected));
     }
     stop(member).await;
@@ -224,10 +224,10 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame.to_vec()
 }
 
-/// The head of a call, in HPACK without a table: the method and the scheme are of the static one.
+/// Returns the HPACK headers of a call, without a dynamic table. The method and the scheme are in the static table.
 fn head(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
-    // `:path`, `:authority` and `content-type`, whose number is more than fits four bits.
+    // `:path`, `:authority` and `content-type`, whose index does not fit into four bits.
     for (name, value) in [(&[4][..], path), (&[1], "127.0.0.1"), (&[15, 16], "application/grpc")] {
         block.extend_from_slice(name);
         block.push(u8::try_from(value.len()).expect("short"));
@@ -277,7 +277,7 @@ async fn a_storm_of_canceled_calls_does_not_end_their_connection() {
     stop(member).await;
 }
 
-/// What clumsy and hostile clients say, again and again, on a connection that they do not read.
+/// Returns what broken and hostile clients send repeatedly, on a connection that they never read.
 fn nonsense() -> Vec<Vec<u8>> {
     const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let call = |stream: u32, key: &str| {
@@ -293,7 +293,7 @@ fn nonsense() -> Vec<Vec<u8>> {
         [GREETING, &frame(6, 0, 0, &[0; 8]).repeat(10_000)].concat(),
         [GREETING, &frame(4, 0, 0, &[0, 4, 0, 0, 0, 1]).repeat(10_000)].concat(),
         [GREETING, &calls(&|stream| [call(stream, "k"), frame(3, 0, stream, &[0, 0, 0, 8])].concat())].concat(),
-        // Five gigabytes, if they were all made.
+        // All responses together would have five gigabytes.
         [GREETING, &widely, &calls(&|stream| call(stream, "large"))].concat(),
         [GREETING, &frame(0, 0, 1, b"nobody asked"), &call(5, "k"), &call(3, "k")].concat(),
         [GREETING, &frame(1, 0, 1, &head("/")), &frame(9, 0, 1, &[0; 100]).repeat(10_000)].concat(),
@@ -314,7 +314,7 @@ async fn a_hundred_good_clients_do_not_notice_clumsy_and_hostile_ones() {
         bad.spawn(async move {
             loop {
                 let Ok(mut connection) = TcpStream::connect(("127.0.0.1", port)).await else { continue };
-                // The member may end it in the middle.
+                // The member may close the connection midway.
                 let _ = connection.write_all(&words).await;
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }

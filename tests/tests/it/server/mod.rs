@@ -33,7 +33,7 @@ mod ports;
 mod tls;
 mod tls_policies;
 
-/// How long anything may take that does happen, on a machine that does much else.
+/// The timeout for anything that must happen. It is generous because test machines are busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster laid out by the harness, whose members run in this process.
@@ -66,7 +66,7 @@ impl Plan {
 
     async fn start(&self, member: usize) -> Member {
         let member = Member::start(self.config(member), Host::start()).await.expect("the member starts");
-        // Before that it takes no calls.
+        // It accepts no calls before that.
         let mut status = member.published().status();
         let begins = status.wait_for(|status| status.phase.takes_part());
         drop(tokio::time::timeout(TIMEOUT, begins).await.expect("in time").expect("it lives"));
@@ -95,7 +95,7 @@ fn get(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_string().into(), ..Default::default() }
 }
 
-/// Asks until the cluster is able to answer: on a busy machine a leader may lose its office at any time.
+/// Retries while the cluster is unavailable: on a busy machine, the leader may change at any time.
 async fn insist<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, tonic::Status>) -> T {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
@@ -203,8 +203,8 @@ async fn probes_are_answered_as_etcd_answers_them_on_a_port_of_their_own_too() {
         for path in ["/livez", "/readyz", "/readyz/linearizable_read", "/readyz?exclude=non_learner"] {
             assert_eq!(http(port, "GET", path).await, (200, "ok\n".into()), "{path}");
         }
-        let lives = "[+]serializable_read ok\nok\n";
-        assert_eq!(http(port, "GET", "/livez?verbose").await, (200, lives.into()));
+        let live = "[+]serializable_read ok\nok\n";
+        assert_eq!(http(port, "GET", "/livez?verbose").await, (200, live.into()));
         let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
         assert_eq!(http(port, "GET", "/readyz?verbose").await, (200, ready.into()));
         assert_eq!(http(port, "GET", "/livez/nothing").await.0, 404);
@@ -265,7 +265,7 @@ async fn metrics_have_etcds_names_and_move_when_they_should() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_cannot_reach_the_others_lives_and_is_not_ready() {
+async fn a_member_that_cannot_reach_the_others_is_live_but_not_ready() {
     let plan = Plan { more: "--heartbeat-interval 10 --election-timeout 50".into(), ..Plan::new(3) };
     let member = plan.start(0).await;
     let port = plan.client_ports[0];
@@ -275,7 +275,7 @@ async fn a_member_that_cannot_reach_the_others_lives_and_is_not_ready() {
     drop(member);
 }
 
-/// The health service of gRPC: what probes ask, and no stream of theirs holds up a stop.
+/// Probes use gRPC's health service. Their streams must not delay a shutdown.
 /// `grpc.health.v1.HealthListResponse`, which tonic-health lacks.
 #[derive(Clone, PartialEq, prost::Message)]
 struct HealthList {
@@ -553,7 +553,7 @@ async fn three_members_agree_and_go_on_without_one() {
     }
     let status = MaintenanceClient::new(channels[0].clone()).status(pb::StatusRequest {}).await.expect("a status");
     let ids: Vec<u64> = (0..3).map(|member| plan.config(member).node_config(0).node_id.0).collect();
-    // Whoever led just now: it matters little if another one has taken over since.
+    // This was the leader a moment ago. The test is still valid if it has changed since.
     let leader = ids.iter().position(|id| *id == status.get_ref().leader).unwrap_or(0);
     stop(members[leader].take().expect("it runs")).await;
     let other = (leader + 1) % 3;
@@ -575,7 +575,7 @@ async fn a_member_that_is_ready_is_listed_with_its_address() {
     for member in &members {
         ready(member).await;
     }
-    // It finds a leader at once, before it has a connection of its own to it.
+    // It learns of the leader at once, before it has dialled it.
     members.push(plan.start(2).await);
     ready(&members[2]).await;
     let mut client = ClusterClient::new(plan.channel(2).await);
@@ -693,7 +693,7 @@ async fn open_streams_do_not_hold_up_a_stop() {
 async fn the_longest_request_that_a_flag_allows_reaches_every_member() {
     const LIMIT: usize = 32 << 20;
     let mut plan = Plan::new(3);
-    // Such a request keeps a busy machine for seconds. Members that elect meanwhile would never be done with it.
+    // On a busy machine this request takes seconds. With elections in between, it would never be committed.
     plan.more = format!("--max-request-bytes {LIMIT} --election-timeout 10000");
     let mut members = Vec::new();
     for member in 0..3 {

@@ -4,7 +4,7 @@ use tokio::net::UnixStream;
 
 use super::*;
 
-/// What etcd's dashboard and alert rules read, beside what Prometheus knows by itself.
+/// The metrics that etcd's dashboard and alert rules read, except those that Prometheus generates.
 const WATCHED: [&str; 20] = [
     "etcd_disk_backend_commit_duration_seconds_bucket",
     "etcd_disk_wal_fsync_duration_seconds_bucket",
@@ -96,6 +96,6 @@ async fn clients_come_by_either_family_and_by_a_socket() {
         }
         assert_eq!(health(UnixStream::connect(&path).await.expect("it listens there")).await, 200);
         stop(member).await;
-        // What is left of the socket is no obstacle.
+        // The next start must replace the stale socket file.
     }
 }

@@ -77,14 +77,14 @@ async fn only_clients_with_a_certificate_that_counts_are_let_in() {
     }
     let elsewhere = ours.sign(&["good", "10.0.0.1"], |_| {});
     assert!(ask(port, &ours, Some(&elsewhere)).await.is_some(), "as with etcd, a client may come from anywhere");
-    // Who speaks no TLS gets no answer, and holds up nobody.
+    // A plaintext client gets no response, and blocks nobody.
     let mut plain = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
     plain.write_all(&http1::Request::http10("GET /health").to_bytes()).await.expect("written");
     let mut text = Vec::new();
     let _ = plain.read_to_end(&mut text).await;
     assert!(!text.starts_with(b"HTTP"), "{text:?}");
 
-    // Nor do more handshakes that never end than the port has places.
+    // Nor do unfinished handshakes, even if they exceed the port's connection limit.
     let mut begun = Vec::new();
     for _ in 0..200 {
         let mut stream = TcpStream::connect(("127.0.0.1", for_probes)).await.expect("it listens");
