@@ -3,8 +3,7 @@
 use super::cluster_model::ClusterModel;
 use super::{CheckConfig, Checker, Ending, Excuse, Excuses, Kind, Violation, ViolationKind};
 use crate::history::Nanos;
-use crate::observe::{KernelEvent, Observation, Observed};
-use crate::record::Record;
+use crate::observe::Observed;
 
 /// The checkers of a run, in the order in which they are notified, and the model that they share.
 pub(crate) struct Suite<'a> {
@@ -47,15 +46,6 @@ impl<'a> Suite<'a> {
             if let Err(found) = self.all[*place].check(seen, &self.cluster) {
                 self.violation.get_or_insert(found);
             }
-        }
-    }
-
-    /// Passes on an observation of the kernel. If it reveals a violation, the trace shows that in its place.
-    pub fn report(&mut self, record: &mut Record<'_>, at: Nanos, event: KernelEvent<'_>) {
-        let had_failed = self.violation.is_some();
-        self.dispatch(&Observed { at, what: Observation::Kernel(event) });
-        if let Some(violation) = self.violation.as_ref().filter(|_| !had_failed) {
-            record.say(|| format!("VIOLATION: {}", violation.detail));
         }
     }
 

@@ -101,3 +101,16 @@ impl Run<'_> {
         self.plan.topology.client_delay_ns(client, machine, is_response, self.prng.draw(Domain::ClientLink, &words))
     }
 }
+
+impl Suite<'_> {
+    /// Passes on an observation of the kernel. If it reveals a violation, the trace shows that in its place.
+    ///
+    /// Unlike [`Run::report`], this takes an event that borrows from the plan.
+    pub(super) fn report(&mut self, record: &mut Record<'_>, at: Nanos, event: KernelEvent<'_>) {
+        let had_failed = self.violation.is_some();
+        self.dispatch(&Observed { at, what: Observation::Kernel(event) });
+        if let Some(violation) = self.violation.as_ref().filter(|_| !had_failed) {
+            record.say(|| format!("VIOLATION: {}", violation.detail));
+        }
+    }
+}
