@@ -55,6 +55,9 @@ const FLOORS: [&[&str]; 10] = [
 const IN_ONE_DIRECTION: [&str; 7] =
     ["replay", "scenarios", "shim/recording", "shim/wire", "sim", "sim/history", "testbed/real"];
 
+/// The modules of core whose own folders and files use each other in one direction only.
+const IN_ONE_DIRECTION_INSIDE: [&str; 1] = ["node"];
+
 /// The modules that a module must not use although they are in a lower layer, with the reason.
 const MODULES_MUST_NOT_USE: [(&str, &[&str], &str); 3] = [
     (
@@ -104,10 +107,14 @@ fn crates_of_others(manifests: &[Source]) -> Vec<String> {
 
 /// The module of a crate that a file belongs to: the first folder or the file's stem.
 fn module_in<'a>(folder: &str, path: &'a str) -> Option<&'a str> {
-    let inside = path.strip_prefix(folder)?.strip_prefix("/src/")?;
+    first_module(path.strip_prefix(folder)?.strip_prefix("/src/")?)
+}
+
+/// Returns the first module in a relative path, or `None` for the root file of its folder.
+fn first_module(inside: &str) -> Option<&str> {
     let first = inside.split('/').next()?;
     let stem = first.strip_suffix(".rs").unwrap_or(first);
-    Some(stem.strip_suffix("_tests").unwrap_or(stem)).filter(|stem| *stem != "lib")
+    Some(stem.strip_suffix("_tests").unwrap_or(stem)).filter(|stem| !matches!(*stem, "lib" | "mod"))
 }
 
 fn module_of(path: &str) -> Option<&str> {
@@ -173,21 +180,26 @@ fn heads(rest: &str) -> Vec<[&str; 2]> {
 
 /// Returns each path from the crate root that `code`, the code of `source`, uses, with its offset.
 fn roots_used(source: &Source, code: &str) -> Vec<(usize, [String; 2])> {
-    let mut used = Vec::new();
-    let mut add = |at, rest| used.extend(heads(rest).into_iter().map(|path| (at, path.map(str::to_owned))));
-    for (at, _) in code.match_indices("crate::") {
-        add(at, &code[at + 7..]);
-    }
-    // Repeating `super` once for each level of the file's module reaches the crate root.
-    let inside = source.path.split_once("/src/").map_or("", |(_, inside)| inside).trim_end_matches("/mod.rs");
-    let climb = "super::".repeat(inside.split('/').count());
-    for (at, _) in code.match_indices(&climb) {
-        let continued = code[..at].ends_with("super::") || code[at + climb.len()..].starts_with("super::");
-        if !continued {
-            add(at, &code[at + climb.len()..]);
+    let mut used = paths_after(code, "crate::");
+    used.extend(paths_after(code, &"super::".repeat(depth_of(source))));
+    used
+}
+
+/// Returns the depth of a file's module. Repeating `super` that often reaches the crate root.
+fn depth_of(source: &Source) -> usize {
+    source.path.split_once("/src/").map_or("", |(_, inside)| inside).trim_end_matches("/mod.rs").split('/').count()
+}
+
+/// Returns the offset and the next two names of each path in `code` that has `prefix` and no further `super`.
+fn paths_after(code: &str, prefix: &str) -> Vec<(usize, [String; 2])> {
+    let mut paths = Vec::new();
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
+        if !code[..at].ends_with("super::") && !rest.starts_with("super::") {
+            paths.extend(heads(rest).into_iter().map(|path| (at, path.map(str::to_owned))));
         }
     }
-    used
+    paths
 }
 
 /// Maps the names that a crate's root re-exports to their modules, such as `Node` to `node`.
@@ -246,18 +258,29 @@ fn modules_of_others(tree: &[Source]) -> Vec<String> {
     offences.into_iter().collect()
 }
 
-/// Returns the imports that form cycles among a crate's modules. Imports in tests do not count.
-fn circles(folder: &str, tree: &[Source]) -> Vec<String> {
+/// Returns the imports that form cycles among a crate's modules, or among the children of its module `parent`.
+/// Imports in tests do not count.
+fn circles(folder: &str, parent: Option<&str>, tree: &[Source]) -> Vec<String> {
     let passed_on = passed_on(folder, tree);
-    let modules: BTreeSet<&str> = tree.iter().filter_map(|source| module_in(folder, &source.path)).collect();
+    let root = parent.map_or(format!("{folder}/src/"), |parent| format!("{folder}/src/{parent}/"));
+    let files = || tree.iter().filter_map(|source| Some((source, first_module(source.path.strip_prefix(&root)?)?)));
+    let modules: BTreeSet<&str> = files().map(|(_, module)| module).collect();
     let mut uses = BTreeMap::new();
-    for source in tree.iter().filter(|source| source.is_rust()) {
-        let Some(module) = module_in(folder, &source.path) else { continue };
-        for (at, [first, _]) in roots_used(source, &source.code_without_tests()) {
-            let used = passed_on.get(&first).unwrap_or(&first).clone();
-            if modules.contains(used.as_str()) && used != module {
-                uses.entry((module, used)).or_insert_with(|| format!("{}:{}", source.path, source.line_of(at)));
+    for (source, module) in files().filter(|(source, _)| source.is_rust()) {
+        let code = source.code_without_tests();
+        let mut names: Vec<(usize, String)> = Vec::new();
+        for (at, [first, second]) in roots_used(source, &code) {
+            match parent {
+                None => names.push((at, passed_on.get(&first).unwrap_or(&first).clone())),
+                Some(parent) => names.extend((first == parent).then_some((at, second))),
             }
+        }
+        if parent.is_some() {
+            let siblings = paths_after(&code, &"super::".repeat(depth_of(source) - 1));
+            names.extend(siblings.into_iter().map(|(at, [first, _])| (at, first)));
+        }
+        for (at, used) in names.into_iter().filter(|(_, used)| modules.contains(used.as_str()) && used != module) {
+            uses.entry((module, used)).or_insert_with(|| format!("{}:{}", source.path, source.line_of(at)));
         }
     }
     // Repeatedly remove the modules that have no remaining import or no remaining importer. Only cycles are left.
@@ -320,7 +343,8 @@ fn modules_of_core_use_only_whom_they_may() {
 #[test]
 fn modules_use_each_other_in_one_direction() {
     let tree = tree();
-    let tied: Vec<String> = IN_ONE_DIRECTION.iter().flat_map(|folder| circles(folder, &tree)).collect();
+    let mut tied: Vec<String> = IN_ONE_DIRECTION.iter().flat_map(|folder| circles(folder, None, &tree)).collect();
+    tied.extend(IN_ONE_DIRECTION_INSIDE.iter().flat_map(|parent| circles("core", Some(parent), &tree)));
     expect_none("uses that tie modules into a circle", &tied);
 }
 
@@ -340,7 +364,24 @@ fn a_circle_is_found_with_the_uses_that_close_it() {
         "sim/src/run.rs:1: run uses world",
         "sim/src/world/mod.rs:1: world uses plan",
     ];
-    assert_eq!(circles("sim", &tree), expected);
+    assert_eq!(circles("sim", None, &tree), expected);
+}
+
+#[test]
+fn a_circle_inside_a_module_is_found() {
+    let tree = [
+        Source::new("core/src/node/mod.rs", "use self::member::Member;\n"),
+        Source::new("core/src/node/member.rs", "use super::store::Store;\n"),
+        Source::new("core/src/node/store/apply.rs", "use crate::node::{clients::Clients, log::Log};\n"),
+        Source::new("core/src/node/clients/reads.rs", "use super::calls;\nuse super::super::member::Member;\n"),
+        Source::new("core/src/node/log/mod.rs", "use crate::store::Other;\nuse super::Node;\n"),
+    ];
+    let expected = [
+        "core/src/node/clients/reads.rs:2: clients uses member",
+        "core/src/node/member.rs:1: member uses store",
+        "core/src/node/store/apply.rs:1: store uses clients",
+    ];
+    assert_eq!(circles("core", Some("node"), &tree), expected);
 }
 
 /// Returns the uses of I/O, time or entropy in the wire crate outside its module `serving`.
