@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_waits_for_votes_in_proportion_to_what_its_own_took() {
+    fn a_candidate_waits_for_votes_in_proportion_to_the_fsync_of_its_own() {
         let mut timeouts = ElectionTimeouts::new(1, NodeId(1), 1, 10);
         let still = |timeouts: &mut ElectionTimeouts| (0..).take_while(|_| timeouts.tick_pause(true, true)).count();
         assert_eq!(still(&mut timeouts), 0, "its disk is fast");

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_entry_of_a_later_term_ends_it() {
+    fn only_an_entry_of_a_later_term_ends_a_repair() {
         let mut repair = Repair::of(Some(Term(7)));
         for (last_term, is_needed) in [(1, true), (7, true), (8, false), (3, false)] {
             repair.on_durable(Term(last_term));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_a_vote_and_everybody_gets_an_answer() {
+    fn a_repairing_member_ignores_elections_but_accepts_replication() {
         let asking = |kind: MessageType| kind as i32;
         let repair = Repair::of(Some(Term(7)));
         for kind in [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote, MessageType::MsgTimeoutNow] {

@@ -172,7 +172,7 @@ mod tests {
 
     /// As many bytes as are kept in four entries, for one follower after the other, and what follows.
     #[test]
-    fn a_long_message_is_encoded_once_and_lets_go_of_what_is_before_it() {
+    fn a_long_message_is_encoded_once_and_releases_the_entries_before_it() {
         let mut encoded = EncodedEntries::default();
         let data = vec![7; KEPT_BYTES_MAX / 3];
         let entry = |index| wire::stub(Term(2), LogIndex(index));
@@ -192,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_what_would_be_encoded_now(
+        fn cached_entries_equal_freshly_encoded_ones(
             messages in prop::collection::vec((1u64..12, 1u64..8, 1u64..4), 1..30),
             long in any::<bool>(),
         ) {

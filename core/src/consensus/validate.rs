@@ -174,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn what_members_do_not_say_is_not_heard() {
+    fn message_types_that_members_never_send_are_rejected() {
         for kind in [MessageType::MsgPropose, MessageType::MsgReadIndex, MessageType::MsgHup, MessageType::MsgBeat] {
             assert!(refused(&message(kind)));
         }
-        let mut handed_on = message(MessageType::MsgTimeoutNow);
-        assert!(!refused(&handed_on));
-        handed_on.from = 3;
-        assert!(check(&HERE, NodeId(3), &handed_on).is_err(), "only the leader may");
+        let mut transfer = message(MessageType::MsgTimeoutNow);
+        assert!(!refused(&transfer));
+        transfer.from = 3;
+        assert!(check(&HERE, NodeId(3), &transfer).is_err(), "only the leader may");
         assert!(refused(&Message { msg_type: 99, ..message(MessageType::MsgBeat) }));
     }
 

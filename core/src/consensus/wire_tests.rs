@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn spoilt_bytes_read_as_others_read_them(
+    fn corrupt_bytes_decode_as_in_other_implementations(
         message in message(),
         spoil in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),

@@ -3,7 +3,7 @@
 //!
 //! The modules form layers, and each imports only from those before it:
 //!
-//! 1. `context`, `budget` and `peers`: identity, configuration, the step's time and budget, and the known peers.
+//! 1. `budget`, `context` and `peers`: identity, configuration, the step's time and budget, and the known peers.
 //! 2. `log`: Raft and the WAL.
 //! 3. `store`: the replicated state, watches and lease deadlines.
 //! 4. `clients`: pending requests. `snapshots`: checkpoints and snapshot transfers.

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_are_on_their_way_and_each_is_sent_once() {
+    fn the_chunks_in_flight_are_limited_and_each_is_sent_once() {
         let (mut window, _) = window();
         assert_eq!(acknowledge(&mut window, 0, 9), WindowAction::Send(0..4));
         assert_eq!(acknowledge(&mut window, 1, 4), WindowAction::Send(4..5));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_the_same_again_lacks_the_first() {
+    fn a_repeated_acknowledgement_resends_the_first_missing_chunk() {
         let (mut window, _) = window();
         acknowledge(&mut window, 0, 4);
         assert_eq!(acknowledge(&mut window, 2, 4), WindowAction::Send(4..6));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_is_named_and_the_state_let_go() {
+    fn the_last_chunk_is_flagged_and_the_state_is_released() {
         let (mut window, count) = window();
         let mut out = Outputs::default();
         let mut first = 0;
