@@ -168,3 +168,10 @@ pub struct Listing {
     /// Each file's `/`-separated path relative to the data directory, and its size in bytes.
     pub files: Vec<(String, u64)>,
 }
+
+impl Listing {
+    /// Returns whether the directory has a file with this path.
+    pub(crate) fn has(&self, path: &str) -> bool {
+        self.files.iter().any(|(file, _)| file == path)
+    }
+}

@@ -93,13 +93,9 @@ impl fmt::Display for ConvertError {
 
 impl std::error::Error for ConvertError {}
 
-fn has(listing: &Listing, name: &str) -> bool {
-    listing.files.iter().any(|(file, _)| file == name)
-}
-
 /// Returns whether the directory has etcd's files, so that [`convert`] must succeed before a member starts on it.
 pub fn is_pending(listing: &Listing) -> bool {
-    has(listing, DATABASE) || has(listing, MARKER)
+    listing.has(DATABASE) || listing.has(MARKER)
 }
 
 /// Returns whether the file names allow that `etcdutl` restored this directory. [`convert`] checks the contents.
@@ -107,7 +103,7 @@ pub fn may_be_restored(listing: &Listing) -> bool {
     let is_other_data = |file: &str| {
         file != SEGMENT && (file.ends_with(".wal") || file == MARKS_FILE || parse_checkpoint_name(file).is_some())
     };
-    has(listing, MARKER) || (has(listing, SEGMENT) && !listing.files.iter().any(|(file, _)| is_other_data(file)))
+    listing.has(MARKER) || (listing.has(SEGMENT) && !listing.files.iter().any(|(file, _)| is_other_data(file)))
 }
 
 /// Converts the directory in `listing`, or resumes its conversion. The IDs and members in `config` are ignored.
@@ -125,11 +121,11 @@ pub fn convert(
         return Ok(None);
     }
     let has_checkpoint = listing.files.iter().any(|(file, _)| parse_checkpoint_name(file).is_some());
-    if !(has(listing, DATABASE) || has_checkpoint && has(listing, SEGMENT)) {
+    if !(listing.has(DATABASE) || has_checkpoint && listing.has(SEGMENT)) {
         // The database was removed in mid-conversion. Cleaning up would leave a directory that looks new.
         return Err(ConvertError::Unfinished);
     }
-    let converted = if has(listing, DATABASE) { Some(rewrite(config, encryption, listing, perform)?) } else { None };
+    let converted = if listing.has(DATABASE) { Some(rewrite(config, encryption, listing, perform)?) } else { None };
     // An earlier start may have been killed before this fsync.
     sync_dir(CHECKPOINT_DIR, perform)?;
     let snapshots = listing.files.iter().map(|(file, _)| file.as_str()).filter(|file| is_etcds_snapshot(file));
@@ -155,7 +151,7 @@ fn rewrite(
     if encryption.as_ref().is_some_and(|it| it.keyring.rejects_plaintext) {
         return Err(ConvertError::Plaintext);
     }
-    let is_resumed = has(listing, MARKER);
+    let is_resumed = listing.has(MARKER);
     let segment = if is_resumed { MARKER } else { SEGMENT };
     let bytes = read(segment, 0, SEGMENT_READ_BYTES, perform)?;
     let (node_id, cluster_id, entries) = read_restored_log(&segment.into(), &bytes).ok_or(ConvertError::NotRestored)?;

@@ -45,8 +45,7 @@ impl Source {
         if Recovery::is_live_copy(listing, read) {
             return Some("it was copied while its member was running");
         }
-        let abstains = listing.files.iter().any(|(file, _)| file == ABSTENTION_FILE);
-        abstains.then_some("its member may have been wiped, and has not caught up since")
+        listing.has(ABSTENTION_FILE).then_some("its member may have been wiped, and has not caught up since")
     }
 
     /// Describes an etcd data directory.

@@ -169,7 +169,7 @@ impl Recovery {
         let files = listing.files.iter().map(|(file, _)| file.as_str());
         let mut leftovers: Vec<FileName> = files.clone().filter(is_leftover).map(FileName::from).collect();
         leftovers.sort();
-        let has_watermark_file = files.clone().any(|file| *file == *watermark_file());
+        let has_watermark_file = listing.has(&watermark_file());
         let links = files.clone().filter(|file| is_marks_link(file)).map(String::from).collect();
         let segments = segments_of(listing);
         let log = LogBuilder { decryption: Decryption::new(config.keyring.clone()), ..LogBuilder::default() };
@@ -266,8 +266,7 @@ impl Recovery {
         let watermarks_in = |file: &str| read_watermarks(&read(file, 0, WATERMARK_FILE_BYTES).ok()?);
         let Some(mut watermarks) = watermarks_in(&watermark_file()) else { return false };
         let link = watermarks.link();
-        let is_listed = listing.files.iter().any(|(file, _)| *file == link);
-        is_listed && watermarks_in(&link).is_some_and(|link| watermarks.rewind_to_copy(&link))
+        listing.has(&link) && watermarks_in(&link).is_some_and(|link| watermarks.rewind_to_copy(&link))
     }
 
     /// Returns the bytes read so far and an upper bound on the total. The unused end of the last segment is not read.
