@@ -226,7 +226,10 @@ impl Recovery {
         }
         match &mut self.stage {
             &mut RecoveryStage::Link(mut watermarks) => {
-                self.is_live_copy = read_watermarks(&bytes).is_some_and(|link| watermarks.rewind_to_copy(&link));
+                if let Some(link) = read_watermarks(&bytes).filter(|link| watermarks.is_live_copy(link)) {
+                    self.is_live_copy = true;
+                    watermarks.rewind_to(&link);
+                }
                 self.start_segments(watermarks)
             }
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
@@ -264,9 +267,9 @@ impl Recovery {
     /// Returns whether the files were copied while their member wrote to them. Reads only the watermarks.
     pub(crate) fn is_live_copy(listing: &Listing, read: ReadFile<'_>) -> bool {
         let watermarks_in = |file: &str| read_watermarks(&read(file, 0, WATERMARK_FILE_BYTES).ok()?);
-        let Some(mut watermarks) = watermarks_in(&watermark_file()) else { return false };
+        let Some(watermarks) = watermarks_in(&watermark_file()) else { return false };
         let link = watermarks.link();
-        listing.has(&link) && watermarks_in(&link).is_some_and(|link| watermarks.rewind_to_copy(&link))
+        listing.has(&link) && watermarks_in(&link).is_some_and(|link| watermarks.is_live_copy(&link))
     }
 
     /// Returns the bytes read so far and an upper bound on the total. The unused end of the last segment is not read.

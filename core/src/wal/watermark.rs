@@ -246,15 +246,19 @@ impl WatermarksRead {
     }
 
     /// Compares the watermark file with `link`, its other name, and returns whether they were copied from a running
-    /// member at different times. If so, and no peer can rebuild the member, only the earlier position is required.
-    pub(super) fn rewind_to_copy(&mut self, link: &WatermarksRead) -> bool {
+    /// member at different times.
+    pub(super) fn is_live_copy(&self, link: &WatermarksRead) -> bool {
         let (early, late) = (link.newest, self.newest);
-        let is_copy = !link.is_one_lost && early.boot == late.boot && early.sequence < late.sequence;
-        if is_copy && late.membership.is_some_and(|membership| !membership.is_repairable) {
+        !link.is_one_lost && early.boot == late.boot && early.sequence < late.sequence
+    }
+
+    /// Lowers the durable position of a live copy to the earlier one in `link`, unless a peer can rebuild the member.
+    pub(super) fn rewind_to(&mut self, link: &WatermarksRead) {
+        let (early, late) = (link.newest, self.newest);
+        if late.membership.is_some_and(|membership| !membership.is_repairable) {
             let Watermark { durable, first_segment, membership, .. } = early;
             self.newest = Watermark { durable, first_segment, membership, ..late };
             self.is_rewound = true;
         }
-        is_copy
     }
 }
