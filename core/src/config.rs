@@ -69,6 +69,9 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 /// The first cluster version whose checkpoints and snapshots may have compressed values.
 const COMPRESSION_SINCE: u64 = 5;
 
+/// The first cluster version that has a cluster incarnation ID.
+pub(crate) const INCARNATION_ID_SINCE: u64 = 2;
+
 /// The first cluster version that supports membership changes.
 pub(crate) const MEMBERS_CHANGE_SINCE: u64 = 3;
 

@@ -11,7 +11,7 @@
 
 use super::inspect::{load, lost};
 use super::write::{Perform, write_state};
-use crate::config::NodeConfig;
+use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
 use crate::effect::HaltReason;
 use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
 use crate::input::Listing;
@@ -76,7 +76,7 @@ impl Survivor {
 
     /// Returns whether [`Survivor::go_on_alone`] would have to raise a cluster version that `config` holds.
     pub fn breaks_hold(&self, config: &NodeConfig) -> bool {
-        config.holds_version && self.state.as_view().version() < 2
+        config.holds_version && self.state.as_view().version() < INCARNATION_ID_SINCE
     }
 
     /// Returns the other members of the old cluster, including those that were being added. If there are none, forcing
@@ -106,8 +106,9 @@ impl Survivor {
         store.members.set_directory(id, before.directory(id));
         before.removed().for_each(|gone| store.members.set_removed(gone));
         let drawn = seed::draw(config.seed, &[id.0, log.boot, FOUNDING]);
-        // The new incarnation ID needs version 2, even if the version is held.
-        let version = if config.holds_version { store.settled.version.max(2) } else { config.version };
+        // Even a held version has to rise far enough to store the new incarnation ID.
+        let version =
+            if config.holds_version { store.settled.version.max(INCARNATION_ID_SINCE) } else { config.version };
         let has_key = encryption.as_ref().is_some_and(|it| it.keyring.active.is_some());
         if has_key && version < READABLE_SINCE && !log.is_encrypted() {
             return Err(HaltReason::EncryptionHeld { version });
