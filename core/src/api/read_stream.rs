@@ -79,12 +79,14 @@ impl RangeChunks {
     /// Returns whether the next chunk has to sort the whole range, or may have to visit more than `keys_max` keys to
     /// count it at an older revision.
     pub fn scans_next(&self, keys_max: usize) -> bool {
-        let counting = pb::RangeRequest { count_only: true, ..self.request.clone() };
         // Only the chunk that reaches the limit counts the rest of the range.
         let is_last = usize::try_from(self.request.limit.saturating_sub(self.returned_keys))
             .is_ok_and(|left| (1..=self.chunk_keys).contains(&left));
         let counts = self.request.count_only || is_last;
-        let is_long = || cost(&self.view.store.mvcc, &counting, keys_max).is_ok_and(|keys| keys > keys_max);
+        let is_long = || {
+            let counting = pb::RangeRequest { count_only: true, ..self.request.clone() };
+            cost(&self.view.store.mvcc, &counting, keys_max).is_ok_and(|keys| keys > keys_max)
+        };
         !self.is_over && self.sorted.is_none() && (is_sorted(&self.request) || counts && is_long())
     }
 

@@ -133,10 +133,13 @@ impl LargeReads {
             ReadRequest::Txn(txn) => !validate::is_read_only(txn),
             other => !matches!(other, ReadRequest::Range(_)),
         };
-        let reader = Reader { connection: Arc::clone(connection), revision: view.revision(), has_written };
+        let mut reader = Reader { connection: Arc::clone(connection), revision: view.revision(), has_written };
         let inline = Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY);
         let planner = match Planner::new(view, request, header).advance(inline)? {
-            Progress::Done(encoder, totals) => return Ok((self.reply(reader.planned(&totals), encoder)?, totals)),
+            Progress::Done(encoder, totals) => {
+                reader.lower_revision(&totals);
+                return Ok((self.reply(reader, encoder)?, totals));
+            }
             Progress::Paused(planner) | Progress::Blocked(planner) => planner,
         };
         let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
@@ -144,7 +147,7 @@ impl LargeReads {
             let result = ticket.plan(planner).await;
             // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
             drop(done.send(result.and_then(|(encoder, totals)| {
-                ticket.reader = ticket.reader.clone().planned(&totals);
+                ticket.reader.lower_revision(&totals);
                 Ok((ticket.reply(encoder)?, totals))
             })));
         });
@@ -177,8 +180,8 @@ impl LargeReads {
 
 impl Reader {
     /// Lowers `revision` to the oldest one that the planned response reads.
-    fn planned(self, totals: &Totals) -> Reader {
-        Reader { revision: self.revision.min(totals.oldest_revision.unwrap_or(Revision::MAX)), ..self }
+    fn lower_revision(&mut self, totals: &Totals) {
+        self.revision = self.revision.min(totals.oldest_revision.unwrap_or(Revision::MAX));
     }
 
     fn key(&self) -> usize {

@@ -46,6 +46,7 @@ pub struct Calls {
     calls_free: Arc<Semaphore>,
     long_reads_free: Arc<Semaphore>,
     chunked_ranges_free: Arc<Semaphore>,
+    chunked_ranges_max: usize,
     /// One permit for each watch stream that may still be opened.
     pub streams_free: Arc<Semaphore>,
 }
@@ -131,6 +132,7 @@ impl Calls {
             calls_free: Arc::new(Semaphore::new(calls_max)),
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
             chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
+            chunked_ranges_max,
             streams_free: Arc::new(Semaphore::new(STREAMS_MAX)),
         }
     }
@@ -169,8 +171,7 @@ impl Calls {
         request: RangeRequest,
         chunk_bytes: usize,
     ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
-        let slots = self.host.limit(Limit::RangeStreams, CHUNKED_RANGES_MAX);
-        let permits = if read_stream::is_sorted(&request) { slots / SORTED_RANGES_MAX } else { 1 };
+        let permits = if read_stream::is_sorted(&request) { self.chunked_ranges_max / SORTED_RANGES_MAX } else { 1 };
         let permits = u32::try_from(permits).expect("a small number");
         let slot = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(permits);
         let slot = slot.map_err(|_| Status::TooManyRequests)?;
