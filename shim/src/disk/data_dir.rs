@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use detcd_core::Listing;
-use detcd_core::backup::etcdutl;
+use detcd_core::backup::etcdutl::{self, DATABASE};
 
 use super::durable;
 use super::etcd_files::has_stray_database;
@@ -12,8 +12,6 @@ use super::fs::{File, FileKind, LockMode, OpenMode, fs};
 
 /// The folders inside a data directory, as etcd has them.
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];
-/// The file of etcd's store, which detcd does not have.
-pub(super) const ETCDS_STORE: &str = "member/snap/db";
 /// The member list that a joining member fetched from its peers. It is needed until the member has a snapshot.
 const INTRODUCTION: &str = "member/introduction";
 /// An empty marker file: `--force-new-cluster` has been applied, and has been set on every start since.
@@ -94,7 +92,7 @@ impl DataDir {
     /// Rejects an etcd data directory, unless its file names are those that `etcdutl snapshot restore` leaves.
     /// Deletes an empty database that etcd has left in detcd's directory.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        let (database, mut is_stray) = (path.join(ETCDS_STORE), false);
+        let (database, mut is_stray) = (path.join(DATABASE), false);
         if fs().exists(&database) {
             let listing = Listing { files: files_of(path)? };
             is_stray = has_stray_database(path, &listing)?;

@@ -6,10 +6,11 @@ use std::io;
 use std::path::Path;
 
 use detcd_core::Listing;
-use detcd_core::backup::{etcdutl, is_unused_database};
+use detcd_core::backup::etcdutl::{self, DATABASE};
+use detcd_core::backup::is_unused_database;
 use detcd_core::wal::MARKS_FILE;
 
-use super::data_dir::{DataDirError, ETCDS_STORE, refused};
+use super::data_dir::{DataDirError, refused};
 use super::fs::{File, LockMode, OpenMode, fs};
 
 /// Returns a function that reads a byte range of `file`, or returns `None` if the file lacks part of it.
@@ -28,11 +29,11 @@ pub(crate) fn reader(file: &File) -> impl Fn(u64, usize) -> Option<Vec<u8>> {
 /// Fails if the directory is detcd's, but an etcd uses that database or has stored data in it.
 pub(super) fn has_stray_database(path: &Path, listing: &Listing) -> Result<bool, DataDirError> {
     let size_of = |name| listing.files.iter().find(|(file, _)| file == name).map(|(_, size_bytes)| *size_bytes);
-    let (Some(size_bytes), Some(_)) = (size_of(ETCDS_STORE), size_of(MARKS_FILE)) else { return Ok(false) };
+    let (Some(size_bytes), Some(_)) = (size_of(DATABASE), size_of(MARKS_FILE)) else { return Ok(false) };
     if etcdutl::may_be_restored(listing) {
         return Ok(false);
     }
-    let database = path.join(ETCDS_STORE);
+    let database = path.join(DATABASE);
     let file = fs().open(&database, OpenMode::Read).map_err(refused("open", &database))?;
     if file.try_lock(LockMode::Shared).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
         return Err(DataDirError::InUse(path.into()));

@@ -4,13 +4,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{DiskError, Listing};
 
-use super::data_dir::{DataDirError, ETCDS_STORE, files_with_wal};
+use super::data_dir::{DataDirError, files_with_wal};
 use super::etcd_files::has_stray_database;
 use super::fs::{File, LockMode, OpenMode, fs};
-use super::wal_dir::{check_id, holds_checkpoint, holds_wal};
+use super::wal_dir::{check_id, holds_checkpoint, holds_wal, path_of};
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl ReadOnlyDir {
         // These errors name a flag that may not have been given.
         let without_flag = |error: DataDirError| error.to_string().replacen("--data-dir: ", "", 1);
         let listing = Listing { files: files_with_wal(path, &wal_dir).map_err(without_flag)? };
-        let store = path.join(ETCDS_STORE);
+        let store = path.join(DATABASE);
         let is_etcds = fs().exists(&store) && !has_stray_database(path, &listing).map_err(without_flag)?;
         let etcds_store = is_etcds.then(|| opened_and_locked(&store)).transpose()?;
         Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing, etcds_store, _locked: locked })
@@ -68,8 +69,7 @@ impl ReadOnlyDir {
     /// Fails on an I/O error.
     pub fn read(&self, file: &str, offset: u64, len: u64) -> Result<Bytes, DiskError> {
         let read = || {
-            let in_wal_dir = Path::new(file).strip_prefix(WAL_DIR).map(|name| self.wal_dir.join(name));
-            let opened = fs().open(&in_wal_dir.unwrap_or_else(|_| self.path.join(file)), OpenMode::Read)?;
+            let opened = fs().open(&path_of(&self.path, &self.wal_dir, file), OpenMode::Read)?;
             let len = len.min(opened.metadata()?.len.saturating_sub(offset));
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
             opened.read_exact_at(&mut bytes, offset)?;

@@ -11,10 +11,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
-use super::data_dir::{DataDirError, ETCDS_STORE, create, lock, refused, sync_with_ancestors};
+use super::data_dir::{DataDirError, create, lock, refused, sync_with_ancestors};
 use super::durable;
 use super::fs::fs;
 use crate::runtime::host::Host;
@@ -22,6 +23,11 @@ use crate::runtime::host::Host;
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
 const ID_FILE: &str = "wal.id";
 const NEW_ID_FILE: &str = "wal.id.tmp";
+
+/// Returns the path of `file`, which is relative to `data_dir`, if the files of `member/wal` are in `wal_dir`.
+pub(crate) fn path_of(data_dir: &Path, wal_dir: &Path, file: &str) -> PathBuf {
+    Path::new(file).strip_prefix(WAL_DIR).map_or_else(|_| data_dir.join(file), |name| wal_dir.join(name))
+}
 
 /// Returns whether a directory contains a WAL segment.
 pub fn holds_wal(wal_dir: &Path) -> bool {
@@ -57,7 +63,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErro
     let Some(wal_dir) = wal_dir.filter(|wal_dir| fs().is_symlink(&link) || !is_same(&link, wal_dir)) else {
         return check_id(data_dir, &link);
     };
-    if fs().exists(&data_dir.join(ETCDS_STORE)) && !may_be_restored(data_dir, wal_dir) {
+    if fs().exists(&data_dir.join(DATABASE)) && !may_be_restored(data_dir, wal_dir) {
         return Err(DataDirError::Etcds(data_dir.into()));
     }
     check(data_dir, wal_dir)?;

@@ -18,7 +18,7 @@ use self::format::Appearance;
 pub use self::source::KeySource;
 use crate::config::Config;
 use crate::disk::fs::fs;
-use crate::disk::wal_dir::{holds_checkpoint, holds_wal};
+use crate::disk::wal_dir::{holds_checkpoint, holds_wal, path_of};
 use crate::runtime::calls::Calls;
 use crate::runtime::host::Host;
 
@@ -125,7 +125,7 @@ impl Keys {
 /// Returns whether a directory has detcd's data, and no valid watermark says that it is plaintext.
 pub(crate) fn may_be_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
     let wal_dir = wal_dir.map_or_else(|| data_dir.join(wal::WAL_DIR), Path::to_path_buf);
-    match fs().read(&wal_dir.join(Path::new(wal::MARKS_FILE).file_name().expect("it has a name"))) {
+    match fs().read(&path_of(data_dir, &wal_dir, wal::MARKS_FILE)) {
         Ok(marks) => !wal::is_plaintext(&marks),
         Err(_) => holds_checkpoint(data_dir) || holds_wal(&wal_dir) && !fs().exists(&data_dir.join(DATABASE)),
     }

@@ -183,7 +183,7 @@ fn of_the_directories_of_etcd_only_those_that_etcdutl_restored_are_linked() {
     let dirs = Dirs::new();
     let (data, wal) = (dirs.path("etcd"), dirs.path("wal"));
     fs::create_dir_all(data.join(CHECKPOINT_DIR)).and_then(|()| fs::create_dir(&wal)).expect("directories");
-    fs::write(data.join(ETCDS_STORE), "").and_then(|()| fs::write(wal.join("0.wal"), "")).expect("files");
+    fs::write(data.join(DATABASE), "").and_then(|()| fs::write(wal.join("0.wal"), "")).expect("files");
     let before = tree(dirs.0.path());
     assert!(matches!(attach_existing(&data, Some(&wal)), Err(DataDirError::Etcds(_))));
     assert_eq!(tree(dirs.0.path()), before);
