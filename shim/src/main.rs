@@ -24,13 +24,10 @@ fn main() -> ExitCode {
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     match flags::parse(arguments, environment) {
-        Ok(Command::Run(given)) => {
-            let file = given.get("config-file").map(|path| config_file::read(path.as_ref()));
-            match file.unwrap_or(Ok(given)) {
-                Ok(given) => run(&given),
-                Err(why) => reject_flags(&why, EXIT_FAILED),
-            }
-        }
+        Ok(Command::Run(given)) => match config_file::resolve(given) {
+            Ok(given) => run(&given),
+            Err(why) => reject_flags(&why, EXIT_FAILED),
+        },
         Ok(Command::Restore(args)) => match restore::restore(&args) {
             Ok(done) => print(&(done + "\n")),
             Err(why) => fail(&why, EXIT_FAILED),

@@ -35,9 +35,8 @@ pub struct Checked {
 /// Returns a one-line message if the flags are invalid, or name nothing to check against. A rejected certificate is not
 /// an error: it is described in the result.
 pub fn check_certs(args: &CheckCerts) -> Result<Checked, String> {
-    let file = args.given.get("config-file").map(|path| config_file::read(path.as_ref()));
-    let given = file.transpose().map_err(|error| error.to_string())?;
-    let config = Config::new(given.as_ref().unwrap_or(&args.given)).map_err(|error| error.to_string())?;
+    let given = config_file::resolve(args.given.clone()).map_err(|error| error.to_string())?;
+    let config = Config::new(&given).map_err(|error| error.to_string())?;
     for (files, tls, flag, ca_flag) in [
         (&args.clients, &config.tls, "client", "trusted-ca-file"),
         (&args.peers, &config.peer_tls, "peer", "peer-trusted-ca-file"),

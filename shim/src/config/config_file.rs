@@ -64,6 +64,17 @@ pub enum FileError {
     },
 }
 
+/// Returns the flag values that take effect: those of the file that `--config-file` names, or else `given`.
+///
+/// # Errors
+/// Fails if the file cannot be read or is malformed.
+pub fn resolve(given: FlagValues) -> Result<FlagValues, FileError> {
+    match given.get("config-file") {
+        Some(path) => read(path.as_ref()),
+        None => Ok(given),
+    }
+}
+
 /// Reads the configuration file at `path` and returns the flag values that it sets.
 ///
 /// # Errors

@@ -200,8 +200,7 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
         variables.iter().filter_map(|it| it.split_once('=')).map(|(name, value)| (name.into(), value.into()));
     let (output, is_success) = match parse(arguments, variables).map_err(|error| error.to_string())? {
         Command::Run(given) => {
-            let file = given.get("config-file").map(|path| detcd::config_file::read(path.as_ref()));
-            let given = file.unwrap_or(Ok(given)).map_err(|error| error.to_string())?;
+            let given = detcd::config_file::resolve(given).map_err(|error| error.to_string())?;
             let config = Config::new(&given).map_err(|error| error.to_string())?;
             config.log_adjustments();
             let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
