@@ -162,6 +162,15 @@ impl Joining {
     }
 }
 
+fn is_of_cluster(list: &pb::MemberListResponse, cluster: ClusterId) -> bool {
+    list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0)
+}
+
+/// Returns whether an initial member has ever started. Its name is listed before that, but not its client URLs.
+fn has_started(initial_member: &pb::Member) -> bool {
+    !initial_member.client_ur_ls.is_empty()
+}
+
 /// Returns a member's valid peer URLs, sorted.
 fn peer_urls(member: &pb::Member) -> Vec<Url> {
     let mut urls: Vec<Url> = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
@@ -204,9 +213,9 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
             }
         };
         let own = listed_at(&dialer.host, &answer.members, own_urls).await;
-        let is_ours = answer.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
+        let is_ours = is_of_cluster(&answer, cluster);
         let is_founder = |id| founders.iter().any(|founder| founder.id.0 == id && founder.name == config.name);
-        if let Some(own) = own.filter(|own| is_ours && is_founder(own.id) && own.client_ur_ls.is_empty()) {
+        if let Some(own) = own.filter(|own| is_ours && is_founder(own.id) && !has_started(own)) {
             late = Some(JoinError::LateFounder(NodeId(own.id)));
             continue;
         }
@@ -231,10 +240,7 @@ async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url
     }
     while let Some(answer) = answers.next().await {
         let Ok(list) = answer else { continue };
-        let is_ours = list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0);
-        // An initial member has a name from the start, but client URLs only once it has started.
-        let has_started = |member: &pb::Member| member.id == own.id.0 && !member.client_ur_ls.is_empty();
-        if is_ours && list.members.iter().any(has_started) {
+        if is_of_cluster(&list, cluster) && list.members.iter().any(|it| it.id == own.id.0 && has_started(it)) {
             return Err(JoinError::Bootstrapped(own.id));
         }
     }
