@@ -3,6 +3,7 @@
 
 mod probe;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -41,7 +42,7 @@ const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. `flag` is `--memory-limit-bytes`.
 pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
-    let read = |path: &Path| Some(String::from_utf8_lossy(&fs().read(path).ok()?).into_owned());
+    let read = |path: &Path| read_text(path).ok();
     let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::default().measure(&read, flag) else { return };
     node.log_bytes_max = log_bytes_max(node.log_bytes_max, limit_bytes);
     if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
@@ -50,6 +51,10 @@ pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
     {
         tracing::warn!(%error, "failed to disable transparent huge pages");
     }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs().read(path)?).into_owned())
 }
 
 fn log_bytes_max(default_bytes: u64, limit_bytes: u64) -> u64 {
@@ -61,11 +66,11 @@ fn log_bytes_max(default_bytes: u64, limit_bytes: u64) -> u64 {
 pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: MemoryMetrics, flag: i64) {
     let lacks_descriptors = AtomicBool::new(false);
     let read = |path: &Path| {
-        let bytes = fs().read(path).inspect_err(|error| {
+        let text = read_text(path).inspect_err(|error| {
             lacks_descriptors
                 .fetch_or(matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)), Relaxed);
         });
-        Some(String::from_utf8_lossy(&bytes.ok()?).into_owned())
+        text.ok()
     };
     let (mut probe, host) = (Probe::default(), calls.host());
     let (mut memory, mut next_warning) = (MemoryUse { used_bytes: 0, limit_bytes: 0 }, Instant::default());
