@@ -45,7 +45,7 @@ pub struct Verify {
 pub struct Verified {
     /// The report: lines of text, or one line of JSON for each directory.
     pub text: String,
-    /// Whether a member started on any of the directories would recover all its data.
+    /// Whether a member started on each of the directories would recover all its data.
     pub is_undamaged: bool,
 }
 

@@ -180,6 +180,6 @@ mod tests {
         }
         let mut reads = Box::pin(check(&fake.calls, true, &["NOSPACE"]));
         assert!(tokio::time::timeout(Duration::ZERO, &mut reads).await.is_err());
-        assert_eq!(fake.take().len(), 1, "it goes on to read");
+        assert_eq!(fake.take().len(), 1, "the check sends a read");
     }
 }

@@ -225,7 +225,7 @@ fn a_draining_connection_finishes_streams_opened_before_the_client_saw_goaway() 
     let [(goaway, last), (ping, payload)] = &frames[..] else { panic!("{frames:?}") };
     assert_eq!((goaway.kind, frame::number(last), ping.kind), (kind::GOAWAY, Some(STREAM_ID_MAX), kind::PING));
     let acknowledgement = [request(3, flag::END_STREAM), frame(kind::PING, flag::ACK, 0, payload)].concat();
-    client.send(&acknowledgement).expect("it goes on");
+    client.send(&acknowledgement).expect("the connection accepts the frames");
     let frames = client.frames();
     assert_eq!((frames[0].0.kind, frame::number(&frames[0].1)), (kind::GOAWAY, Some(3)));
     client.send(&request(5, flag::END_STREAM)).expect("it is not looked at");

@@ -20,7 +20,7 @@ fn backup(folder: &Path, value: &str) -> PathBuf {
         client.put("key", value, None).await.expect("it writes");
         let mut stream = client.snapshot().await.expect("it begins");
         let mut bytes = Vec::new();
-        while let Some(part) = stream.message().await.expect("it goes on") {
+        while let Some(part) = stream.message().await.expect("the stream continues") {
             bytes.extend_from_slice(part.blob());
         }
         bytes

@@ -15,7 +15,7 @@ pub struct Activity {
     pub members: usize,
     /// Prepares the directory, calls [`Session::record`], and does the work.
     pub perform: Step,
-    /// Checks what a kill or a power loss has left against [`Session::acknowledged`], and goes on from there.
+    /// Verifies the state after a kill or power loss against [`Session::acknowledged`], then resumes the workload.
     pub recover: Step,
 }
 
