@@ -40,8 +40,17 @@ struct History {
 }
 
 impl History {
+    /// Ends the session's recording, and checks that its playback leaves what the real disk has.
+    fn recorded(session: &mut Session) -> History {
+        let (before, events) = session.finish_recording();
+        let history = History { before, events, first_point: 0 };
+        let (played, real) = (history.play(None, |_, _, _| ()).tree(), Tree::read(&session.root()));
+        assert!(played == real, "the playback has\n{}but the real disk has\n{}", played.listing(), real.listing());
+        history
+    }
+
     /// Plays the events back without the fsyncs of `skipped`. Calls `visit` before each fsync returns, and at the end.
-    fn play(&self, skipped: Option<&str>, mut visit: impl FnMut(usize, Acknowledged, &Playback)) {
+    fn play(&self, skipped: Option<&str>, mut visit: impl FnMut(usize, Acknowledged, &Playback)) -> Playback {
         let (mut playback, mut acknowledged) = (Playback::of(&self.before), Acknowledged::default());
         for (point, event) in self.events.iter().enumerate() {
             if matches!(event, Event::Call(Call::FsyncReturns { .. })) && point >= self.first_point {
@@ -54,6 +63,7 @@ impl History {
             }
         }
         visit(self.events.len(), acknowledged, &playback);
+        playback
     }
 }
 
@@ -85,11 +95,8 @@ fn recover(session: &mut Session, activity: &Activity, state: &State) -> Result<
     (activity.recover)(session).map_err(|error| format!("{error}\nafter {:?}, with\n{}", state.0, state.1.listing()))
 }
 
-/// Records the activity, and the restart after a kill during each kind of fsync, or during `kills_max` of them.
-fn record(session: &mut Session, activity: &Activity, kills_max: usize) -> Vec<History> {
-    (activity.perform)(session).unwrap_or_else(|error| panic!("without a fault: {error}"));
-    let (before, events) = session.finish_recording();
-    let whole = History { before, events, first_point: 0 };
+/// Records the restart after a kill during each kind of fsync in `whole`, which is the activity's history.
+fn record_kills(session: &mut Session, activity: &Activity, whole: &History) -> Vec<History> {
     let mut kills = BTreeMap::new();
     whole.play(None, |point, acknowledged, playback| {
         if let Some(Event::Call(Call::FsyncReturns { site, .. })) = whole.events.get(point) {
@@ -97,17 +104,16 @@ fn record(session: &mut Session, activity: &Activity, kills_max: usize) -> Vec<H
         }
     });
     let mut histories = Vec::new();
-    for (point, state) in sample(kills.into_values(), kills_max) {
+    for (point, state) in kills.into_values() {
         restore(session, &state);
         session.record();
         recover(session, activity, &state).unwrap_or_else(|error| panic!("after a kill: {error}"));
-        let (_, restart) = session.finish_recording();
+        let restart = History::recorded(session).events;
         // The fsyncs of the shutdown would hide what is missing.
         let last = restart.iter().rposition(|event| matches!(event, Event::Acknowledged(_))).expect("one comes first");
         let events = [&whole.events[..point], &restart[..=last]].concat();
         histories.push(History { before: whole.before.clone(), first_point: events.len(), events });
     }
-    histories.push(whole);
     histories
 }
 
@@ -124,7 +130,10 @@ fn check(activity: &Activity) {
     }
     let count = std::env::var("DETCD_POWER_LOSS").ok().map(|count| count.parse().expect("a number"));
     let mut session = Session::new(activity.members);
-    let histories = record(&mut session, activity, if count.is_some() { usize::MAX } else { 0 });
+    (activity.perform)(&mut session).unwrap_or_else(|error| panic!("without a fault: {error}"));
+    let whole = History::recorded(&mut session);
+    let mut histories = if count.is_some() { record_kills(&mut session, activity, &whole) } else { Vec::new() };
+    histories.push(whole);
     let possible = states(&histories, None);
     let mut tried = sample(&possible, count.unwrap_or(1));
     // Also try the state with the fewest files among those that follow the last acknowledgement.

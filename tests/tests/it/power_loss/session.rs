@@ -10,7 +10,6 @@ use detcd_tests::{block_on, launch};
 use etcd_client::{Client, GetOptions, MemberAddOptions};
 use tempfile::TempDir;
 
-use super::playback::Playback;
 use super::strace::{self, Call};
 use super::tree::Tree;
 
@@ -91,14 +90,6 @@ impl Session {
         let calls = strace::parse(traces.path(), &self.root());
         events.extend(calls.into_iter().map(|(at_us, call)| (at_us, Event::Call(call))));
         events.sort_by_key(|(at_us, _)| *at_us);
-        let mut playback = Playback::of(&before);
-        for (_, event) in &events {
-            if let Event::Call(call) = event {
-                playback.apply(call);
-            }
-        }
-        let (played, real) = (playback.tree(), Tree::read(&self.root()));
-        assert!(played == real, "the playback has\n{}but the real disk has\n{}", played.listing(), real.listing());
         (before, events.into_iter().map(|(_, event)| event).collect())
     }
 
