@@ -8,7 +8,6 @@ use detcd::config::Config;
 use detcd::flags::{Command, parse};
 use detcd::host::Host;
 use detcd::process::Signal;
-use detcd_core::time::nanos;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -165,7 +164,7 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
         }
     };
     spawn_in(process, Box::pin(task));
-    let limit = SHUTDOWN_TIME_MAX + 2 * nanos(world.plan.nodes[machine].election_timeout);
+    let limit = SHUTDOWN_TIME_MAX + 2 * world.election_timeout(machine);
     loop {
         if let Some(exit) = within(SECOND, &mut exit).await {
             return exit.unwrap_or(Exit::Killed);

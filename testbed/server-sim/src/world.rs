@@ -200,6 +200,11 @@ impl World {
         FROZEN_AT.get().unwrap_or_else(|| detcd_core::time::nanos(self.began.elapsed()))
     }
 
+    /// Returns the election timeout of the member on `machine`, by that machine's clock.
+    pub fn election_timeout(&self, machine: MachineId) -> Nanos {
+        detcd_core::time::nanos(self.plan.nodes[machine].election_timeout)
+    }
+
     /// Ends the run.
     pub fn finish(&self) {
         self.is_over.store(true, Relaxed);

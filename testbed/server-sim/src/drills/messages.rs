@@ -34,9 +34,7 @@ pub(super) async fn large_values(drill: &Drill) -> DrillResult {
     let range: pb::RangeResponse = reader.unary(RANGE, &drill.keys()).await?;
     ensure!(range.count == written.len() as i64 && is_written(range.kvs), "a range returns other values than written");
     if drill.flip(4) {
-        let pb::RangeRequest { key, range_end, .. } = drill.keys();
-        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: true };
-        let deleted: pb::DeleteRangeResponse = writer.unary(DELETE, &request).await?;
+        let deleted: pb::DeleteRangeResponse = writer.unary(DELETE, &drill.deletion(true)).await?;
         ensure!(is_written(deleted.prev_kvs), "a deletion returns other values than written");
     }
     Ok(())

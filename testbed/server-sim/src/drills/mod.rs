@@ -208,13 +208,15 @@ impl Drill {
         pb::RangeRequest { key: self.key(""), range_end: self.prefix.replace('/', "0").into(), ..Default::default() }
     }
 
+    /// Returns the request that deletes all keys of this attempt.
+    fn deletion(&self, prev_kv: bool) -> pb::DeleteRangeRequest {
+        let pb::RangeRequest { key, range_end, .. } = self.keys();
+        pb::DeleteRangeRequest { key, range_end, prev_kv }
+    }
+
     /// Returns the store of the drilled member.
     fn view(&self) -> StoreView {
         self.world.lock().machines[self.machine].view.clone()
-    }
-
-    fn election_timeout(&self) -> Nanos {
-        detcd_core::time::nanos(self.world.plan.nodes[self.machine].election_timeout)
     }
 
     /// Returns the true time in which the clock of `machine` advances by `duration`.

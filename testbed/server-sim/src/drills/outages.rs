@@ -57,7 +57,8 @@ pub(super) async fn no_leader(drill: &Drill) -> DrillResult {
 
 async fn while_alone(drill: &Drill, demanding: &Session<'_>, mut watch: Call) -> DrillResult {
     // The member takes up to two election timeouts to drop its leader, and three more to end such streams.
-    let (began, timeout) = (drill.world.now(), drill.true_time(drill.machine, drill.election_timeout()));
+    let (began, timeout) =
+        (drill.world.now(), drill.true_time(drill.machine, drill.world.election_timeout(drill.machine)));
     let end = within(6 * timeout + SECOND, watch.finish()).await;
     let is_cut_off = matches!(&end, Some(Err(end)) if end.is(Status::NoLeader));
     retry_unless!(

@@ -48,7 +48,8 @@ pub(super) async fn watchers(drill: &Drill) -> DrillResult {
         let answers = (response.watch_id, response.created, response.canceled) == (id, is_create, !is_create);
         ensure!(answers, "a request about watcher {id} is answered with {response:?}");
     }
-    if drill.flip(3) {
+    let is_half_closed = drill.flip(3);
+    if is_half_closed {
         call.close();
     }
     let value_bytes = if drill.flip(4) { LONG_STREAM_BYTES / (2 * WATCHED_PUTS * (count - 1) as usize) } else { 10 };
@@ -57,15 +58,14 @@ pub(super) async fn watchers(drill: &Drill) -> DrillResult {
         let (key, value) = (drill.key(n), noise(nth(drill.draw, n as u64), value_bytes));
         puts.push((EventType::Put, key.clone(), value.clone(), drill.put(&writer, key, value).await?, None));
     }
-    let pb::RangeRequest { key, range_end, .. } = drill.keys();
-    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-    let last = writer.unary::<pb::DeleteRangeResponse>(DELETE, &request).await?.header.unwrap_or_default().revision;
+    let deleted: pb::DeleteRangeResponse = writer.unary(DELETE, &drill.deletion(false)).await?;
+    let last = deleted.header.unwrap_or_default().revision;
     for (_, key, value, ..) in &puts {
         deletions.push((EventType::Delete, key.clone(), Bytes::new(), last, Some(value.clone())));
     }
     let expected = (2..=count).map(|id| (id, [&puts[..], &deletions].concat())).collect();
     receive_all(drill, &mut call, expected).await?;
-    if !drill.flip(3) {
+    if !is_half_closed {
         call.send(&watch_request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})));
         let response: pb::WatchResponse = call.receive().await?;
         let is_progress = response.watch_id == -1 && response.header.unwrap_or_default().revision >= last;

@@ -131,27 +131,34 @@ fn policy(number: u8) -> CustomExtension {
     CustomExtension::from_oid_content(&[2, 5, 29, 32], vec![0x30, 7, 0x30, 5, 6, 3, 0x88, 0x37, number])
 }
 
+/// Returns the parameters of an intermediate CA, with its name constraints and policies.
+fn intermediate_params(number: u8) -> CertificateParams {
+    let mut params = ca_params(number, BasicConstraints::Constrained(0));
+    let network = GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("sim".into()), network],
+        excluded_subtrees: vec![GeneralSubtree::DnsName(EXCLUDED_HOST.into())],
+    });
+    // policyMappings maps the policy 1 to 2, and policyConstraints requires a policy.
+    let mapping = vec![0x30, 12, 0x30, 10, 6, 3, 0x88, 0x37, 1, 6, 3, 0x88, 0x37, 2];
+    params.custom_extensions = vec![
+        policy(1),
+        CustomExtension::from_oid_content(&[2, 5, 29, 33], mapping),
+        CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, 0x80, 1, 0]),
+    ];
+    params
+}
+
 impl Authority {
     /// Creates a CA whose keys are `number` and, for the intermediate one, `number + 10`.
     pub fn new(number: u8, kind: KeyKind, has_intermediate: bool) -> Authority {
         let root = ca_params(number, BasicConstraints::Unconstrained);
         let root = CertifiedIssuer::self_signed(root, Key::new(kind, number)).expect("valid parameters");
-        let mut params = ca_params(number + 10, BasicConstraints::Constrained(0));
-        let network = GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
-        params.name_constraints = Some(NameConstraints {
-            permitted_subtrees: vec![GeneralSubtree::DnsName("sim".into()), network],
-            excluded_subtrees: vec![GeneralSubtree::DnsName(EXCLUDED_HOST.into())],
+        let intermediate = has_intermediate.then(|| {
+            let key = Key::new(KeyKind::Ed25519, number + 10);
+            CertifiedIssuer::signed_by(intermediate_params(number + 10), key, &root).expect("valid parameters")
         });
-        // policyMappings maps the policy 1 to 2, and policyConstraints requires a policy.
-        let mapping = vec![0x30, 12, 0x30, 10, 6, 3, 0x88, 0x37, 1, 6, 3, 0x88, 0x37, 2];
-        params.custom_extensions = vec![
-            policy(1),
-            CustomExtension::from_oid_content(&[2, 5, 29, 33], mapping),
-            CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, 0x80, 1, 0]),
-        ];
-        let key = Key::new(KeyKind::Ed25519, number + 10);
-        let intermediate = has_intermediate.then(|| CertifiedIssuer::signed_by(params, key, &root));
-        Authority { intermediate: intermediate.transpose().expect("valid parameters"), root }
+        Authority { root, intermediate }
     }
 
     pub fn pem(&self) -> String {

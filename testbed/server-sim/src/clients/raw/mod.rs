@@ -323,7 +323,7 @@ impl Call {
 
     /// Returns the next message, or the end of the call.
     pub async fn next(&mut self) -> Result<Received, End> {
-        let election_timeout = detcd_core::time::nanos(self.world.plan.nodes[MachineId::at(0)].election_timeout);
+        let election_timeout = self.world.election_timeout(MachineId::at(0));
         within(RECEIVE_TIMEOUT + 10 * election_timeout, self.responses.recv())
             .await
             .flatten()
