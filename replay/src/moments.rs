@@ -9,13 +9,13 @@ use detcd_core::types::{Revision, Term};
 use detcd_core::{NodeStatus, Phase, Role};
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe;
-use detcd_sim::history::HistoryEvent;
+use detcd_sim::history::{HistoryEvent, MS};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
 use crate::args::StateArgs;
 use crate::history::probed_role;
-use crate::origin::{MS, Origin, window};
+use crate::origin::{Origin, window};
 
 /// The columns of the member table. `last`, `durable`, `commit` and `applied` are log indexes.
 pub(crate) const COLUMNS: [&str; 10] =

@@ -8,6 +8,7 @@ use detcd_scenarios::campaign::seeds::parse_seed;
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::history::MS;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
 
@@ -16,9 +17,6 @@ use crate::flight::Flight;
 use crate::history::{self, History};
 use crate::replay::{Recorded, Replayed, other_build};
 use crate::short_ids::ShortIds;
-
-/// Nanoseconds per millisecond.
-pub(crate) const MS: u64 = 1_000_000;
 
 /// Everything needed to repeat a simulated run.
 #[derive(Clone, Debug)]

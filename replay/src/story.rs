@@ -229,10 +229,11 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use detcd_history::Verdict;
+    use detcd_sim::history::MS;
 
     use super::*;
     use crate::args::RunSelector;
-    use crate::origin::{MS, Origin, Simulated};
+    use crate::origin::{Origin, Simulated};
 
     /// The texts come from a real run, so this test fails if the trace's wording no longer matches the marker words.
     #[test]

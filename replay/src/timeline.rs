@@ -6,12 +6,13 @@ use detcd_core::{Note, Role};
 use detcd_scenarios::campaign::run_result::describe_knobs;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::history::MS;
 use detcd_sim::impact::{Impact, Meter};
 use detcd_sim::plan::Plan;
 use detcd_sim::report::TraceLine;
 
 use crate::moments::StateHistory;
-use crate::origin::{MS, Origin, Simulated, window};
+use crate::origin::{Origin, Simulated, window};
 use crate::short_ids::ShortIds;
 use crate::subjects::{Subject, Subjects};
 use crate::trace::text_of;

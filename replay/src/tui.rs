@@ -5,12 +5,13 @@ use std::io::{self, Write as _};
 
 use console::{Key, Style, Term, style, truncate_str};
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::history::MS;
 
 use crate::args::ViewArgs;
 use crate::evidence::Evidence;
 use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, cells};
-use crate::origin::{MS, Origin};
+use crate::origin::Origin;
 use crate::pair;
 use crate::timeline::{Timeline, is_key_event};
 use crate::trace::text_of;

@@ -13,6 +13,10 @@ use detcd_core::types::Revision;
 /// Nanoseconds since the run began, on one clock that all clients share (virtual in a simulation).
 pub type Nanos = u64;
 
+/// One millisecond.
+#[doc(hidden)]
+pub const MS: Nanos = 1_000_000;
+
 /// Identifies one logical client operation. Retries belong to the same operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);

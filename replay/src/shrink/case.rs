@@ -6,13 +6,12 @@ use std::collections::BTreeSet;
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::size::Size;
 use detcd_sim::Scenario;
+use detcd_sim::history::MS;
 use detcd_sim::plan::Plan;
 use detcd_sim::report::RunReport;
 use detcd_sim::run::{CrashPoint, RunOptions};
 use detcd_sim::scenario::{KnobSpec, Only};
 use toml::{Table, Value};
-
-use crate::origin::MS;
 
 /// A candidate run.
 #[derive(Clone, Debug, PartialEq)]

@@ -15,12 +15,13 @@ use detcd_scenarios::failure::Ending;
 use detcd_scenarios::size::Shrunk;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::describe::planned;
+use detcd_sim::history::MS;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::case::Case;
 use self::search::Search;
 use crate::args::ShrinkArgs;
-use crate::origin::{MS, Simulated};
+use crate::origin::Simulated;
 use crate::replay::{Recorded, other_build};
 
 /// Shrinks a failure, and writes the result as a failure file and, unless it needs a crash point, as a scenario.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
+use detcd_sim::history::MS;
 use detcd_sim::scenario::{Only, Span};
 
 use super::case::ended_at;
 use super::search::Search;
-use crate::origin::MS;
 
 /// Effort levels: the maximum number of chunks that a list is split into, and the number of extra seeds that each
 /// candidate is tried with. Cheap levels come first, because what they remove speeds up every later run.

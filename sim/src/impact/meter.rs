@@ -7,11 +7,10 @@ use detcd_core::proto::etcdserverpb::{TxnRequest, request_op::Request as Op};
 use detcd_core::types::Revision;
 
 use super::{FaultImpact, Impact, Percentiles};
-use crate::history::{HistoryEvent, Nanos, OpId, Outcome, PROBES, WatcherId};
+use crate::history::{HistoryEvent, MS, Nanos, OpId, Outcome, PROBES, WatcherId};
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
 
-const MS: u64 = 1_000_000;
 const WRITES: usize = 0;
 const READS: usize = 1;
 

@@ -111,11 +111,10 @@ impl Topology {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::MS;
     use crate::machine::{M1, M2, M3};
     use crate::network::Network;
     use crate::scenario::Scenario;
-
-    const MS: u64 = 1_000_000;
 
     fn topology(rest: &str) -> Topology {
         let text = format!(

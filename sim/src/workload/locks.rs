@@ -18,10 +18,10 @@ use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 
 use super::{OpKind, PlannedOp, below_i64, lease_id};
+use crate::history::MS;
 use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{LockSpec, Span};
 
-const MS: u64 = 1_000_000;
 /// The operation ID of the first lock session. Each session reserves [`STEPS_MAX`] IDs for its operations.
 pub const FIRST_SESSION: u64 = 1 << 41;
 /// The maximum number of operations in a session.

@@ -11,10 +11,10 @@ pub use seen::Seen;
 
 use detcd_core::NodeConfig;
 
+use crate::history::MS;
 use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{MemberSpec, Mix, Span, WorkloadSpec};
 
-const MS: u64 = 1_000_000;
 /// The number of IDs reserved for each operation of the mix and its follow-ups, such as the renewals of a lease.
 const STEPS: u64 = 64;
 /// The number of keys that the workload uses besides the hot keys and those of locks.

@@ -14,6 +14,7 @@ use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::clock::Clock;
+pub(crate) use detcd_sim::history::MS;
 use detcd_sim::history::Nanos;
 use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
@@ -30,7 +31,6 @@ use crate::host::volume::Volume;
 use crate::program::tap::Tap;
 use crate::settings::Settings;
 
-pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
 /// The wall-clock time at which every run begins: 2030-01-01.
 pub(crate) const EPOCH: Duration = Duration::from_secs(1_893_456_000);
