@@ -2,10 +2,11 @@
 //! where `run.js` documents the format of the embedded data.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use detcd_scenarios::output_file::check_replaceable;
 use detcd_scenarios::usage::UsageError;
 use serde_json::{Value, json};
 
@@ -76,14 +77,7 @@ fn page(timelines: &[(&str, Timeline)], mut curve: Option<Curve>) -> String {
 }
 
 fn check_output_path(path: &Path) -> io::Result<()> {
-    if !path.exists() {
-        return File::create_new(path).and_then(|_| std::fs::remove_file(path));
-    }
-    let mut first = [0; BEGINNING.len()];
-    match path.is_file() && File::open(path)?.read_exact(&mut first).is_ok() && first == BEGINNING.as_bytes() {
-        true => Ok(()),
-        false => Err(io::Error::other("the file exists and is not a report; refusing to overwrite it")),
-    }
+    check_replaceable(path, BEGINNING, "report")
 }
 
 /// Writes the page. If it `is_private`, only its owner may read it, because it has a real cluster's keys and values.

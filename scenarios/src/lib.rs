@@ -23,6 +23,8 @@ pub mod extension;
 pub mod failure;
 #[doc(hidden)]
 pub mod interrupt;
+#[doc(hidden)]
+pub mod output_file;
 mod released;
 mod sibling;
 #[doc(hidden)]

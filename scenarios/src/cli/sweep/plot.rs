@@ -1,10 +1,10 @@
 //! Draws a sweep as an SVG, with one panel for each figure and one line for each series of variants.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use super::variant::{FIGURES, Variant, rounded};
+use crate::output_file::check_replaceable;
 
 const BEGINNING: &str = "<!-- detcd-sim sweep -->";
 /// Okabe and Ito's colours, which colour-blind readers can tell apart.
@@ -16,14 +16,7 @@ const GAP: usize = 76;
 
 /// Checks that `path` can be created, or is an earlier plot.
 pub(super) fn check_path(path: &Path) -> io::Result<()> {
-    if !path.exists() {
-        return File::create_new(path).and_then(|_| fs::remove_file(path));
-    }
-    let mut first = [0; BEGINNING.len()];
-    match path.is_file() && File::open(path)?.read_exact(&mut first).is_ok() && first == BEGINNING.as_bytes() {
-        true => Ok(()),
-        false => Err(io::Error::other("the file exists and is not a plot; refusing to overwrite it")),
-    }
+    check_replaceable(path, BEGINNING, "plot")
 }
 
 /// Returns the plot of `series`, which all have the same values of the field `axis`. The values are evenly spaced.
