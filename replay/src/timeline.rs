@@ -70,8 +70,7 @@ impl Timeline {
         origin.play(start..end, &mut |line| {
             // Keep time monotonic, because the clocks of real members may disagree.
             now = line.at.max(now);
-            line.facts.fault.into_iter().for_each(|fault| meter.fault(now, fault, line.machine));
-            line.facts.history.iter().for_each(|event| meter.history(now, event));
+            meter.line(now, line);
             let (its, is_left_out) = (subjects.of(line), line.at < start);
             if lines.is_empty() && (!is_left_out || left_out % events_max == 0) {
                 moments.forget();

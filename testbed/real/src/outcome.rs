@@ -39,10 +39,9 @@ pub struct Outcome {
 /// Counts the faults and leader changes of a history, and measures their impact.
 fn measure(lines: &[TraceLine]) -> RunReport {
     let (mut meter, mut kinds, mut terms) = (Meter::default(), BTreeMap::new(), BTreeSet::new());
-    for TraceLine { at, machine, facts, .. } in lines {
-        facts.history.iter().for_each(|event| meter.history(*at, event));
-        if let Some(fault @ (number, kind, _)) = facts.fault {
-            meter.fault(*at, fault, *machine);
+    for line @ TraceLine { at, facts, .. } in lines {
+        meter.line(*at, line);
+        if let Some((number, kind, _)) = facts.fault {
             kinds.insert(number, kind.name());
         }
         if let [Note::Role { term, .. }] = facts.notes[..] {
