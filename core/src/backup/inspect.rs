@@ -8,7 +8,7 @@ use crate::effect::HaltReason;
 use crate::encryption::Keyring;
 use crate::input::Listing;
 use crate::log::SnapshotMeta;
-use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, parse_checkpoint_name};
+use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, parse_checkpoint_name};
 use crate::state_machine::{Command, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use crate::wal::{CutTail, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
@@ -139,10 +139,8 @@ pub(super) fn load(
     if parse_checkpoint_name(file) != Some((meta.term, meta.index)) {
         return Err(SnapshotError::NotASnapshot.in_file(file));
     }
-    let found = state.view().cluster_id();
-    if cluster_id.is_some_and(|expected| expected != found) {
-        let what = format!("checkpoint {file} belongs to cluster {found}, but the WAL belongs to another");
-        return Err(HaltReason::Foreign { what });
+    if let Some(cluster_id) = cluster_id {
+        check_cluster(file, &state, cluster_id)?;
     }
     Ok((meta, state))
 }

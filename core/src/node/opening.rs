@@ -15,7 +15,8 @@ use crate::mark::Mark;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::{
-    CHECKPOINT_DIR, CheckpointLoader, SnapshotError, SnapshotLoader, checkpoint_name, parse_checkpoint_name,
+    CHECKPOINT_DIR, CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, checkpoint_name,
+    parse_checkpoint_name,
 };
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
@@ -315,14 +316,7 @@ impl Reading {
                     Ok(loaded) => loaded,
                     Err(error) => return self.begin_rebuild(rebuild, error.in_file(&file), out),
                 };
-                let view = state.view();
-                if view.cluster_id() != self.config.cluster_id {
-                    let what = format!(
-                        "checkpoint {file} belongs to cluster {}, but the WAL belongs to another",
-                        view.cluster_id()
-                    );
-                    return Err(HaltReason::Foreign { what });
-                }
+                check_cluster(&file, &state, self.config.cluster_id)?;
                 let mut loaded = Loaded::new(Some(meta), state);
                 loaded.checkpoints.newest_key = key;
                 self.after_state(loading.recovered, loaded)

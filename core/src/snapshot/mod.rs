@@ -24,6 +24,8 @@ use std::fmt;
 
 use crate::effect::HaltReason;
 use crate::encryption::KeyError;
+use crate::state_machine::StateMachine;
+use crate::types::ClusterId;
 
 pub(crate) use file_name::RESERVE_FILE;
 pub use file_name::{CHECKPOINT_DIR, checkpoint_name, parse_checkpoint_name};
@@ -130,3 +132,13 @@ impl fmt::Display for SnapshotError {
 }
 
 impl std::error::Error for SnapshotError {}
+
+/// Checks that `state`, which was loaded from the checkpoint `file`, is of the cluster that the WAL belongs to.
+pub(crate) fn check_cluster(file: &str, state: &StateMachine, wal_cluster_id: ClusterId) -> Result<(), HaltReason> {
+    let found = state.as_view().cluster_id();
+    if found != wal_cluster_id {
+        let what = format!("checkpoint {file} belongs to cluster {found}, but the WAL belongs to another");
+        return Err(HaltReason::Foreign { what });
+    }
+    Ok(())
+}
