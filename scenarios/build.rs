@@ -26,10 +26,10 @@ fn commit(here: &Path) -> Option<String> {
         let output = Command::new("git").args(args).current_dir(here).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_string())
     };
-    // Whoever builds a copy inside some other repository is not told about that one.
+    // A copy inside another repository must not get the commit of that one.
     let known = git(&["ls-files", "--error-unmatch", "build.rs"]);
     let commit = known.and_then(|_| git(&["log", "-1", "--format=%ct %H"]))?;
-    // The head moves with each commit.
+    // The reflog changes with each commit.
     let moved = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
     if here.join(&moved).exists() {
         println!("cargo::rerun-if-changed={}", here.join(&moved).display());

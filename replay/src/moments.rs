@@ -93,7 +93,7 @@ fn writes(TraceLine { facts, .. }: &TraceLine) -> impl Iterator<Item = &Event> {
         .history
         .iter()
         .flat_map(|it| if let HistoryEvent::Revision { events, .. } = it { &events[..] } else { &[] });
-    facts.untold.iter().chain(revised)
+    facts.unreported.iter().chain(revised)
 }
 
 impl StateHistory {

@@ -57,7 +57,7 @@ pub struct Facts {
     pub history: Vec<HistoryEvent>,
     /// Changes to keys in revisions that no event reports, because they precede the first event or fall into a gap of a
     /// recording.
-    pub untold: Vec<Event>,
+    pub unreported: Vec<Event>,
     /// The number of the member's steps before this event that are missing from a recording.
     pub missing: u64,
     /// The internal events that the member reported.

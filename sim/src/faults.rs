@@ -18,11 +18,10 @@ pub use driver::{Change, Driver};
 pub use schedule::{Action, ClusterView, Schedule, Strike, Timer};
 pub use targets::Links;
 
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::prng::{Domain, Prng, below, nth};
 use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Span};
-
-const MS: u64 = 1_000_000;
 
 /// One planned fault of a run. Its targets are chosen when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use detcd_core::{Member, NodeConfig};
 
 use crate::disk::{CrashOdds, PAGE_BYTES, SECTOR_BYTES};
 use crate::faults::{self, Episode, Schedule};
+use crate::history::MS;
 use crate::machine::{MachineId, PerMachine};
 use crate::network::Topology;
 use crate::options::RunOptions;
@@ -21,8 +22,6 @@ use crate::scenario::{ClockSpec, Count, DiskSpec, FaultSpec, KnobSpec, MemberSpe
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
 pub use rollout::Rollout;
-
-const MS: u64 = 1_000_000;
 
 /// The latency distribution and the crash behaviour of the disks in a run.
 #[derive(Clone, Copy, Debug)]

@@ -62,7 +62,7 @@ impl Keys {
         let gone = all(&self.emitted).filter(|kv| view.get(&kv.key).is_none()).map(|kv| event(EventType::Delete, kv));
         let new =
             all(view).filter(|kv| self.emitted.get(&kv.key).as_ref() != Some(kv)).map(|kv| event(EventType::Put, kv));
-        facts.untold = gone.chain(new).collect();
+        facts.unreported = gone.chain(new).collect();
     }
 }
 

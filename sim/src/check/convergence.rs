@@ -20,13 +20,12 @@ use detcd_core::{NodeStatus, Phase, Role};
 
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::describe;
-use crate::history::Nanos;
+use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{HostState, KernelEvent, Observation, Observed, Pending, Survey};
 
 const NAME: &str = "convergence";
 
-const MS: u64 = 1_000_000;
 /// The cluster must stay converged for this long, so that the messages in flight arrive.
 const SETTLED_NS: u64 = 3_000 * MS;
 /// An entry that a leader proposes by itself must be applied everywhere within this time.

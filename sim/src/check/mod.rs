@@ -28,12 +28,12 @@ mod generated;
 pub mod hashes;
 mod interest;
 pub mod leases;
-pub mod lives;
 pub mod locks;
 pub mod log_matching;
 mod log_terms;
 pub mod members;
 mod model;
+pub mod monotonic_reads;
 mod no_halt;
 mod no_panic;
 #[cfg(test)]
@@ -44,6 +44,7 @@ pub mod read_quorum;
 mod recent;
 pub mod reconfiguration;
 pub mod recovery;
+mod released;
 pub mod replicas_agree;
 mod requests;
 pub mod revisions;
@@ -56,6 +57,7 @@ mod window;
 mod witness;
 mod work;
 
+pub use self::released::*;
 use std::fmt;
 
 use crate::history::Nanos;
@@ -140,7 +142,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(contents::Contents::default()),
         Box::new(drills::Drills::default()),
         Box::new(compactions::Compactions::new(config)),
-        Box::new(lives::Lives::new(config)),
+        Box::new(monotonic_reads::MonotonicReads::new(config)),
         Box::new(members::MembersAgree::new(config)),
         Box::new(storage::Storage::new(config)),
         Box::new(reconfiguration::Reconfiguration::new(config)),

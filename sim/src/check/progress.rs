@@ -26,13 +26,12 @@ use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
 
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Violation};
-use crate::history::Nanos;
+use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
 
 const NAME: &str = "progress";
 
-const MS: u64 = 1_000_000;
 /// Below this many operations a second, among them puts, there may be nothing to commit.
 const OPS_PER_SECOND_MIN: u64 = 20;
 /// An upper bound on the WAL space that a few deletions take. The last sixteenth of a segment is not theirs.

@@ -4,7 +4,7 @@
 use detcd_core::api::Request;
 
 use crate::check::Ending;
-use crate::history::{OpId, PROBES};
+use crate::history::{MS, OpId, PROBES};
 use crate::machine::{MachineId, PerMachine};
 use crate::mark::Mark;
 use crate::observe::{KernelEvent, Observation, Pending, Survey};
@@ -15,7 +15,6 @@ use crate::world::cluster::host::Host;
 use crate::world::event::Event;
 use crate::{tag, workload};
 
-const MS: u64 = 1_000_000;
 const SURVEY_INTERVAL_NS: u64 = 100 * MS;
 /// For this long after the faults, clients work off the operations that they have queued. Then they drop the rest.
 const BACKLOG_NS: u64 = 10_000 * MS;

@@ -160,4 +160,6 @@ convert!(previous -> today, encryption::EncryptionStatus, |status| {
 convert_variants!(previous -> today, Phase: Loading { read_bytes, total_bytes }, Repairing, Serving, Stopping, Halted);
 convert_variants!(previous -> today, Role: Follower, PreCandidate, Candidate, Leader);
 convert_variants!(previous -> today, Readiness: CatchingUp, CaughtUp, Ready);
-convert_variants!(previous -> today, PeerRejection: OlderVersion, OtherFounding, OtherDirectory, OtherHistory, LostHistory);
+convert_variants!(previous -> today, PeerRejection:
+    OlderVersion, OtherFounding, OtherDirectory, OtherHistory, LostHistory
+);

@@ -22,7 +22,7 @@ pub(crate) struct AbstentionMarker {
 impl AbstentionMarker {
     /// Looks for the marker in the listing of a data directory.
     pub(crate) fn find(listing: &Listing) -> AbstentionMarker {
-        let exists = listing.files.iter().any(|(name, _)| name == ABSTENTION_FILE);
+        let exists = listing.has(ABSTENTION_FILE);
         AbstentionMarker { exists, change: MarkerChange::Idle }
     }
 

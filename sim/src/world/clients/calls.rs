@@ -6,13 +6,11 @@ use detcd_core::api::{Caller, Request, Status};
 use super::ClientSide;
 use super::call_state::{ATTEMPTS_MAX, Open, Role};
 use crate::describe;
-use crate::history::{ClientId, HistoryEvent, OpId, Outcome, says_nothing_was_done};
+use crate::history::{ClientId, HistoryEvent, MS, OpId, Outcome, says_nothing_was_done};
 use crate::prng::{below, nth, permille};
 use crate::tag;
 use crate::workload::{self, OpKind};
 use crate::world::event::{Answer, Departure, Event};
-
-const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
     /// Queues a planned operation that is due.

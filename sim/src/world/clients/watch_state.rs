@@ -4,11 +4,10 @@ use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::types::{Revision, StreamId};
 
-use crate::history::WatcherId;
+use crate::history::{MS, WatcherId};
 use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
 
-const MS: u64 = 1_000_000;
 /// The flow-control credit that a fast reader grants at once.
 pub(in crate::world) const CREDIT_BYTES: u64 = 1 << 20;
 /// A session opens at most so many watchers, one after the other.

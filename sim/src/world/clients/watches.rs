@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::ClientSide;
 use super::watch_state::{CREDIT_BYTES, Session, Watch};
-use crate::history::{ClientId, HistoryEvent, WatcherId};
+use crate::history::{ClientId, HistoryEvent, MS, WatcherId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
@@ -19,7 +19,6 @@ use crate::tag;
 use crate::workload;
 use crate::world::event::{Departure, Event, StreamIn, WatchTimer};
 
-const MS: u64 = 1_000_000;
 /// Watching clients are numbered from here on.
 const FIRST_WATCHING_CLIENT: u32 = 1_000_000;
 /// How long a client waits for its watcher to be confirmed.

@@ -8,6 +8,7 @@ use super::membership::MachineState;
 use super::start_stop::Death;
 use super::upgrades::{UNKNOWN_ID, finalize};
 use crate::faults::swarm::one_of;
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::prng::{Domain, below, nth, permille};
@@ -17,7 +18,6 @@ use crate::world::World;
 use crate::world::clients::ClientSide;
 use crate::world::event::Event;
 
-const MS: u64 = 1_000_000;
 /// The longest time until the operator starts an added member.
 const STARTED_WITHIN_MS: u64 = 2_000;
 

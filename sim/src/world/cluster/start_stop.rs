@@ -6,6 +6,7 @@ use detcd_core::{HaltReason, Input, Node, Outputs};
 
 use super::membership::MachineState;
 use crate::clock::Clock;
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{IoEvent, Observation, Task};
@@ -13,8 +14,6 @@ use crate::prng::{Domain, below, nth};
 use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
-
-const MS: u64 = 1_000_000;
 
 /// How a member goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 use detcd_core::Instant;
 
 use super::Cluster;
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::prng::{Domain, below};
 use crate::world::event::Event;
 use crate::world::run::Run;
 
-const MS: u64 = 1_000_000;
 /// A node that wants to be woken at once is woken this much later, so that time always advances.
 const WAKE_STEP_NS: u64 = 1_000;
 /// Until the faults end, a slice of work may take this long, so that inputs arrive between the slices.

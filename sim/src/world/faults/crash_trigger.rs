@@ -5,13 +5,13 @@ use detcd_core::DiskAction;
 
 use crate::faults::Strike;
 use crate::faults::swarm::one_of;
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::prng::{below, nth, permille};
 use crate::scenario::FaultKind;
 use crate::world::World;
 use crate::world::event::Event;
 
-const MS: u64 = 1_000_000;
 /// The longest time that a crash waits for its trigger.
 const TRIGGER_TIMEOUT_NS: u64 = 5_000 * MS;
 

@@ -2,6 +2,7 @@
 
 use detcd_core::{Input, MemoryUse};
 
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::prng::{Domain, below, nth};
 use crate::scenario::FaultKind;
@@ -9,7 +10,6 @@ use crate::tag;
 use crate::world::World;
 use crate::world::event::Event;
 
-const MS: u64 = 1_000_000;
 /// One percent of the limit. No simulated store comes near it.
 const PERCENT_BYTES: u64 = 1 << 30;
 

@@ -9,6 +9,7 @@ use detcd_core::types::{LogIndex, NodeId};
 use super::effectiveness::Uncounted;
 use crate::disk::Failing;
 use crate::faults::{Action, ClusterView, Episode, Schedule, Strike, Timer};
+use crate::history::MS;
 use crate::machine::MachineId;
 use crate::observe::KernelEvent;
 use crate::plan::Plan;
@@ -19,8 +20,6 @@ use crate::world::World;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::start_stop::Death;
 use crate::world::event::Event;
-
-const MS: u64 = 1_000_000;
 
 /// The fault schedule, and what the core level remembers about its strikes, by their numbers.
 #[derive(Debug)]

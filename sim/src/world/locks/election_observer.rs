@@ -8,14 +8,12 @@ use detcd_core::proto::v3electionpb::{LeaderRequest, LeaderResponse};
 
 use super::server_state::client_of;
 use super::worker_state::{LockAttempt, Stage};
-use crate::history::OpId;
+use crate::history::{MS, OpId};
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::workload::locks::LooksOn;
 use crate::world::clients::ClientSide;
 use crate::world::event::{LockServiceReply, LockServiceRequest};
-
-const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
     /// Calls `Leader` or `Observe` on a random member.

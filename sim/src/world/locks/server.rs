@@ -13,7 +13,7 @@ use prost::Message;
 use super::server_state::{Answer, ConversationState, State, client_of, outcome_of};
 use crate::describe;
 use crate::facts::Io;
-use crate::history::{HistoryEvent, OpId, Outcome};
+use crate::history::{HistoryEvent, MS, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{CallerRequest, Observation};
@@ -23,7 +23,6 @@ use crate::world::World;
 use crate::world::clients::watch_state::CREDIT_BYTES;
 use crate::world::event::{ConversationEvent, Event, LockServiceReply, LockServiceRequest};
 
-const MS: u64 = 1_000_000;
 /// For how long the cleanup of an abandoned call is retried.
 const UNDO_NS_MAX: u64 = 60_000 * MS;
 /// The pause between those retries.

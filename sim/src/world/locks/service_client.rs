@@ -14,7 +14,7 @@ use detcd_core::types::Revision;
 
 use super::server_state::client_of;
 use super::worker_state::{HoldPlan, LockAttempt, PendingServiceCall, Stage};
-use crate::history::OpId;
+use crate::history::{MS, OpId};
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
@@ -25,7 +25,6 @@ use crate::workload::locks::Mutex;
 use crate::world::clients::ClientSide;
 use crate::world::event::{ConversationEvent, Departure, Event, LockServiceReply, LockServiceRequest};
 
-const MS: u64 = 1_000_000;
 /// The value with which a candidate campaigns.
 const PROCLAIMED: Bytes = Bytes::from_static(b"me");
 /// How long a member takes to notice the disconnection of a client that cannot reach it.

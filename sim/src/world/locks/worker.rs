@@ -5,7 +5,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 
 use super::worker_state::{HoldPlan, LockAttempt, LockSession, Stage};
-use crate::history::{ClientId, Outcome};
+use crate::history::{ClientId, MS, Outcome};
 use crate::mark::Mark;
 use crate::observe::{LockEvent, Observation};
 use crate::prng::{below, nth, permille};
@@ -15,8 +15,6 @@ use crate::workload::locks::{self, Mutex, Round, Tried};
 use crate::world::clients::ClientSide;
 use crate::world::clients::call_state::Role;
 use crate::world::event::{Event, LockTimer};
-
-const MS: u64 = 1_000_000;
 
 impl ClientSide<'_, '_> {
     /// A session of a worker is due.

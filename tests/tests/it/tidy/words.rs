@@ -30,7 +30,10 @@ const RETIRED: [(&str, &str); 16] = [
 ];
 
 /// Released names with a retired word: fields and variants, which Rust cannot alias, and aliases within modules.
-const RELEASED: [&str; 0] = [];
+const RELEASED: &str = "\
+    BeginsAnew BegunAnew CheckpointWithoutRoom EntriesWithoutRoom ForwardedDuringHandover ObserverTold RoomCameBack \
+    ToldLeader LIVES has_room lives_until message_life room_bytes shortest_life \
+    .room room: .unheard unheard: unheard, .weather weather: Weather; anew};";
 
 /// Pages that list released names, which keep the retired words.
 const LISTS_RELEASED_NAMES: [&str; 2] = ["docs/reference/glossary.md", "docs/reference/coverage-marks.md"];
@@ -115,7 +118,11 @@ fn paths_of_machines(tree: &[Source]) -> Vec<String> {
 /// Splits text into lowercase words, also at underscores and at the capitals of a name. Released names are left out.
 fn words(text: &str) -> String {
     let mut words = String::from(" ");
-    for name in text.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|name| !RELEASED.contains(name)) {
+    let text = RELEASED
+        .split(' ')
+        .filter(|name| text.contains(name))
+        .fold(text.to_owned(), |text, name| text.replace(name, " "));
+    for name in text.split(|it: char| !it.is_alphanumeric() && it != '_') {
         let mut follows_lowercase = false;
         for letter in name.chars() {
             if letter == '_' || (follows_lowercase && letter.is_uppercase()) {
@@ -139,10 +146,14 @@ fn retired_words(tree: &[Source]) -> Vec<String> {
             false if source.path.ends_with(".md") => source.text.clone(),
             false => continue,
         };
-        for (number, line) in (1..).zip(text.lines()) {
+        // Most lines have no candidate, and splitting them all into words is slow.
+        let is_suspect =
+            |line: &str| RETIRED.iter().any(|(word, _)| line.contains(word.split(' ').next().unwrap_or(word)));
+        let lowercase = text.to_ascii_lowercase();
+        for ((number, line), _) in (1..).zip(text.lines()).zip(lowercase.lines()).filter(|(_, line)| is_suspect(line)) {
             let words = words(&line.split('`').step_by(2).collect::<String>());
             let is_used = |word: &str| words.contains(&format!(" {word} ")) || words.contains(&format!(" {word}s "));
-            for (word, replacement) in RETIRED.into_iter().filter(|(word, _)| words.contains(word) && is_used(word)) {
+            for (word, replacement) in RETIRED.into_iter().filter(|(word, _)| is_used(word)) {
                 offences.push(format!("{}:{number}: write {replacement}, not {word}", source.path));
             }
         }

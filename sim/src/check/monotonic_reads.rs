@@ -16,14 +16,14 @@ pub const NAME: &str = "lives";
 
 /// Checks that a restarted member never serves an older revision than it served before.
 #[derive(Debug)]
-pub struct Lives {
+pub struct MonotonicReads {
     shown: PerMachine<Revision>,
 }
 
-impl Lives {
+impl MonotonicReads {
     /// Creates the checker.
-    pub fn new(config: &CheckConfig) -> Lives {
-        Lives { shown: PerMachine::new(config.members.count(), |_| 0) }
+    pub fn new(config: &CheckConfig) -> MonotonicReads {
+        MonotonicReads { shown: PerMachine::new(config.members.count(), |_| 0) }
     }
 
     fn stepped(&mut self, machine: MachineId, status: &NodeStatus, revision: Revision) -> Result<(), String> {
@@ -41,7 +41,7 @@ impl Lives {
     }
 }
 
-impl Checker for Lives {
+impl Checker for MonotonicReads {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_member_serves_nobody_before_it_has_what_it_had_shown() {
         let restarted = |readiness: Readiness| {
-            judge(Lives::new(&CheckConfig::new(3)), |run| {
+            judge(MonotonicReads::new(&CheckConfig::new(3)), |run| {
                 let mut replica = Replica::new();
                 run.status(M1).readiness = Readiness::Ready;
                 let empty = replica.view();
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn members_may_differ_in_what_they_show() {
-        let verdict = judge(Lives::new(&CheckConfig::new(3)), |run| {
+        let verdict = judge(MonotonicReads::new(&CheckConfig::new(3)), |run| {
             let mut replica = Replica::new();
             (run.status(M1).readiness, run.status(M2).readiness) = (Readiness::Ready, Readiness::Ready);
             run.view(M2, replica.view());
