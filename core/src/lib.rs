@@ -41,7 +41,6 @@ pub mod seed;
 #[doc(hidden)]
 pub mod snapshot;
 pub mod state_machine;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod time;
 pub mod types;

@@ -1,17 +1,25 @@
 //! An in-memory test cluster that steps a few members in one loop. Disks can be instant, stalled or full, and messages
 //! can be filtered.
+//!
+//! [`Cluster::run_ms`] schedules the members by itself. The drills and the transcripts have their own schedules, and
+//! inspect every step: they get its outputs from `boot`, `step` or `step_next`, and pass them on to `perform`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use crate::api::{Request, Response, Status, read};
+use super::disk::{self, IMMEDIATE, Journal, Unsynced};
+use crate::api::{Caller, Request, Response, Status, read};
 use crate::effect::HashWork;
 use crate::encryption::{Encryption, Entropy, Keyring};
 use crate::types::{CallId, ClusterId, DiskOp, NodeId, StreamId};
 use crate::{
-    DiskAction, DiskError, DiskReply, Effect, HaltReason, Input, Instant, Listing, Mark, Member, Node, NodeConfig,
-    Note, Outputs, Role, StoreView,
+    DiskAction, DiskError, DiskReply, Effect, HaltReason, Input, Instant, Mark, Member, Node, NodeConfig, Note,
+    Outputs, Role, StoreView,
 };
-use bytes::Bytes;
+
+/// The ID of a test cluster, unless its configuration is adjusted.
+#[doc(hidden)]
+pub const CLUSTER: ClusterId = ClusterId(7);
 
 /// Returns how many copies of a frame of the given kind are delivered.
 type Filter = Box<dyn FnMut(&'static str) -> usize>;
@@ -19,6 +27,7 @@ type Filter = Box<dyn FnMut(&'static str) -> usize>;
 /// A test cluster. Members are addressed by index; the member at index `at` has the ID `at + 1`.
 pub struct Cluster {
     pub nodes: Vec<Option<Node>>,
+    /// Each member's files, as reads see them.
     pub disks: Vec<BTreeMap<String, Vec<u8>>>,
     pub halted: Vec<Option<HaltReason>>,
     pub stopped: Vec<bool>,
@@ -42,7 +51,7 @@ pub struct Cluster {
     /// Whether a removed member is notified of its removal when it sends a message.
     pub tells_removed: bool,
     /// The identity with which requests are made.
-    pub caller: crate::api::Caller,
+    pub caller: Caller,
     pub now_ms: u64,
     /// The keyrings with which members are opened.
     pub keyrings: BTreeMap<usize, Keyring>,
@@ -50,10 +59,12 @@ pub struct Cluster {
     boots: u128,
     /// Completions that are withheld, oldest first.
     pub withheld: Vec<VecDeque<Input>>,
-    /// Completions to come, by their time and in the order in which they were asked for.
+    /// The pending disk completions, ordered by their time and then by when they were issued.
     later: BTreeMap<(u64, DiskOp, usize), Input>,
-    /// Until when the threads of the members' disks have something to do.
+    /// The time until which each disk thread of each member is busy.
     busy_until: BTreeMap<(usize, String), u64>,
+    /// What is durable on each disk, after [`Cluster::track_durability`].
+    journals: BTreeMap<usize, Journal>,
     configs: Vec<NodeConfig>,
     filter: Filter,
     inbox: VecDeque<(usize, Input)>,
@@ -67,18 +78,37 @@ pub fn snapshots_soon(config: &mut NodeConfig) {
     config.checkpoint_chunk_bytes = 200;
 }
 
+/// Returns the ID of the member at index `at`.
+#[doc(hidden)]
+pub fn id(at: usize) -> NodeId {
+    NodeId(at as u64 + 1)
+}
+
+/// Returns the initial members of a cluster of `size`.
+#[doc(hidden)]
+pub fn members(size: usize) -> Vec<Member> {
+    let member = |at| Member { id: id(at), name: format!("m{at}"), peer_urls: vec![format!("http://m{at}:2380")] };
+    (0..size).map(member).collect()
+}
+
 impl Cluster {
+    /// Creates a cluster of `size` members with empty disks, and opens them. `adjust` changes each configuration.
     pub fn new(size: usize, adjust: impl Fn(&mut NodeConfig)) -> Cluster {
-        let id = |at: usize| NodeId(at as u64 + 1);
-        let member = |at| Member { id: id(at), name: format!("m{at}"), peer_urls: vec![format!("http://m{at}:2380")] };
-        let members: Vec<Member> = (0..size).map(member).collect();
+        let mut cluster = Cluster::unopened(size, adjust);
+        (0..size).for_each(|at| cluster.open(at));
+        cluster
+    }
+
+    /// Like [`Cluster::new`], but all members are down.
+    #[doc(hidden)]
+    pub fn unopened(size: usize, adjust: impl Fn(&mut NodeConfig)) -> Cluster {
         let config = |at| {
-            let mut config = NodeConfig::with_etcd_defaults(ClusterId(7), id(at), members.clone(), 42);
+            let mut config = NodeConfig::with_etcd_defaults(CLUSTER, id(at), members(size), 42);
             config.wal_segment_bytes = 64 << 10;
             adjust(&mut config);
             config
         };
-        let mut cluster = Cluster {
+        Cluster {
             nodes: (0..size).map(|_| None).collect(),
             disks: vec![BTreeMap::new(); size],
             halted: vec![None; size],
@@ -92,6 +122,7 @@ impl Cluster {
             sync_ms: 0,
             later: BTreeMap::new(),
             busy_until: BTreeMap::new(),
+            journals: BTreeMap::new(),
             discarded: vec![Vec::new(); size],
             holds_hashes: false,
             hashing: Vec::new(),
@@ -105,31 +136,33 @@ impl Cluster {
             boots: 0,
             caller: Default::default(),
             last_call: 0,
-        };
-        (0..size).for_each(|at| cluster.open(at));
-        cluster
+        }
     }
 
     /// Starts a member from the contents of its disk.
     pub fn open(&mut self, at: usize) {
-        let files = self.disks[at].iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
-        let mut out = Outputs::default();
-        let now = Instant::from_millis(self.now_ms);
+        let out = self.boot(at, self.now());
+        self.perform(at, out);
+    }
+
+    /// Like [`Cluster::open`], but returns the member's first outputs instead of performing them.
+    #[doc(hidden)]
+    pub fn boot(&mut self, at: usize, now: Instant) -> Outputs {
+        let (listing, mut out) = (disk::listing(&self.disks[at]), Outputs::default());
         (self.halted[at], self.stopped[at]) = (None, false);
         let encryption = self.keyrings.get(&at).cloned().map(|keyring| {
             self.boots += 1;
             Encryption { keyring, entropy: Entropy::new(std::array::from_fn(|at| self.boots.to_le_bytes()[at % 16])) }
         });
-        self.nodes[at] =
-            Some(Node::open_encrypted(self.configs[at].clone(), encryption, Listing { files }, now, &mut out));
-        self.perform(at, out);
+        self.nodes[at] = Some(Node::open_encrypted(self.configs[at].clone(), encryption, listing, now, &mut out));
+        out
     }
 
     /// Adds a joining member with an empty disk, configured with the member list of member `of`. Returns its index; the
     /// caller still has to open it.
     pub fn join(&mut self, of: usize, adjust: impl Fn(&mut NodeConfig)) -> usize {
         let at = self.nodes.len();
-        let (id, name) = (NodeId(at as u64 + 1), format!("m{at}"));
+        let (id, name) = (id(at), format!("m{at}"));
         let mut members: Vec<Member> = self.node(of).view().members().map(Member::from).collect();
         members.iter_mut().filter(|member| member.id == id).for_each(|own| own.name.clone_from(&name));
         let mut config = NodeConfig { joins: true, may_found: false, node_id: id, members, ..self.configs[of].clone() };
@@ -155,6 +188,44 @@ impl Cluster {
         self.withheld[at].clear();
         self.later.retain(|(.., of), _| *of != at);
         self.busy_until.retain(|(of, _), _| *of != at);
+        if let Some(journal) = self.journals.get_mut(&at) {
+            journal.abandon_in_flight();
+        }
+    }
+
+    /// Takes the files of the present members as durable, and tracks from now on which changes are fsynced. After that,
+    /// a test must change files with [`Cluster::put_file`] instead of through [`Cluster::disks`].
+    #[doc(hidden)]
+    pub fn track_durability(&mut self) {
+        self.journals = self.disks.iter().map(Journal::of).enumerate().collect();
+    }
+
+    /// Kills a member by a power loss. `survives` decides about each unsynced change to its disk.
+    #[doc(hidden)]
+    pub fn lose_power(&mut self, at: usize, survives: impl FnMut(Unsynced) -> bool) {
+        self.disks[at] = self.journals.get_mut(&at).expect("durability is tracked").lose_power(survives);
+        self.kill(at);
+    }
+
+    /// Replaces the contents of a member's file, or creates it. The result is durable.
+    #[doc(hidden)]
+    pub fn put_file(&mut self, at: usize, file: &str, content: Vec<u8>) {
+        if let Some(journal) = self.journals.get_mut(&at) {
+            journal.put(file, &content);
+        }
+        self.disks[at].insert(file.to_owned(), content);
+    }
+
+    /// Returns the current simulated time.
+    #[doc(hidden)]
+    pub fn now(&self) -> Instant {
+        Instant::from_millis(self.now_ms)
+    }
+
+    /// Returns the configuration with which a member is opened.
+    #[doc(hidden)]
+    pub fn config(&self, at: usize) -> &NodeConfig {
+        &self.configs[at]
     }
 
     pub fn config_mut(&mut self, at: usize) -> &mut NodeConfig {
@@ -181,7 +252,7 @@ impl Cluster {
     pub fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now_ms += 1;
-            let now = Instant::from_millis(self.now_ms);
+            let now = self.now();
             for at in 0..self.nodes.len() {
                 if self.nodes[at].as_ref().is_some_and(|node| node.next_wakeup().at <= now) {
                     self.inbox.push_back((at, Input::Wakeup));
@@ -192,33 +263,74 @@ impl Cluster {
                 self.inbox.push_back((at, done));
             }
             let mut steps = 0;
-            while let Some((at, input)) = self.inbox.pop_front() {
+            while let Some((at, out)) = self.step_next() {
                 steps += 1;
-                assert!(steps < 100_000, "the members do not come to rest");
-                let Some(node) = &mut self.nodes[at] else { continue };
-                if let Input::Peer { from, .. } = &input
-                    && self.tells_removed
-                    && node.view().has_removed(*from)
-                {
-                    let by = NodeId(at as u64 + 1);
-                    self.inbox.push_back((from.0 as usize - 1, Input::Removed { by }));
-                    continue;
-                }
-                let mut out = Outputs::default();
-                node.step(now, input, &mut out);
+                assert!(steps < 100_000, "the members never become idle");
                 self.perform(at, out);
             }
         }
     }
 
+    /// Advances the clock to the earliest wakeup of any member, and queues that wakeup. If none is due by `until_ms`,
+    /// advances the clock to that time and returns false. Fsyncs must take no time.
+    #[doc(hidden)]
+    pub fn wake_next(&mut self, until_ms: u64) -> bool {
+        assert!(self.later.is_empty(), "only `run_ms` completes slow fsyncs");
+        let due_ms = |node: &Node| node.next_wakeup().at.as_nanos().div_ceil(1_000_000);
+        let wakeups = self.nodes.iter().zip(0..).filter_map(|(node, at)| Some((due_ms(node.as_ref()?), at)));
+        let next = wakeups.min().filter(|(due_ms, _)| *due_ms <= until_ms);
+        self.now_ms = self.now_ms.max(next.map_or(until_ms, |(due_ms, _)| due_ms));
+        self.inbox.extend(next.map(|(_, at)| (at, Input::Wakeup)));
+        next.is_some()
+    }
+
+    /// Passes the oldest queued input to its member, and returns the member's index and outputs. Inputs for members
+    /// that are down are dropped. Returns `None` if the queue is empty.
+    #[doc(hidden)]
+    pub fn step_next(&mut self) -> Option<(usize, Outputs)> {
+        loop {
+            let (at, input) = self.inbox.pop_front()?;
+            if let (Input::Peer { from, .. }, Some(node)) = (&input, &self.nodes[at])
+                && self.tells_removed
+                && node.view().has_removed(*from)
+            {
+                self.inbox.push_back((from.0 as usize - 1, Input::Removed { by: id(at) }));
+            } else if let Some(out) = self.step(at, self.now(), input) {
+                return Some((at, out));
+            }
+        }
+    }
+
+    /// Passes an input to a member whose clock reads `now`, and returns its outputs, or `None` if it is down.
+    #[doc(hidden)]
+    pub fn step(&mut self, at: usize, now: Instant, input: Input) -> Option<Outputs> {
+        let (node, mut out) = (self.nodes[at].as_mut()?, Outputs::default());
+        if let (Input::DiskDone { op, result }, Some(journal)) = (&input, self.journals.get_mut(&at)) {
+            journal.complete(*op, result.is_ok());
+        }
+        node.step(now, input, &mut out);
+        Some(out)
+    }
+
+    /// Queues a request with a deadline of one minute. Its response will be in [`Cluster::answers`].
     pub fn call(&mut self, at: usize, request: Request) -> CallId {
-        self.last_call += 1;
-        let call = CallId(self.last_call);
-        let deadline = Instant::from_millis(self.now_ms + 60_000);
-        self.inbox.push_back((at, Input::CallBy { caller: self.caller.clone(), call, deadline, request }));
+        let (call, input) = self.new_call(request, self.now() + Duration::from_secs(60));
+        self.input(at, input);
         call
     }
 
+    /// Returns a new call ID, and the input with which [`Cluster::caller`] makes that call.
+    #[doc(hidden)]
+    pub fn new_call(&mut self, request: Request, deadline: Instant) -> (CallId, Input) {
+        self.last_call += 1;
+        let call = CallId(self.last_call);
+        match self.caller.clone() {
+            Caller::Nobody => (call, Input::Call { call, deadline, request }),
+            caller => (call, Input::CallBy { caller, call, deadline, request }),
+        }
+    }
+
+    /// Queues an input for a member.
     pub fn input(&mut self, at: usize, input: Input) {
         self.inbox.push_back((at, input));
     }
@@ -249,7 +361,7 @@ impl Cluster {
     }
 
     pub fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it lives")
+        self.nodes[at].as_ref().expect("the member is running")
     }
 
     pub fn marked(&self, at: usize, mark: Mark) -> bool {
@@ -260,7 +372,9 @@ impl Cluster {
         self.notes[at].iter().filter(|note| matches!(note, Note::Mark(marked) if *marked == mark.text())).count()
     }
 
-    fn perform(&mut self, at: usize, out: Outputs) {
+    /// Records the notes of a member, and performs its effects. The inputs that result from them are queued.
+    #[doc(hidden)]
+    pub fn perform(&mut self, at: usize, out: Outputs) {
         self.notes[at].extend(out.notes);
         for effect in out.effects {
             match effect {
@@ -270,13 +384,13 @@ impl Cluster {
                         continue;
                     }
                     for _ in 0..(self.filter)(kind) {
-                        self.inbox.push_back((to, Input::Peer { from: NodeId(at as u64 + 1), frame: frame.clone() }));
+                        self.inbox.push_back((to, Input::Peer { from: id(at), frame: frame.clone() }));
                     }
                 }
                 Effect::Disk { op, action } => {
                     let full = self.lacks_space(at, &action);
                     let done_at_ms = self.done_at_ms(at, &action);
-                    let result = if full { Err(DiskError::NoSpace) } else { Ok(self.disk(at, action)) };
+                    let result = if full { Err(DiskError::NoSpace) } else { Ok(self.issue(at, op, &action)) };
                     let done = Input::DiskDone { op, result };
                     if self.held[at] {
                         self.withheld[at].push_back(done);
@@ -329,30 +443,20 @@ impl Cluster {
 
     /// Performs a disk action on a member's disk.
     pub fn disk(&mut self, at: usize, action: DiskAction) -> DiskReply {
-        let disk = &mut self.disks[at];
-        self.writes += usize::from(!matches!(action, DiskAction::Read { .. }));
-        match action {
-            DiskAction::Allocate { file, size_bytes } => {
-                let bytes = disk.entry(file.to_string()).or_default();
-                bytes.resize(bytes.len().max(size_bytes as usize), 0);
-            }
-            DiskAction::Append { file, offset, bytes } => {
-                let file = disk.get_mut(&*file).expect("allocated before");
-                file[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
-            }
-            DiskAction::Read { file, offset, len } => {
-                let bytes = &disk[&*file];
-                let end = bytes.len().min((offset + len) as usize);
-                return DiskReply::Data(Bytes::copy_from_slice(&bytes[end.min(offset as usize)..end]));
-            }
-            DiskAction::Rename { from, to } => {
-                let bytes = disk.remove(&*from).expect("written before");
-                disk.insert(to.to_string(), bytes);
-            }
-            DiskAction::Remove { file } => drop(disk.remove(&*file)),
-            DiskAction::Sync { .. } | DiskAction::SyncDir { .. } => {}
+        let reply = self.issue(at, IMMEDIATE, &action);
+        if let Some(journal) = self.journals.get_mut(&at) {
+            journal.complete(IMMEDIATE, true);
         }
-        DiskReply::Done
+        reply
+    }
+
+    fn issue(&mut self, at: usize, op: DiskOp, action: &DiskAction) -> DiskReply {
+        self.writes += usize::from(!matches!(action, DiskAction::Read { .. }));
+        let reply = disk::apply(&mut self.disks[at], action);
+        if let Some(journal) = self.journals.get_mut(&at) {
+            journal.issue(op, action);
+        }
+        reply
     }
 }
 

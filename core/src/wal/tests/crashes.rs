@@ -161,7 +161,7 @@ struct World {
 
 impl World {
     fn new(config: WalConfig) -> World {
-        let life = Life::begin(&config, ModelDisk::default()).expect("an empty disk is fine").0;
+        let life = Life::begin(&config, Disk::default()).expect("an empty disk is fine").0;
         let start = Log { marks: vec![SnapshotMeta::default()], ..Log::default() };
         World {
             config,
@@ -303,11 +303,8 @@ impl World {
         }
         let mut disk = std::mem::take(&mut self.life.disk);
         match death {
-            Death::PowerLoss(seed) => disk.lose_power(&mut Draw::new(seed)),
-            Death::Kill(seed) => {
-                let outstanding: Vec<u64> = self.life.outstanding.iter().map(|(order, ..)| *order).collect();
-                disk.kill(&outstanding, &mut Draw::new(seed));
-            }
+            Death::PowerLoss(seed) => disk.lose_power_at_random(seed),
+            Death::Kill(seed) => disk.kill(seed),
             Death::FailedSync => disk.fail_syncs(),
         }
         let (life, recovered) = Life::begin(&self.config, disk).expect("a crash does no damage");

@@ -8,7 +8,7 @@ const MARKS: &str = "member/wal/durable.marks";
 const FIRST: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 /// A cleanly stopped log of this many entries, in several segments.
-fn stopped(config: &WalConfig, entries: u64) -> (ModelDisk, Vec<String>) {
+fn stopped(config: &WalConfig, entries: u64) -> (Disk, Vec<String>) {
     let mut life = Life::fresh(config);
     for index in 1..=entries {
         let data = vec![index as u8; 100 + (index as usize * 37) % 90];
@@ -23,7 +23,7 @@ fn stopped(config: &WalConfig, entries: u64) -> (ModelDisk, Vec<String>) {
     (life.stop(), segments)
 }
 
-fn refusal(config: &WalConfig, disk: &mut ModelDisk) -> (String, u64, String) {
+fn refusal(config: &WalConfig, disk: &mut Disk) -> (String, u64, String) {
     match recover(config, disk) {
         Err(HaltReason::Damaged { file, offset, what }) => (file, offset, what),
         other => panic!("damage is not refused: {other:?}"),
@@ -35,12 +35,11 @@ fn any_changed_byte_of_the_durable_log_is_refused_and_its_file_named() {
     let config = small_config();
     let (disk, segments) = stopped(&config, 40);
     assert!(segments.len() > 2);
-    let mut draw = Draw::new(7);
     for segment in &segments {
         let used = disk.content(segment).iter().rposition(|&byte| byte != 0).unwrap() as u64 + 1;
         for offset in 0..used {
             let mut disk = disk.clone();
-            disk.rot(segment, offset, 1 + draw.below(255) as u8);
+            disk.rot(segment, offset, 1 + crate::seed::draw_below(7, &[offset], 255) as u8);
             let (file, at, _) = refusal(&config, &mut disk);
             // The checksum with which the first segment starts is only seen to be wrong in the second record.
             let is_here = file == *segment && at <= offset.max(16);
@@ -145,7 +144,7 @@ fn a_log_knows_its_member_and_its_cluster_and_is_of_one_alone() {
 }
 
 /// A log of which the last entries are not marked as durable, and the end of what is marked.
-fn with_unmarked_entries(config: &WalConfig, entries: u64) -> (ModelDisk, u64) {
+fn with_unmarked_entries(config: &WalConfig, entries: u64) -> (Disk, u64) {
     let mut life = Life::fresh(config);
     life.writer.append([], Some(HardState { term: Term(1), ..HardState::default() }), None);
     for index in 1..=entries {
@@ -181,7 +180,7 @@ fn damage_behind_the_mark_is_cut_and_the_log_goes_on() {
         assert!(life.disk.content(FIRST)[end as usize..].iter().all(|&byte| byte == 0));
         let next = recovered.last_index().next().0;
         life.append(&[entry(2, next, b"after")]);
-        life.disk.lose_power(&mut Draw::new(offset));
+        life.disk.lose_power_at_random(offset);
         let again = recover(&config, &mut life.disk).unwrap();
         assert_eq!((again.last_index().0, again.cut), (next, None));
     }
@@ -255,7 +254,7 @@ fn a_directory_whose_creation_was_not_completed_is_fresh() {
     for kept in [0, 8, 16, 60, header.len()] {
         let mut content = header[..kept].to_vec();
         content.resize(header.len(), 0);
-        let mut disk = ModelDisk::default();
+        let mut disk = Disk::default();
         disk.put(FIRST, content);
         disk.put("member/wal/durable.marks.tmp", vec![1; 100]);
         disk.put("member/wal/0000000000000000.tmp", vec![1; 100]);

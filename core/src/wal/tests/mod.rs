@@ -4,7 +4,6 @@ mod crashes;
 mod damage;
 mod etcds_log;
 mod format;
-mod model_disk;
 mod rot;
 mod salvage;
 mod writing;
@@ -13,12 +12,12 @@ use bytes::Bytes;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, HaltReason, Outputs};
-use crate::input::DiskReply;
+use crate::input::{DiskError, DiskReply};
 use crate::log::{ConfState, Entry, EntryKind, SnapshotMeta};
+use crate::testing::disk::Disk;
 use crate::types::{ClusterId, DiskOp, LogIndex, NodeId, Term};
 
 use super::{Progress, Recovered, Recovery, WalConfig, Writer};
-use model_disk::{Draw, ModelDisk};
 
 /// Small limits, so that a few entries reach all of them.
 fn small_config() -> WalConfig {
@@ -46,12 +45,11 @@ fn mark(term: u64, index: u64) -> SnapshotMeta {
 }
 
 /// Reads a log back from a disk that works.
-fn recover(config: &WalConfig, disk: &mut ModelDisk) -> Result<Recovered, HaltReason> {
+fn recover(config: &WalConfig, disk: &mut Disk) -> Result<Recovered, HaltReason> {
     let mut recovery = Recovery::new(config.clone(), &disk.listing());
     while let Some(read) = recovery.next_read() {
         assert!(recovery.next_read().is_none(), "one read at a time");
-        let order = disk.issue(&read);
-        let Ok(DiskReply::Data(bytes)) = disk.complete(order, &read) else { panic!("a read gives bytes") };
+        let Ok(DiskReply::Data(bytes)) = disk.perform(&read) else { panic!("a read gives bytes") };
         recovery.feed(bytes)?;
         let (read_bytes, total_bytes) = recovery.progress();
         assert!(read_bytes <= total_bytes, "more is read than there is");
@@ -62,15 +60,16 @@ fn recover(config: &WalConfig, disk: &mut ModelDisk) -> Result<Recovered, HaltRe
 
 /// One life of a node, as far as its log goes.
 struct Life {
-    disk: ModelDisk,
+    disk: Disk,
     queue: DiskQueue,
-    outstanding: Vec<(u64, DiskOp, DiskAction)>,
+    /// The operations in flight, each with the result that it will have.
+    outstanding: Vec<(Result<DiskReply, DiskError>, DiskOp, DiskAction)>,
     writer: Writer,
 }
 
 impl Life {
     /// Begins a life with what the disk holds.
-    fn begin(config: &WalConfig, mut disk: ModelDisk) -> Result<(Life, Recovered), HaltReason> {
+    fn begin(config: &WalConfig, mut disk: Disk) -> Result<(Life, Recovered), HaltReason> {
         let recovered = recover(config, &mut disk)?;
         let mut queue = DiskQueue::default();
         let writer = Writer::open(config.clone(), recovered.start.clone(), &mut queue);
@@ -81,7 +80,7 @@ impl Life {
 
     /// A life on an empty disk, open.
     fn fresh(config: &WalConfig) -> Life {
-        let (mut life, recovered) = Life::begin(config, ModelDisk::default()).expect("an empty disk is fine");
+        let (mut life, recovered) = Life::begin(config, Disk::default()).expect("an empty disk is fine");
         assert!(recovered.fresh);
         life.settle();
         assert!(life.writer.is_open());
@@ -94,8 +93,10 @@ impl Life {
         self.queue.drain(&mut out);
         for effect in out.effects {
             let Effect::Disk { op, action } = effect else { panic!("only disk actions are queued") };
-            let order = self.disk.issue(&action);
-            self.outstanding.push((order, op, action));
+            if let DiskAction::Rename { to, .. } = &action {
+                assert!(!self.disk.files().contains_key(&**to), "{to} is replaced");
+            }
+            self.outstanding.push((self.disk.issue(op, &action), op, action));
         }
     }
 
@@ -106,8 +107,8 @@ impl Life {
 
     /// Completes one of the operations under way, which may fail.
     fn try_complete(&mut self, at: usize) -> Result<Progress, HaltReason> {
-        let (order, op, action) = self.outstanding.remove(at);
-        let result = self.disk.complete(order, &action);
+        let (result, op, _) = self.outstanding.remove(at);
+        self.disk.complete(op);
         let progress = self.writer.on_disk_done(op, &result, &mut self.queue)?;
         assert!(progress.ours);
         self.writer.flush(&mut self.queue);
@@ -129,7 +130,7 @@ impl Life {
         self.settle();
     }
 
-    fn stop(mut self) -> ModelDisk {
+    fn stop(mut self) -> Disk {
         self.writer.stop(&mut self.queue);
         self.settle();
         assert!(self.writer.is_stopped());

@@ -27,7 +27,7 @@ fn life_with(config: &WalConfig, lengths: &[usize]) -> (Life, Vec<u64>) {
     (life, ends)
 }
 
-fn rot_of(config: &WalConfig, disk: &mut ModelDisk) -> Option<&'static str> {
+fn rot_of(config: &WalConfig, disk: &mut Disk) -> Option<&'static str> {
     recover(config, disk).unwrap().cut.and_then(|cut| cut.rot)
 }
 
@@ -129,7 +129,7 @@ fn a_noted_mark_outlives_the_process_and_shows_that_damage_before_it_is_no_torn_
     assert!(life.outstanding.is_empty(), "nothing new is to be said");
 
     let mut killed = life.disk.clone();
-    killed.kill(&[], &mut Draw::new(1));
+    killed.kill(1);
     // A whole lost record would pass for torn otherwise.
     for offset in ends[0]..ends[1] {
         let byte = killed.content(FIRST)[offset as usize];
@@ -144,7 +144,7 @@ fn a_noted_mark_outlives_the_process_and_shows_that_damage_before_it_is_no_torn_
 fn noted_marks_never_take_the_slot_of_the_synced_one() {
     let config = never_marking();
     let (mut life, _) = life_with(&config, &[10]);
-    let slots = |disk: &ModelDisk| [0, 4096].map(|start: usize| disk.content(MARKS)[start..start + 96].to_vec());
+    let slots = |disk: &Disk| [0, 4096].map(|start: usize| disk.content(MARKS)[start..start + 96].to_vec());
     let mut synced = slots(&life.disk);
     for index in 2..40 {
         life.append(&[entry(1, index, b"more")]);
@@ -164,7 +164,7 @@ fn noted_marks_never_take_the_slot_of_the_synced_one() {
         let newest = recover(&config, &mut life.disk).unwrap().start.watermark.durable.last_index;
         assert_eq!(newest, LogIndex(index), "the noted mark is the newest");
         let mut lost = life.disk.clone();
-        lost.lose_power(&mut Draw::new(index));
+        lost.lose_power_at_random(index);
         recover(&config, &mut lost).expect("whatever is left of noted marks, the synced one is whole");
     }
 }
@@ -201,11 +201,11 @@ fn a_lost_sector_is_no_torn_tail_if_the_watermark_that_covered_it_is_corrupt() {
 }
 
 /// A life over a rotten tail that was in term 1, not yet opened.
-fn rotten() -> (WalConfig, ModelDisk) {
+fn rotten() -> (WalConfig, Disk) {
     let config = never_marking();
     let (mut life, ends) = life_with(&config, &[100, 100, 100]);
     life.disk.rot(FIRST, ends[1] - 30, 1);
-    life.disk.kill(&[], &mut Draw::new(1));
+    life.disk.kill(1);
     (config, life.disk)
 }
 
@@ -225,7 +225,7 @@ fn a_loss_is_written_down_before_its_traces_go() {
                 life.writer.flush(&mut life.queue);
                 life.issue();
             }
-            life.disk.lose_power(&mut Draw::new(seed));
+            life.disk.lose_power_at_random(seed);
             let again = recover(&config, &mut life.disk).unwrap();
             assert_eq!(again.lost_until, Some(lost_until), "forgotten after {steps} steps with {seed}");
             assert!(again.hard_state.term > lost_until);
@@ -272,7 +272,7 @@ fn nothing_is_done_in_a_term_before_a_synced_mark_allows_it() {
         assert!(is_allowed || !is_written, "the term is written before it is allowed");
         life.complete(0);
     }
-    life.disk.lose_power(&mut Draw::new(3));
+    life.disk.lose_power_at_random(3);
     let recovered = recover(&config, &mut life.disk).unwrap();
     assert_eq!(recovered.hard_state.term, allowed.next());
     assert!(recovered.start.watermark.term_max > allowed);

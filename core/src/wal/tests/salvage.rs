@@ -5,13 +5,13 @@ use crate::encryption::Keyring;
 use crate::log::HardState;
 use crate::wal::{Salvaged, salvage};
 
-fn found(disk: &ModelDisk) -> Salvaged {
+fn found(disk: &Disk) -> Salvaged {
     let read = |file: &str, _: u64, _: u64| Ok(Bytes::from(disk.content(file)));
     salvage(&disk.listing(), &Default::default(), &read)
 }
 
 /// A stopped log of these entries, all known to be committed but for the last.
-fn stopped(config: &WalConfig, entries: &[Entry]) -> (ModelDisk, Vec<String>) {
+fn stopped(config: &WalConfig, entries: &[Entry]) -> (Disk, Vec<String>) {
     let mut life = Life::fresh(config);
     for entry in entries {
         let state = HardState { term: entry.term, vote: NodeId(1), commit: LogIndex(entry.index.0 - 1) };

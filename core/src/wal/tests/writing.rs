@@ -108,7 +108,7 @@ fn a_changed_vote_alone_is_synced() {
     assert!(write > before);
     life.settle();
     assert_eq!(life.writer.durable(), write);
-    life.disk.lose_power(&mut Draw::new(1));
+    life.disk.lose_power_at_random(1);
     assert_eq!(recover(&small_config(), &mut life.disk).unwrap().hard_state, state(2, 1, 0));
 }
 
@@ -119,7 +119,7 @@ fn a_stop_makes_everything_durable_and_marks_it() {
     life.append(&[entry(1, 1, b"x")]);
     life.writer.append([], Some(state(1, 1, 1)), None);
     let mut disk = life.stop();
-    disk.lose_power(&mut Draw::new(1));
+    disk.lose_power_at_random(1);
     let recovered = recover(&config, &mut disk).unwrap();
     assert_eq!(recovered.hard_state.commit, LogIndex(1));
     assert_eq!(recovered.start.watermark.durable.offset, recovered.start.tail.offset);
@@ -135,7 +135,7 @@ fn every_life_has_another_boot() {
         assert!(!life.writer.is_open(), "the boot is not durable yet");
         life.settle();
         assert!(life.writer.is_open());
-        life.disk.lose_power(&mut Draw::new(boot));
+        life.disk.lose_power_at_random(boot);
         disk = life.disk;
     }
 }
@@ -143,7 +143,7 @@ fn every_life_has_another_boot() {
 #[test]
 fn appends_before_the_log_is_open_are_kept() {
     let config = small_config();
-    let (mut life, _) = Life::begin(&config, ModelDisk::default()).unwrap();
+    let (mut life, _) = Life::begin(&config, Disk::default()).unwrap();
     let write = life.writer.append([entry(1, 1, b"early")], None, None);
     life.settle();
     assert_eq!(life.writer.durable(), write);
@@ -275,7 +275,7 @@ fn a_term_that_only_an_entry_proves_gets_a_record_before_the_log_is_open() {
         assert_eq!(life.writer.durable(), WriteId(0));
         life.complete(0);
     }
-    life.disk.lose_power(&mut Draw::new(1));
+    life.disk.lose_power_at_random(1);
     let recovered = recover(&config, &mut life.disk).unwrap();
     assert_eq!(recovered.start.recorded_state, state(3, 0, 0));
 }
@@ -410,7 +410,7 @@ fn on_a_full_disk_room_is_kept_for_what_matters_most() {
 #[test]
 fn a_full_disk_delays_creation_and_can_be_stopped() {
     let config = small_config();
-    let full = ModelDisk::full();
+    let full = Disk::full();
     let (mut life, _) = Life::begin(&config, full).unwrap();
     life.settle();
     assert!(!life.writer.is_open() && !life.writer.has_space());
@@ -422,7 +422,7 @@ fn a_full_disk_delays_creation_and_can_be_stopped() {
     life.settle();
     assert!(life.writer.is_open() && life.writer.has_space());
 
-    let full = ModelDisk::full();
+    let full = Disk::full();
     let (life, _) = Life::begin(&config, full).unwrap();
     life.stop();
 }
@@ -528,7 +528,7 @@ fn a_mark_counts_when_its_write_can_fail_no_more() {
         assert_eq!(life.outstanding.len(), 1, "what the mark releases stays, and so does the mark before it");
         if fails {
             settle_and_fail(&mut life, is_mark);
-            life.disk.forget();
+            life.disk.lose_power(|_| false);
             let recovered = recover(&config, &mut life.disk).expect("no file is gone that the durable mark counts");
             assert_eq!(recovered.first_index, LogIndex(1));
         } else {
@@ -580,7 +580,7 @@ fn a_released_segment_is_removed_only_when_the_mark_that_releases_it_is_durable(
     let durable_first = |life: &Life| {
         let mut disk = life.disk.clone();
         // Everything that is not synced is lost.
-        disk.forget();
+        disk.lose_power(|_| false);
         recover(&config, &mut disk).expect("no file is gone that the durable mark counts").start.watermark.first_segment
     };
     let before = durable_first(&life);

@@ -6,13 +6,13 @@ use detcd_core::peer::{self, Body, Speaker};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::raftpb;
 use detcd_core::state_machine::{MemberAction, MemberAttributes, MemberChange};
+use detcd_core::testing::cluster::CLUSTER;
 use detcd_core::types::NodeId;
 use prost::Message as _;
 use raft::eraftpb::{self, MessageType};
 
 use crate::transcripts::command::number;
 use crate::transcripts::network::Link;
-use crate::transcripts::world::CLUSTER;
 
 /// The numbers that a field of a message may have, and how it is written.
 const FIELDS: &str = "t=TERM prev=INDEX/TERM last=INDEX/TERM index=INDEX commit=INDEX hint=INDEX at=INDEX/TERM reject";

@@ -7,7 +7,6 @@ mod agreement;
 mod calls;
 mod command;
 mod describe;
-mod disk;
 mod file;
 mod forge;
 mod network;

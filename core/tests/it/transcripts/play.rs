@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use detcd_core::testing::disk::Unsynced;
 use detcd_core::types::{DiskOp, NodeId, StreamId};
 use detcd_core::{DiskError, Input, NodeConfig, Role, StreamOp};
 
 use crate::transcripts::command::{Command, Cut, Fate, Which, Who};
-use crate::transcripts::disk::Kept;
-use crate::transcripts::world::World;
+use crate::transcripts::world::{Operation, World};
 use crate::transcripts::{calls, describe, forge};
 
 /// A member that does not campaign for so long never will.
@@ -85,8 +85,8 @@ fn standings(world: &mut World) -> Vec<String> {
     }
     lines.extend(world.network.flights().iter().map(|flight| format!("on its way: {flight}")));
     for host in &world.hosts {
-        for operation in &host.disk.under_way {
-            let name = operation.label.expect("named at the beginning");
+        for operation in &host.in_flight {
+            let name = operation.name();
             lines.push(format!("under way: disk {}:{name} {}", host.id, describe::action(&operation.action)));
         }
     }
@@ -130,10 +130,7 @@ impl World {
             Command::Done { member, which } => self.done(*member, which),
             Command::Fail { member, which, error } => self.fail(*member, which, error),
             Command::Hold(_) | Command::Release(_) | Command::Full { .. } | Command::Rot(_) => self.set_disk(command),
-            Command::Kill(who) => self.each(who, |world, at| {
-                world.end_life(at);
-                world.hosts[at].disk.lose_process();
-            }),
+            Command::Kill(who) => self.each(who, World::kill),
             Command::Crash { member, fate } => self.crash(*member, fate),
             Command::Restart(who) => self.each(who, World::open),
             Command::Call { member, words } => {
@@ -261,34 +258,41 @@ impl World {
 
     fn set_disk(&mut self, command: &Command) -> Result<(), String> {
         match command {
-            Command::Hold(who) => self.each(who, |world, at| world.hosts[at].disk.held = true),
+            Command::Hold(who) => self.each(who, |world, at| world.hosts[at].is_held = true),
             Command::Release(who) => self.each(who, |world, at| {
-                world.hosts[at].disk.held = false;
+                world.hosts[at].is_held = false;
                 for op in world.meant(at, &Which::All) {
-                    world.end(at, op, None, true);
+                    world.complete(at, op, None);
                 }
             }),
-            Command::Full { who, full } => self.each(who, |world, at| world.hosts[at].disk.full = *full),
-            Command::Rot(member) => {
-                let at = self.place(*member)?;
-                let file = self.hosts[at].disk.rot().ok_or("it has no log")?;
-                self.lines.push(format!("{member} a bit flips in the last record of {}", describe::file_name(&file)));
-                Ok(())
-            }
+            Command::Full { who, full } => self.each(who, |world, at| world.cluster.full[at] = *full),
+            Command::Rot(member) => self.rot(*member),
             _ => unreachable!("only these set disks"),
         }
     }
 
-    /// The operations under way that are meant, oldest first.
+    /// Flips a bit in the last record of a member's WAL.
+    fn rot(&mut self, member: NodeId) -> Result<(), String> {
+        let at = self.place(member)?;
+        let segment = self.cluster.disks[at].iter().rfind(|(file, _)| file.ends_with(".wal"));
+        let (file, mut content) = segment.map(|(file, bytes)| (file.clone(), bytes.clone())).ok_or("it has no log")?;
+        let last = content.iter().rposition(|byte| *byte != 0).ok_or("it has no log")?;
+        content[last - 4] ^= 4;
+        self.cluster.put_file(at, &file, content);
+        self.lines.push(format!("{member} a bit flips in the last record of {}", describe::file_name(&file)));
+        Ok(())
+    }
+
+    /// Returns the operations in flight that `which` selects, oldest first.
     fn meant(&self, at: usize, which: &Which) -> Vec<DiskOp> {
-        let under_way = self.hosts[at].disk.under_way.iter();
-        let is_meant = |operation: &&crate::transcripts::disk::Operation| match which {
+        let in_flight = self.hosts[at].in_flight.iter();
+        let is_meant = |operation: &&Operation| match which {
             Which::All | Which::Next => true,
             Which::Number(number) => operation.label == Some(*number),
             Which::Kind(kind) => describe::action_kind(&operation.action) == kind,
         };
         let count = if *which == Which::Next { 1 } else { usize::MAX };
-        under_way.filter(is_meant).take(count).map(|operation| operation.op).collect()
+        in_flight.filter(is_meant).take(count).map(|operation| operation.op).collect()
     }
 
     fn some_meant(&self, at: usize, which: &Which) -> Result<Vec<DiskOp>, String> {
@@ -296,18 +300,14 @@ impl World {
         if !ops.is_empty() {
             return Ok(ops);
         }
-        let show = |operation: &crate::transcripts::disk::Operation| {
-            let name = operation.label.map_or("-".to_owned(), |label| label.to_string());
-            format!("{name} {}", describe::action_kind(&operation.action))
-        };
-        let others: Vec<String> = self.hosts[at].disk.under_way.iter().map(show).collect();
+        let others: Vec<String> = self.hosts[at].in_flight.iter().map(Operation::title).collect();
         Err(format!("no such operation is under way; there are: [{}]", others.join(", ")))
     }
 
     fn done(&mut self, member: NodeId, which: &Which) -> Result<(), String> {
         let at = self.place(member)?;
         for op in self.some_meant(at, which)? {
-            self.end(at, op, None, true);
+            self.complete(at, op, None);
         }
         Ok(())
     }
@@ -315,19 +315,23 @@ impl World {
     fn fail(&mut self, member: NodeId, which: &Which, error: &str) -> Result<(), String> {
         let at = self.place(member)?;
         let op = self.some_meant(at, which)?[0];
-        self.end(at, op, Some(DiskError::Io(error.to_owned())), true);
+        self.complete(at, op, Some(DiskError::Io(error.to_owned())));
         Ok(())
     }
 
     fn crash(&mut self, member: NodeId, fate: &Fate) -> Result<(), String> {
         let at = self.place(member)?;
-        let kept = match fate {
-            Fate::Lost => Kept::default(),
-            Fate::Kept(which) => Kept { whole: self.some_meant(at, which)?, ..Kept::default() },
-            Fate::Torn(which) => Kept { torn: self.some_meant(at, which)?, ..Kept::default() },
+        let (kept, is_torn) = match fate {
+            Fate::Lost => (Vec::new(), false),
+            Fate::Kept(which) => (self.some_meant(at, which)?, false),
+            Fate::Torn(which) => (self.some_meant(at, which)?, true),
         };
-        self.end_life(at);
-        self.hosts[at].disk.lose_power(&kept);
+        self.cluster.lose_power(at, |change| match change {
+            Unsynced::Sector { is_last: true, .. } if is_torn => false,
+            Unsynced::Sector { op, .. } | Unsynced::Size { op } => op.is_some_and(|op| kept.contains(&op)),
+            Unsynced::Name | Unsynced::RenamedInode => false,
+        });
+        self.kill(at);
         Ok(())
     }
 

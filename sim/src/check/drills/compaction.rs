@@ -6,7 +6,7 @@ use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 
-use super::cluster::{Cluster, TICK, between, put, txn};
+use super::checked_cluster::{CheckedCluster, TICK, between, put, txn};
 use crate::prng::{nth, permille};
 
 /// The number of compactions whose hash a member keeps.
@@ -23,7 +23,7 @@ pub(super) fn automatic(draw: u64) -> Result<(), String> {
         (AutoCompaction::Revisions { kept, every: TICK * period_ticks }, kept..=kept + period)
     };
     let mut cluster =
-        Cluster::start(between(nth(draw, 3), 1, 3), nth(draw, 4), |config| config.auto_compaction = mode)?;
+        CheckedCluster::start(between(nth(draw, 3), 1, 3), nth(draw, 4), |config| config.auto_compaction = mode)?;
     let (mut compacted, mut compacted_at) = (1, None);
     for tick in 0..5 * period_ticks {
         cluster.succeed(0, Request::Put(put("k", "")))?;
@@ -49,7 +49,7 @@ pub(super) fn automatic(draw: u64) -> Result<(), String> {
 /// Compacts a dozen times, and then asks for the hashes from just before each compaction.
 pub(super) fn physical(draw: u64) -> Result<(), String> {
     let sweep_records = between(nth(draw, 0), 1, 8);
-    let mut cluster = Cluster::start(2, nth(draw, 1), |config| config.sweep_records = sweep_records)?;
+    let mut cluster = CheckedCluster::start(2, nth(draw, 1), |config| config.sweep_records = sweep_records)?;
     let place = between(nth(draw, 2), 0, 1);
     let mut hashes = Vec::new();
     cluster.defers_hashes = true;
@@ -75,11 +75,11 @@ pub(super) fn physical(draw: u64) -> Result<(), String> {
     cluster.succeed(place, Request::Put(put("k", "")))?;
     let revision = cluster.view(place).revision();
     cluster.succeed(place, Request::Compact(pb::CompactionRequest { revision, physical: false }))?;
-    let is_deferred = cluster.hashes.iter().any(|(owner, _)| *owner == place);
+    let is_deferred = cluster.hashing.iter().any(|(owner, _)| *owner == place);
     if is_deferred { Ok(()) } else { Err("the hash of a compaction is urgent although nothing waits for it".into()) }
 }
 
-fn hash_kv(cluster: &mut Cluster, place: usize, revision: Revision) -> Result<pb::HashKvResponse, String> {
+fn hash_kv(cluster: &mut CheckedCluster, place: usize, revision: Revision) -> Result<pb::HashKvResponse, String> {
     match cluster.succeed(place, Request::HashKv(pb::HashKvRequest { revision }))? {
         Response::HashKv(response) => Ok(pb::HashKvResponse { header: None, ..response }),
         _ => Err("HashKV gets the response of another call".into()),

@@ -3,9 +3,10 @@
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::testing::cluster::id;
 use detcd_core::{HaltReason, Readiness};
 
-use super::cluster::{Cluster, ELECTION_TICKS, FRAGILE, TICK, between, id, put};
+use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, FRAGILE, TICK, between, put};
 use crate::prng::{nth, permille};
 
 /// The interval at which a leader sends its state digest.
@@ -36,7 +37,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     let checks = [Check::StateDigest, Check::Periodic, Check::CompactHash, Check::Initial];
     let check = checks[between::<usize>(nth(draw, 0), 0, 3)];
     let (size, interval_ticks): (usize, u32) = (between(nth(draw, 1), 2, 5), between(nth(draw, 2), 3, 4));
-    let mut cluster = Cluster::start(size, nth(draw, 3), |config| {
+    let mut cluster = CheckedCluster::start(size, nth(draw, 3), |config| {
         config.history_check_interval = (check == Check::Periodic).then_some(TICK * interval_ticks);
         config.compaction_check_interval = (check == Check::CompactHash).then_some(TICK * interval_ticks);
         config.compares_itself = check == Check::Initial;
@@ -48,7 +49,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
         cluster.damage[place] = between(nth(draw, 10 + place as u64), 0, 2);
     }
     if size > 2 && permille(nth(draw, 4), 300) {
-        cluster.nodes[(leader + 1) % size] = None;
+        cluster.kill((leader + 1) % size);
     }
     write(&mut cluster, FRAGILE, check)?;
     let expected = corrupt_members(&cluster);
@@ -58,7 +59,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     // The leader waits for a member's hash until it has not heard from that member for an election timeout.
     let due_ticks = if check == Check::StateDigest { DIGEST_TICKS } else { interval_ticks };
     cluster.wait(due_ticks + ELECTION_TICKS + 4)?;
-    let alarms = cluster.alarms(pb::AlarmType::Corrupt);
+    let alarms = cluster.alarms(cluster.leader, pb::AlarmType::Corrupt);
     if alarms != expected {
         let (alarms, expected) = (super::alarmed(&alarms), super::alarmed(&expected));
         return Err(format!("the {check} check raises CORRUPT for {alarms} instead of {expected}"));
@@ -69,10 +70,10 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 /// Renews a short lease at a member whose initial check waits for an absent peer.
 pub(super) fn renewal(draw: u64) -> Result<(), String> {
     const TTL_S: i64 = 3;
-    let mut cluster = Cluster::start(3, nth(draw, 0), |config| config.compares_itself = true)?;
+    let mut cluster = CheckedCluster::start(3, nth(draw, 0), |config| config.compares_itself = true)?;
     cluster.succeed(cluster.leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: TTL_S }))?;
     let (absent, place) = ((cluster.leader + 1) % 3, (cluster.leader + 2) % 3);
-    cluster.nodes[absent] = None;
+    cluster.kill(absent);
     cluster.restart(place)?;
     cluster.wait(between(nth(draw, 1), 1, 10))?;
     match cluster.succeed(place, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 1 }))? {
@@ -81,7 +82,7 @@ pub(super) fn renewal(draw: u64) -> Result<(), String> {
     }
 }
 
-fn write(cluster: &mut Cluster, value: &str, check: Check) -> Result<(), String> {
+fn write(cluster: &mut CheckedCluster, value: &str, check: Check) -> Result<(), String> {
     cluster.succeed(cluster.leader, Request::Put(put("k", value)))?;
     if check == Check::CompactHash {
         let revision = cluster.view(cluster.leader).revision();
@@ -92,7 +93,7 @@ fn write(cluster: &mut Cluster, value: &str, check: Check) -> Result<(), String>
 
 /// Counts the checks in three intervals with writes, and in three without. A compaction on which all members have
 /// agreed is not checked again.
-fn count_checks(cluster: &mut Cluster, check: Check, interval_ticks: u32) -> Result<(), String> {
+fn count_checks(cluster: &mut CheckedCluster, check: Check, interval_ticks: u32) -> Result<(), String> {
     for has_writes in [true, false] {
         cluster.wait(interval_ticks + 2)?;
         cluster.hash_requests = 0;
@@ -112,7 +113,7 @@ fn count_checks(cluster: &mut Cluster, check: Check, interval_ticks: u32) -> Res
 }
 
 /// Returns the running members that differ from a quorum, or member 0 if they differ and no quorum agrees.
-fn corrupt_members(cluster: &Cluster) -> Vec<u64> {
+fn corrupt_members(cluster: &CheckedCluster) -> Vec<u64> {
     let size = cluster.nodes.len();
     let running = || (0..size).filter(|place| cluster.nodes[*place].is_some());
     let sharing = |place: usize| running().filter(|other| cluster.damage[*other] == cluster.damage[place]).count();
@@ -123,22 +124,20 @@ fn corrupt_members(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Restarts a member, which must exit if it is corrupt or no quorum agrees, and must serve otherwise.
-fn restart(cluster: &mut Cluster, corrupt: &[u64], draw: u64) -> Result<(), String> {
+fn restart(cluster: &mut CheckedCluster, corrupt: &[u64], draw: u64) -> Result<(), String> {
     let drawn: usize = between(draw, 0, cluster.nodes.len() as u64 - 1);
     let place = if cluster.nodes[drawn].is_some() { drawn } else { cluster.leader };
     let must_exit = corrupt == [0] || corrupt.contains(&id(place).0);
-    cluster.may_exit = must_exit.then_some(place);
+    cluster.may_halt = must_exit.then_some((place, |why| matches!(why, HaltReason::Inconsistent { .. })));
     cluster.wait(2)?;
     cluster.restart(place)?;
-    let serves =
-        |cluster: &Cluster| cluster.nodes[place].as_ref().map(|node| node.status().readiness != Readiness::CatchingUp);
+    let serves = |cluster: &CheckedCluster| {
+        cluster.nodes[place].as_ref().map(|node| node.status().readiness != Readiness::CatchingUp)
+    };
     cluster.run_until(TICK * 600, |cluster| serves(cluster) != Some(false))?;
     match serves(cluster) {
         Some(false) => Err("the initial check never ends".into()),
         Some(true) if must_exit => Err("a member passes the initial check although no quorum has its data".into()),
-        None if !matches!(cluster.exit, Some(HaltReason::Inconsistent { .. })) => {
-            Err("a corrupt member halts for another reason".into())
-        }
         _ => Ok(()),
     }
 }

@@ -5,19 +5,18 @@
 //! ID and every acknowledged write.
 //! `detcd verify` must report any loss, and save a past state that lacks little of what precedes the damage.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::api::{ReadRequest, Request, Response, read};
 use detcd_core::backup::inspect;
 use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::testing::cluster::{CLUSTER, id};
+use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::types::ClusterId;
 use detcd_core::wal::{MARKS_FILE, salvage};
-use detcd_core::{DiskAction, HaltReason, Input, Node, Phase, RecoveryOutcome, StoreView};
+use detcd_core::{HaltReason, Input, Node, NodeConfig, Phase, RecoveryOutcome, StoreView};
 
-use super::cluster::{CLUSTER, Cluster, ELECTION_TICKS, TICK, between, id, put};
-use crate::disk::Disk;
+use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, TICK, between, put};
 use crate::faults::swarm::one_of;
 use crate::prng::{below, nth, permille};
 
@@ -29,8 +28,6 @@ const RECORDS_LOST_MAX: usize = 3;
 const SLOT_STRIDE_BYTES: usize = 4096;
 /// How many drills of a thousand run a second cluster for its files, which doubles their cost.
 const OTHER_CLUSTER_PERMILLE: u64 = 200;
-
-pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
@@ -47,9 +44,9 @@ enum Damage {
 
 /// Writes keys whose values repeat `letter`, and stops a member. Returns the cluster, that member's place, and the
 /// number of keys.
-fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(Cluster, usize, u64), String> {
+fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(CheckedCluster, usize, u64), String> {
     let size = one_of(nth(draw, 0), &[1, 3]);
-    let mut cluster = Cluster::start(size, nth(draw, 1), |config| {
+    let mut cluster = CheckedCluster::start(size, nth(draw, 1), |config| {
         config.cluster_id = cluster_id;
         config.wal_segment_bytes = one_of(nth(draw, 2), &[2 << 10, 4 << 10, 32 << 10]);
         (config.checkpoint_entries, config.checkpoint_growth_percent) = (between(nth(draw, 3), 15, 60), 0);
@@ -61,28 +58,27 @@ fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(Cluster, u
     }
     cluster.input(place, Input::Stop)?;
     cluster.wait(2 * ELECTION_TICKS)?;
-    cluster.nodes[place] = None;
+    cluster.kill(place);
     Ok((cluster, place, puts))
 }
 
 /// Damages copies of the data directory of a stopped member.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let (mut cluster, place, puts) = written(draw, CLUSTER, "v")?;
-    let (size, intact) = (cluster.nodes.len(), files_of(&cluster.disks[place]));
+    let (size, intact) = (cluster.nodes.len(), cluster.files(place));
     let foreign = if permille(nth(draw, 6), OTHER_CLUSTER_PERMILLE) {
         // The same draws give its files the same names.
-        (Damage::OtherCluster, files_of(&written(draw, ClusterId(CLUSTER.0 + 1), "w")?.0.disks[place]))
+        (Damage::OtherCluster, written(draw, ClusterId(CLUSTER.0 + 1), "w")?.0.files(place))
     } else {
-        (Damage::OtherMember, files_of(&cluster.disks[(place + 1) % size]))
+        (Damage::OtherMember, cluster.files((place + 1) % size))
     };
     check_foreign(&cluster, place)?;
     let mut accepted = None;
     for attempt in 0..ATTEMPTS {
         let Some((damage, file, files)) = damaged(&intact, &foreign, nth(draw, 10 + attempt)) else { continue };
-        let (disk, what) = (disk_of(&files), format!("with {file} damaged ({damage:?})"));
+        let what = format!("with {file} damaged ({damage:?})");
         check_salvage((&intact, &files), (damage, &file), puts).map_err(|why| format!("{what}, verify {why}"))?;
-        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
-        match Node::try_open(cluster.configs[place].clone(), &Keyring::default(), disk.listing(), &read) {
+        match try_open(cluster.config(place), &files) {
             RecoveryOutcome::Halts(why) if size > 1 && damage == Damage::Flipped && file != MARKS_FILE => {
                 return Err(format!("{what}, a member that its peers can repair halts: {why}"));
             }
@@ -93,12 +89,12 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
             RecoveryOutcome::BeginsAnew(_) if size == 1 => {
                 return Err(format!("{what}, a member discards the only copy"));
             }
-            RecoveryOutcome::BeginsAnew(_) | RecoveryOutcome::GoesOn => accepted = Some((disk, what)),
+            RecoveryOutcome::BeginsAnew(_) | RecoveryOutcome::GoesOn => accepted = Some((files, what)),
         }
     }
-    let Some((disk, what)) = accepted else { return Ok(()) };
-    cluster.disks[place] = disk;
-    let is_whole = |cluster: &Cluster| {
+    let Some((files, what)) = accepted else { return Ok(()) };
+    cluster.replace_files(place, files);
+    let is_whole = |cluster: &CheckedCluster| {
         let status = cluster.nodes[place].as_ref().map(Node::status);
         status.is_some_and(|status| status.phase == Phase::Serving && status.member == id(place))
             && kept_puts(&cluster.view(place)) == Ok(puts)
@@ -109,12 +105,10 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 }
 
 /// Checks that a member refuses the intact data directory of another member.
-fn check_foreign(cluster: &Cluster, place: usize) -> Result<(), String> {
-    let disk = &cluster.disks[place];
-    for (other, config) in cluster.configs.iter().enumerate().filter(|(other, _)| *other != place) {
-        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
-        let trial = Node::try_open(config.clone(), &Keyring::default(), disk.listing(), &read);
-        if !matches!(trial, RecoveryOutcome::Halts(HaltReason::Foreign { .. })) {
+fn check_foreign(cluster: &CheckedCluster, place: usize) -> Result<(), String> {
+    for other in (0..cluster.nodes.len()).filter(|other| *other != place) {
+        let outcome = try_open(cluster.config(other), &cluster.disks[place]);
+        if !matches!(outcome, RecoveryOutcome::Halts(HaltReason::Foreign { .. })) {
             return Err(format!("member {} accepts the data directory of member {}", id(other).0, id(place).0));
         }
     }
@@ -125,21 +119,9 @@ pub(super) fn key(number: u64) -> String {
     format!("key-{number:03}")
 }
 
-pub(super) fn files_of(disk: &Disk) -> Files {
-    let files = disk.listing().files.into_iter().filter(|(file, _)| !file.ends_with(".tmp"));
-    files.map(|(file, size_bytes)| (file.clone(), disk.peek(&file, 0, size_bytes).into())).collect()
-}
-
-pub(super) fn disk_of(files: &Files) -> Disk {
-    let mut disk = Disk::default();
-    for (file, bytes) in files {
-        let allocate = DiskAction::Allocate { file: file.as_str().into(), size_bytes: bytes.len() as u64 };
-        let write = DiskAction::Append { file: file.as_str().into(), offset: 0, bytes: bytes.clone().into() };
-        for action in std::iter::once(allocate).chain((!bytes.is_empty()).then_some(write)) {
-            disk.perform(action).expect("the disk has space");
-        }
-    }
-    disk
+/// Returns what a member would do if it started on `files`.
+pub(super) fn try_open(config: &NodeConfig, files: &Files) -> RecoveryOutcome {
+    Node::try_open(config.clone(), &Keyring::default(), listing(files), &reader(files))
 }
 
 /// Draws some damage, and returns it with the file that it hits and the resulting files.
@@ -155,7 +137,7 @@ fn damaged(intact: &Files, (foreign, other): &(Damage, Files), draw: u64) -> Opt
             (file.ends_with(".wal") || file.ends_with(".ckpt"))
                 && other.get(*file).is_some_and(|bytes| *bytes != intact[*file])
         }
-        // The simulated disk has no holes, so the second slot could not be written to a shorter file.
+        // The test disk has no holes, so the second slot could not be written to a shorter file.
         _ => file.ends_with(".wal") || file.ends_with(".ckpt") || *file == MARKS_FILE && damage != Truncated,
     };
     let targets: Vec<&String> = intact.keys().filter(is_target).collect();
@@ -191,8 +173,8 @@ pub(super) fn kept_puts(view: &StoreView) -> Result<u64, String> {
 
 /// Checks what `detcd verify` reports and saves.
 fn check_salvage((intact, files): (&Files, &Files), (damage, file): (Damage, &str), puts: u64) -> Result<(), String> {
-    let (disk, keyring) = (disk_of(files), Keyring::default());
-    let found = inspect(&disk.listing(), &keyring, &|file, offset, len| Ok(disk.peek(file, offset, len)));
+    let keyring = Keyring::default();
+    let found = inspect(&listing(files), &keyring, &reader(files));
     let kept = found.newest.as_ref().map_or(Ok(0), |newest| kept_puts(&newest.view))?;
     let is_reported = found.damage.is_some() || found.checkpoints.iter().any(|it| it.damage.is_some());
     if damage == Damage::OtherCluster && !is_reported {
@@ -215,8 +197,8 @@ fn check_salvage((intact, files): (&Files, &Files), (damage, file): (Damage, &st
     if kept < due {
         return Err(format!("saves {kept} writes, although {due} precede the damage"));
     }
-    let [before, after] = [disk_of(intact), disk].map(|disk| {
-        let salvaged = salvage(&disk.listing(), &keyring, &|file, offset, len| Ok(disk.peek(file, offset, len)));
+    let [before, after] = [intact, files].map(|files| {
+        let salvaged = salvage(&listing(files), &keyring, &reader(files));
         salvaged.parts.iter().map(|part| part.entries.len()).sum::<usize>()
     });
     if (before.saturating_sub(RECORDS_LOST_MAX)..=before).contains(&after) {

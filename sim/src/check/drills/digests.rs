@@ -7,9 +7,10 @@ use detcd_core::api::{Caller, ReadRequest, Response, read};
 use detcd_core::proto::authpb::Permission;
 use detcd_core::proto::etcdserverpb::{self as pb, AuthChange, InternalRaftRequest};
 use detcd_core::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine};
+use detcd_core::testing::cluster::{CLUSTER, members};
 use detcd_core::types::NodeId;
 
-use super::cluster::{CLUSTER, members, put};
+use super::checked_cluster::put;
 
 /// A description, and entries that lead to a state of their own.
 type Variant = (&'static str, Vec<Command<'static>>);

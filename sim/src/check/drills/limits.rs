@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::testing::cluster::id;
 use pb::request_op::Request as Op;
 
-use super::cluster::{Cluster, between, id, put, txn};
+use super::checked_cluster::{CheckedCluster, between, put, txn};
 use crate::check::contents::RECORD_BYTES;
 use crate::prng::{below, nth, permille};
 
@@ -18,13 +19,13 @@ const SHORT_TXNS_PER_STEP: u64 = 1_000;
 
 /// Returns a put whose key and value together have `bytes` bytes.
 fn put_of_size(bytes: i64) -> pb::PutRequest {
-    put("k", &"v".repeat(usize::try_from(bytes - 1).expect("the quota leaves room")))
+    put("k", &"v".repeat(usize::try_from(bytes - 1).expect("the quota is not used up")))
 }
 
 /// Fills the quota of one member, while the other has none.
 pub(super) fn quota(draw: u64) -> Result<(), String> {
     let (limited, quota_bytes): (usize, i64) = (between(nth(draw, 0), 0, 1), between(nth(draw, 1), 3_000, 6_000));
-    let mut cluster = Cluster::start(2, nth(draw, 2), |config| {
+    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| {
         config.quota_bytes = if config.node_id == id(limited) { quota_bytes } else { -1 };
     })?;
     let (other, leases): (usize, i64) = (1 - limited, between(nth(draw, 3), 2, 5));
@@ -33,7 +34,8 @@ pub(super) fn quota(draw: u64) -> Result<(), String> {
     }
     let kept_bytes: i64 = between(nth(draw, 4), 100, 500);
     cluster.succeed(limited, Request::Put(pb::PutRequest { key: "a".into(), ..put_of_size(1 + kept_bytes) }))?;
-    let room = |cluster: &Cluster| quota_bytes - leases * LEASE_BYTES - cluster.view(limited).logical_bytes().0;
+    let free_bytes =
+        |cluster: &CheckedCluster| quota_bytes - leases * LEASE_BYTES - cluster.view(limited).logical_bytes().0;
     let costing = |bytes: i64| match below(nth(draw, 5), 3) {
         0 => Request::Put(put_of_size(bytes - PUT_BYTES)),
         1 => {
@@ -45,7 +47,7 @@ pub(super) fn quota(draw: u64) -> Result<(), String> {
             Request::Txn(txn([keep, put_of_size(bytes - 2 * PUT_BYTES - 1 - kept_bytes)].map(Op::RequestPut)))
         }
     };
-    let request = costing(room(&cluster));
+    let request = costing(free_bytes(&cluster));
     cluster.expect_quiet(1, |cluster| {
         cluster.call(limited, request.clone());
         cluster.fail(limited, request, Status::NoSpace)
@@ -54,17 +56,17 @@ pub(super) fn quota(draw: u64) -> Result<(), String> {
     cluster.fail(other, Request::Put(put("b", "")), Status::NoSpace)?;
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
     cluster.succeed(limited, Request::Alarm(pb::AlarmRequest { action, alarm, member_id: id(limited).0 }))?;
-    cluster.succeed(limited, costing(room(&cluster) - 1))?;
+    cluster.succeed(limited, costing(free_bytes(&cluster) - 1))?;
     expect_alarms(&mut cluster, &[])?;
     // The other member's write fills the quota, or leaves one byte.
     let left_bytes: i64 = between(nth(draw, 6), 0, 1);
-    cluster.succeed(other, Request::Put(put_of_size(room(&cluster) - RECORD_BYTES - left_bytes)))?;
+    cluster.succeed(other, Request::Put(put_of_size(free_bytes(&cluster) - RECORD_BYTES - left_bytes)))?;
     expect_alarms(&mut cluster, Vec::from_iter((left_bytes == 0).then_some(id(limited).0)).as_slice())
 }
 
-fn expect_alarms(cluster: &mut Cluster, expected: &[u64]) -> Result<(), String> {
+fn expect_alarms(cluster: &mut CheckedCluster, expected: &[u64]) -> Result<(), String> {
     cluster.wait(2)?;
-    let alarms = cluster.alarms(pb::AlarmType::Nospace);
+    let alarms = cluster.alarms(cluster.leader, pb::AlarmType::Nospace);
     if alarms == expected {
         Ok(())
     } else {
@@ -77,7 +79,7 @@ pub(super) fn scans(draw: u64) -> Result<(), String> {
     let (keys, compares): (u64, usize) = (between(nth(draw, 0), 60, 100), between(nth(draw, 1), 100, 120));
     // One key is so long that it counts as two.
     let keys_max = (keys + 1) * compares as u64;
-    let mut cluster = Cluster::start(2, nth(draw, 2), |config| {
+    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| {
         config.scan_keys_max = keys_max;
         // Smaller slices would end a step before it reaches the scan limit.
         config.apply_slice_keys = u64::MAX;

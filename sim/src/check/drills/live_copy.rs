@@ -3,13 +3,13 @@
 //! It must have every write that was acknowledged before the copy began. The same bytes without the evidence of a copy
 //! are a disk that has lost fsynced writes, and must be refused.
 
+use detcd_core::RecoveryOutcome;
 use detcd_core::api::Request;
-use detcd_core::encryption::Keyring;
+use detcd_core::testing::disk::Files;
 use detcd_core::wal::{MARKS_FILE, marks_link};
-use detcd_core::{Node, RecoveryOutcome};
 
-use super::cluster::{Cluster, ELECTION_TICKS, between, put};
-use super::damage::{Files, disk_of, files_of, kept_puts, key};
+use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
+use super::damage::{kept_puts, key, try_open};
 use crate::faults::swarm::one_of;
 use crate::prng::{nth, permille};
 
@@ -18,7 +18,7 @@ const OVERTAKEN_AT: usize = 96 << 10;
 
 /// A sole member, and the number of its acknowledged puts.
 struct Source {
-    cluster: Cluster,
+    cluster: CheckedCluster,
     puts: u64,
 }
 
@@ -34,33 +34,29 @@ impl Source {
     }
 
     fn files(&self) -> Files {
-        files_of(&self.cluster.disks[0])
+        self.cluster.files(0)
     }
 
     fn restart(&mut self) -> Result<(), String> {
-        self.cluster.nodes[0] = None;
         self.cluster.restart(0)?;
         self.cluster.wait(3 * ELECTION_TICKS)
     }
 
     fn starts_on(&self, files: &Files) -> bool {
-        let disk = disk_of(files);
-        let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
-        let trial = Node::try_open(self.cluster.configs[0].clone(), &Keyring::default(), disk.listing(), &read);
-        !matches!(trial, RecoveryOutcome::Halts(_))
+        !matches!(try_open(self.cluster.config(0), files), RecoveryOutcome::Halts(_))
     }
 }
 
 /// Copies the files of a sole member between its writes, and starts it on that copy.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
-    let cluster = Cluster::start(1, nth(draw, 0), |config| {
+    let cluster = CheckedCluster::start(1, nth(draw, 0), |config| {
         config.wal_segment_bytes = one_of(nth(draw, 1), &[2 << 10, 4 << 10, 128 << 10]);
         (config.wal_write_bytes_max, config.wal_writes_in_flight_max, config.request_bytes_max) = (1 << 10, 1, 1 << 10);
     })?;
     let mut source = Source { cluster, puts: 0 };
     source.write(between(nth(draw, 2), 1, 20), nth(draw, 3))?;
     let (mut copy, mut due) = (source.files(), source.puts);
-    // The simulated disk has no links. The member's own would have these bytes now.
+    // The test disk has no links. The member's own would have these bytes now.
     let early = copy[MARKS_FILE].clone();
     for (number, (file, bytes)) in (10..).zip(copy.iter_mut().filter(|(file, _)| file.ends_with(".wal"))) {
         source.write(between(nth(draw, number), 0, 3), nth(draw, 3))?;
@@ -84,7 +80,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
             return Err(format!("with {what}, a member starts although its WAL ends before the watermark"));
         }
     }
-    source.cluster.disks[0] = disk_of(&with(&early, &late));
+    source.cluster.replace_files(0, with(&early, &late));
     // The second start still has the copy's link, as on a file system without hard links.
     for start in ["first", "second"] {
         source.restart().map_err(|why| format!("at the {start} start on a copy, {why}"))?;

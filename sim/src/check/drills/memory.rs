@@ -3,9 +3,10 @@
 
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::testing::cluster::id;
 use detcd_core::{Input, MemoryUse};
 
-use super::cluster::{Cluster, ELECTION_TICKS, between, id, put};
+use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
 use crate::prng::{below, nth, permille};
 
 const PERCENT_BYTES: u64 = 200;
@@ -16,16 +17,16 @@ fn random_put(draw: u64, bytes: u64) -> Request {
     Request::Put(put("large", &words.concat()))
 }
 
-fn measure(cluster: &mut Cluster, place: usize, percent: u64) -> Result<(), String> {
+fn measure(cluster: &mut CheckedCluster, place: usize, percent: u64) -> Result<(), String> {
     let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };
     cluster.input(place, Input::Memory(memory))
 }
 
 /// Passes each percentage to a member, and checks whether its alarm is active and another member rejects a put.
-fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<(), String> {
+fn expect(cluster: &mut CheckedCluster, place: usize, steps: &[(u64, bool)]) -> Result<(), String> {
     for &(percent, is_active) in steps {
         measure(cluster, place, percent)?;
-        let alarms = cluster.alarms(AlarmType::Nomemory);
+        let alarms = cluster.alarms(cluster.leader, AlarmType::Nomemory);
         if alarms != Vec::from_iter(is_active.then_some(id(place).0)) {
             return Err(format!("NOMEMORY is active for {} at {percent} % of the limit", super::alarmed(&alarms)));
         }
@@ -38,8 +39,9 @@ fn expect(cluster: &mut Cluster, place: usize, steps: &[(u64, bool)]) -> Result<
     Ok(())
 }
 
-/// Checks that the alarm leaves room for a tombstone, and ends although compaction keeps that of the newest revision.
-fn deletion_fits(cluster: &mut Cluster, place: usize) -> Result<(), String> {
+/// Checks that the alarm reserves memory for a tombstone, and that it ends although compaction keeps the tombstone of
+/// the newest revision.
+fn deletion_fits(cluster: &mut CheckedCluster, place: usize) -> Result<(), String> {
     // A fifth of the limit.
     let key = "t".repeat(4_000);
     cluster.succeed(place, Request::Put(put(&key, "")))?;
@@ -51,7 +53,7 @@ fn deletion_fits(cluster: &mut Cluster, place: usize) -> Result<(), String> {
     compact(cluster, place)
 }
 
-fn compact(cluster: &mut Cluster, place: usize) -> Result<(), String> {
+fn compact(cluster: &mut CheckedCluster, place: usize) -> Result<(), String> {
     let revision = cluster.view(place).revision();
     cluster.succeed(place, Request::Compact(pb::CompactionRequest { revision, physical: true })).map(drop)
 }
@@ -59,11 +61,11 @@ fn compact(cluster: &mut Cluster, place: usize) -> Result<(), String> {
 /// Takes one member through each way into and out of the alarm.
 pub(super) fn alarm(draw: u64) -> Result<(), String> {
     if permille(nth(draw, 0), 200) {
-        let mut cluster = Cluster::start(2, draw, |config| config.version = 4)?;
+        let mut cluster = CheckedCluster::start(2, draw, |config| config.version = 4)?;
         measure(&mut cluster, 0, 90)?;
         return cluster.fail(1, Request::Put(put("k", "")), Status::NoSpace);
     }
-    let cluster = &mut Cluster::start(3, draw, |config| config.strict_reconfiguration = false)?;
+    let cluster = &mut CheckedCluster::start(3, draw, |config| config.strict_reconfiguration = false)?;
     let (low, leader) = (between(nth(draw, 1), 0, 2), cluster.leader);
     deletion_fits(cluster, low)?;
     cluster.succeed(low, random_put(draw, 40 * PERCENT_BYTES))?;
@@ -90,12 +92,12 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
             measure(cluster, follower, 50)?;
         }
         1 => {
-            cluster.nodes[follower] = None;
+            cluster.kill(follower);
             cluster.succeed(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: id(follower).0 }))?;
             cluster.wait(2)?;
         }
         _ => {
-            cluster.nodes[follower] = None;
+            cluster.kill(follower);
             cluster.wait(6 * ELECTION_TICKS)?;
         }
     }
@@ -105,7 +107,7 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
 /// Restarts a follower whose WAL is several times as long as its in-memory log may be.
 pub(super) fn restart(draw: u64) -> Result<(), String> {
     const LOG_BYTES_MAX: u64 = 32 << 10;
-    let mut cluster = Cluster::start(2, draw, |config| {
+    let mut cluster = CheckedCluster::start(2, draw, |config| {
         (config.log_bytes_max, config.checkpoint_growth_percent) = (LOG_BYTES_MAX, 10_000);
     })?;
     let (leader, follower) = (cluster.leader, 1 - cluster.leader);

@@ -4,7 +4,7 @@
 //! of a run, the checker exercises the features that the run has enabled on small clusters of its own, which have no
 //! delays and no other load. A drill's sizes follow from the members' seed. The simulated cluster is not affected.
 
-mod cluster;
+mod checked_cluster;
 mod compaction;
 mod corruption;
 mod damage;

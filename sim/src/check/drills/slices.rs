@@ -5,7 +5,7 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
-use super::cluster::{Cluster, TICK, between, put, txn};
+use super::checked_cluster::{CheckedCluster, TICK, between, put, txn};
 use crate::prng::{below, nth, permille};
 
 const LEASE: i64 = 7;
@@ -15,7 +15,7 @@ const KEYS: u64 = 100;
 /// Makes the leader delete many keys, revoke their lease or copy their values, and sends other requests meanwhile.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let lag_max = between(nth(draw, 5), 2, 4);
-    let mut cluster = Cluster::start(between(nth(draw, 0), 1, 3), nth(draw, 1), |config| {
+    let mut cluster = CheckedCluster::start(between(nth(draw, 0), 1, 3), nth(draw, 1), |config| {
         (config.apply_slice_keys, config.apply_lag_max) = (between(nth(draw, 2), 1, 2), lag_max);
     })?;
     let (leader, kind) = (cluster.leader, below(nth(draw, 3), 3));
@@ -27,7 +27,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     // To copy a KiB costs as much as to delete a key.
     cluster.succeed(leader, puts(&"v".repeat(if kind == 2 { 1 << 10 } else { 1 }), LEASE))?;
     let revision = cluster.view(leader).revision();
-    let is_applied = |cluster: &Cluster| cluster.view(leader).revision() > revision;
+    let is_applied = |cluster: &CheckedCluster| cluster.view(leader).revision() > revision;
     let costly = match kind {
         0 => Request::LeaseRevoke(pb::LeaseRevokeRequest { id: LEASE }),
         1 => Request::DeleteRange(pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false }),
@@ -57,7 +57,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 /// Sends a transaction that reads one key many times, which it may also put.
 pub(super) fn response(draw: u64) -> Result<(), String> {
     // A thousandth of it is 10 keys, each of which may have up to 2 KiB.
-    let mut cluster = Cluster::start(1, nth(draw, 0), |config| config.scan_keys_max = 10_000)?;
+    let mut cluster = CheckedCluster::start(1, nth(draw, 0), |config| config.scan_keys_max = 10_000)?;
     let value = |n| "v".repeat(1 << between::<u32>(nth(draw, n), 6, 14));
     cluster.succeed(0, Request::Put(put("k", &value(1))))?;
     let range_end = if permille(nth(draw, 2), 500) { "l" } else { "" };
@@ -72,7 +72,7 @@ pub(super) fn response(draw: u64) -> Result<(), String> {
 }
 
 /// Commits a write. Members are woken only when no input is pending, so this applies no further slice.
-fn commit(cluster: &mut Cluster, request: Request) -> Result<(), String> {
+fn commit(cluster: &mut CheckedCluster, request: Request) -> Result<(), String> {
     cluster.call(cluster.leader, request);
     cluster.run_until(TICK, |_| true)
 }

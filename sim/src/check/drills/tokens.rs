@@ -4,7 +4,7 @@
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 
-use super::cluster::{Cluster, TICK, between};
+use super::checked_cluster::{CheckedCluster, TICK, between};
 use crate::prng::{nth, permille};
 
 /// A member reports the used tokens this many times in a TTL.
@@ -14,15 +14,15 @@ const ROOT: &str = "root";
 /// Uses a token for longer than its TTL, and then lets it expire.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let ttl_ticks = REPORTS_PER_TTL * between::<u32>(nth(draw, 0), 2, 4);
-    let mut cluster = Cluster::start(3, nth(draw, 1), |config| config.token_ttl = TICK * ttl_ticks)?;
+    let mut cluster = CheckedCluster::start(3, nth(draw, 1), |config| config.token_ttl = TICK * ttl_ticks)?;
     let (leader, follower) = (cluster.leader, (cluster.leader + 1) % 3);
     cluster.succeed(leader, Request::UserAdd(pb::AuthUserAddRequest { name: ROOT.into(), ..Default::default() }))?;
     let grant = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };
     cluster.succeed(leader, Request::UserGrantRole(grant))?;
     cluster.succeed(leader, Request::AuthEnable(Default::default()))?;
-    cluster.caller = Caller::User { name: ROOT.into(), auth_revision: cluster.view(leader).auth().revision() };
+    cluster.call_as(Caller::User { name: ROOT.into(), auth_revision: cluster.view(leader).auth().revision() });
     cluster.succeed(leader, Request::Login(pb::LoginRequest { token_hash: "token".into() }))?;
-    cluster.caller = Caller::Token("token".into());
+    cluster.call_as(Caller::Token("token".into()));
 
     let get = || Request::Range(pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() });
     let place = if permille(nth(draw, 2), 500) { leader } else { follower };

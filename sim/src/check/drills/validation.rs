@@ -5,7 +5,7 @@ use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
-use super::cluster::{Cluster, between, put, txn};
+use super::checked_cluster::{CheckedCluster, between, put, txn};
 use crate::prng::nth;
 
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
@@ -17,7 +17,7 @@ const PUT_OVERHEAD_BYTES_MAX: usize = 32;
 pub(super) fn drill(draw: u64) -> Result<(), String> {
     let (ops_max, bytes_max): (usize, usize) = (between(nth(draw, 0), 40, 60), between(nth(draw, 1), 2_000, 4_000));
     let learners_max = between(nth(draw, 2), 1, 3);
-    let mut cluster = Cluster::start(2, nth(draw, 3), |config| {
+    let mut cluster = CheckedCluster::start(2, nth(draw, 3), |config| {
         (config.txn_ops_max, config.request_bytes_max) = (ops_max, bytes_max);
         (config.learners_max, config.strict_reconfiguration) = (learners_max, false);
     })?;
