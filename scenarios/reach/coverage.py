@@ -18,6 +18,8 @@ from reach.table import percent, table
 VERDICTS = range(4)
 # The code that only the server level executes, with all of `backup`.
 SERVER_CODE = ["shim/src", "shim/wire/src", "core/src/backup"]
+# The simulator links it for the drills, but it is no part of a member.
+TEST_SUPPORT = "core/src/testing/"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -70,7 +72,7 @@ def measure(scratch: Scratch, runs: Path, tools: Path, is_server: bool) -> dict[
         f"{prefix}/{path.relative_to(root)}": path for prefix, root in roots.items() for path in root.rglob("*.rs")
     }
     paths.pop(instrumented.PROBE, None)
-    sources = {name: path.read_bytes() for name, path in sorted(paths.items())}
+    sources = {name: path.read_bytes() for name, path in sorted(paths.items()) if not name.startswith(TEST_SUPPORT)}
     units = [
         unit
         for name, source in sources.items()

@@ -21,6 +21,7 @@ from reach.simulator import Run, Simulator
 BUILT_FROM = (".cargo/", "core/", "sim/", "scenarios/", "Cargo.")
 NOT_BUILT = re.compile(r"\.md$|^[^/]+/(tests|benches|examples|bugs)/")
 BASELINE_RUN_SECONDS_MAX = 120
+DRILLS = "drills"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -30,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--count", type=positive, default=200, metavar="N", help="size of the sample (default: 200)")
     add("--exclude-draw", type=natural, nargs="+", default=[], metavar="SEED", help="leave out these earlier samples")
     add("--seconds", type=positive, default=60, metavar="N", help="CPU seconds for each mutant (default: 60)")
+    add("--drill-seconds", type=natural, default=20, metavar="N", help="drill each survivor for N more (default: 20)")
     add("--first-seed", type=natural, default=0, metavar="N", help="first seed of the simulator (default: 0)")
     add("--first", type=natural, metavar="N", help="judge only the first N of the sample; 0 only builds")
     add("--only", nargs="+", metavar="ID", help="judge only these mutants of the sample")
@@ -71,11 +73,11 @@ def prepare(scratch: Scratch, checkout: Files, drawn: list[Mutant], count: int) 
     return directory, sample
 
 
-def baseline(simulator: Simulator, path: Path, args: argparse.Namespace) -> list[Run]:
+def baseline(simulator: Simulator, path: Path, seconds: int, args: argparse.Namespace) -> list[Run]:
     """Returns unmutated runs of consecutive seeds that together use up the budget."""
     runs = [Run(**record) for record in journal.read(path)]
     with ThreadPoolExecutor(args.jobs) as pool:
-        while sum(run.cpu_seconds for run in runs) < args.seconds:
+        while sum(run.cpu_seconds for run in runs) < seconds:
             seeds = range(args.first_seed + len(runs), args.first_seed + len(runs) + args.jobs)
             for run in pool.map(lambda seed: simulator.run(seed, None, BASELINE_RUN_SECONDS_MAX), seeds):
                 journal.append(path, asdict(run))
@@ -86,9 +88,16 @@ def baseline(simulator: Simulator, path: Path, args: argparse.Namespace) -> list
 
 
 def judge_all(
-    simulator: Simulator, runs: list[Run], wanted: dict[int, Mutant], path: Path, args: argparse.Namespace
-) -> list[Verdict]:
-    """Returns the verdicts on `wanted`. Judges those that `path` does not have, and appends them to it."""
+    simulator: Simulator, seconds: int, wanted: dict[int, Mutant], args: argparse.Namespace
+) -> tuple[list[Run], dict[int, Verdict]]:
+    """Returns the unmutated runs, and the verdicts on `wanted` in `seconds` each. Resumes from the saved results."""
+    if not wanted or not seconds:
+        return [], {}
+    scenario = Path(simulator.scenario)
+    name = digest({"scenario": scenario.read_bytes()}) if scenario.is_file() else scenario.name
+    path = simulator.program.parent / f"{name}-from-{args.first_seed}" / f"verdicts-{seconds}s.jsonl"
+    say(f"results: {path}")
+    runs = baseline(simulator, path.with_name("unmutated.jsonl"), seconds, args)
     verdicts = {record["verdict"]["mutant"]: Verdict(**record["verdict"]) for record in journal.read(path)}
     stopped = Event()
 
@@ -100,7 +109,7 @@ def judge_all(
     with ThreadPoolExecutor(args.jobs) as pool:
         try:
             pending = [
-                pool.submit(judge, number, runs, args.seconds, simulate) for number in wanted if number not in verdicts
+                pool.submit(judge, number, runs, seconds, simulate) for number in wanted if number not in verdicts
             ]
             for done, future in enumerate(as_completed(pending), len(wanted) - len(pending) + 1):
                 verdict = future.result()
@@ -111,7 +120,7 @@ def judge_all(
         finally:
             stopped.set()
             pool.shutdown(cancel_futures=True)
-    return [verdicts[number] for number in wanted]
+    return runs, {number: verdicts[number] for number in wanted}
 
 
 def describe(mutant: Mutant) -> dict[str, Any]:
@@ -139,26 +148,30 @@ def run(args: argparse.Namespace) -> None:
     known = {record["id"] for record in journal.read(draw)}
     journal.append(draw, *(describe(drawn[number]) for number in sample.chosen if drawn[number].id not in known))
 
-    wanted, scenario = select(drawn, sample, args), Path(args.scenario)
-    name = digest({"scenario": scenario.read_bytes()}) if scenario.is_file() else scenario.name
-    results = directory / f"{name}-from-{args.first_seed}" / f"verdicts-{args.seconds}s.jsonl"
-    simulator = Simulator(directory / "detcd-sim", args.scenario)
-    say(f"results: {results}")
-    runs = baseline(simulator, results.with_name("unmutated.jsonl"), args) if wanted else []
+    wanted, simulator = select(drawn, sample, args), Simulator(directory / "detcd-sim", args.scenario)
+    runs, verdicts = judge_all(simulator, args.seconds, wanted, args)
+    survived = {number: wanted[number] for number, verdict in verdicts.items() if verdict.outcome not in CAUGHT}
+    _, drilled = judge_all(Simulator(simulator.program, DRILLS), args.drill_seconds, survived, args)
     judged: list[dict[str, Any]] = [
-        describe(drawn[verdict.mutant]) | asdict(verdict) | {"equivalence": arguments.get(drawn[verdict.mutant].id)}
-        for verdict in judge_all(simulator, runs, wanted, results, args)
+        describe(drawn[number])
+        | asdict(verdict)
+        | {"equivalence": arguments.get(drawn[number].id)}
+        | {"drills": asdict(drilled[number]) if number in drilled else None}
+        for number, verdict in verdicts.items()
     ]
-    result = {name: getattr(args, name) for name in ("scenario", "draw", "exclude_draw", "seconds", "first_seed")} | {
+    flags = ("scenario", "draw", "exclude_draw", "seconds", "drill_seconds", "first_seed")
+    result = {name: getattr(args, name) for name in flags} | {
         "program": str(simulator.program),
         "listed": len(listed),
         "sample": len(sample.chosen),
         "seeds": len(runs),
         "failing_seeds": [run.seed for run in runs if run.ending != "ok"],
         "outcomes": Counter(one["outcome"] for one in judged),
+        "caught": sum(one["outcome"] in CAUGHT for one in judged),
+        "caught_with_drills": sum(map(survivors.is_caught_with_drills, judged)),
         "mutants": judged,
         "dropped": [describe(drawn[n]) | {"why": why, "error": error} for n, (why, error) in sample.dropped.items()],
     }
     print(json.dumps(result) if args.json else survivors.report(result))
-    if refuted := [one["id"] for one in judged if one["equivalence"] and one["outcome"] in CAUGHT]:
+    if refuted := [one["id"] for one in judged if one["equivalence"] and survivors.is_caught_with_drills(one)]:
         raise Failure(f"equivalents.toml: caught, so not equivalent: {' '.join(refuted)}")

@@ -89,6 +89,7 @@ embedded! {
     "stalled-fsync"
     "three-regions"
     "slow-snapshot"
+    "drills"
     "swarm"
     "server-swarm"
     "mixed-swarm"

@@ -75,6 +75,8 @@ pub struct Plan {
     pub converge_within_ns: u64,
     /// Whether each member belongs to the connected majority, which must converge. The others stay partitioned.
     pub core: PerMachine<bool>,
+    /// Whether the drills take place at the end of the run.
+    pub has_drills: bool,
 }
 
 impl Plan {
@@ -192,6 +194,7 @@ impl Plan {
             ops,
             workload,
             heal_at,
+            has_drills: scenario.drills,
         }
     }
 }

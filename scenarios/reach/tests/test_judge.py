@@ -4,7 +4,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from reach import journal, listing
+from reach import journal, listing, survivors
 from reach.judge import Verdict, judge
 from reach.simulator import Run
 
@@ -17,6 +17,20 @@ def verdict(mutant: int, budget: int, ending: str, on: int = 7, digest: str = "a
         return Run(seed, limit if ending == "hang" else 5, ending if seed == on else "ok", digest=digest)
 
     return judge(mutant, BASELINE, budget, simulate)
+
+
+class Scores(unittest.TestCase):
+    def test_the_drills_count_only_in_the_second_score(self) -> None:
+        place = {"id": "a", "area": next(iter(listing.AREAS)), "file": "f", "line": 1, "change": "c", "code": ""}
+        outcomes = [("violation", None), ("silent", "violation"), ("silent", "silent"), ("unreached", None)]
+        mutants = [
+            place | {"outcome": own, "checker": "", "equivalence": None, "drills": drills and {"outcome": drills}}
+            for own, drills in outcomes
+        ]
+        numbers = dict.fromkeys(("draw", "sample", "listed", "seconds", "drill_seconds", "seeds", "first_seed"), 4)
+        text = survivors.report(numbers | {"scenario": "swarm", "dropped": [], "failing_seeds": [], "mutants": mutants})
+        self.assertRegex(text, r"all\*\*.* 25\.0 %.* 25\.0 %.* 50\.0 %.* 50\.0 %")
+        self.assertEqual(text.count("[caught by the drills]"), 1)
 
 
 class Judge(unittest.TestCase):

@@ -12,7 +12,7 @@ use detcd_scenarios::campaign::seeds::fresh_seed;
 use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::zoo::hunt::{Hunt, HuntResult, shrink};
-use detcd_scenarios::zoo::planted_bug::PlantedBug;
+use detcd_scenarios::zoo::planted_bug::{PlantedBug, SCENARIOS};
 use detcd_scenarios::zoo::resume::{ResumeState, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
 use detcd_scenarios::zoo::tree::Tree;
@@ -24,12 +24,12 @@ struct Cli {
     /// Names of the bugs to plant, as in scenarios/bugs/SLUG.patch (default: all)
     #[arg(value_name = "SLUG")]
     slugs: Vec<String>,
-    /// Maximum number of seconds to search for each bug
+    /// Maximum number of seconds to search for each bug in each scenario
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Scenario to simulate while searching
-    #[arg(long, value_name = "SCENARIO", default_value = "swarm", default_value_if("server", "true", "server-swarm"))]
-    scenario: String,
+    /// Scenario to simulate while searching (default: swarm, and then drills if that checker may catch the bug)
+    #[arg(long, value_name = "SCENARIO", default_value_if("server", "true", "server-swarm"))]
+    scenario: Option<String>,
     /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm
     #[arg(long)]
     server: bool,
@@ -117,7 +117,7 @@ impl Zoo<'_> {
     fn row(&mut self, plant: Option<&PlantedBug>) -> Result<(), UsageError> {
         let slug = plant.map_or(CLEAN, |plant| &plant.slug);
         let patch = plant.map_or("", |plant| &plant.patch);
-        let key = key(slug, self.digest, patch, &self.cli.scenario, self.cli.seconds);
+        let key = key(slug, self.digest, patch, &self.scenarios(plant).join(" "), self.cli.seconds);
         let suffices = |line: &&Line| !self.cli.shrink || !line.found || line.shrunk.is_some();
         if let Some(line) = self.done.get(&key).filter(suffices).cloned() {
             return self.report(&line);
@@ -139,10 +139,19 @@ impl Zoo<'_> {
         self.report(&line)
     }
 
+    /// Returns the scenarios to simulate for a planted bug, or for the unpatched code, in order.
+    fn scenarios(&self, plant: Option<&PlantedBug>) -> Vec<&str> {
+        match &self.cli.scenario {
+            Some(scenario) => vec![scenario],
+            None => plant.map_or(&SCENARIOS[..], PlantedBug::scenarios).to_vec(),
+        }
+    }
+
+    /// Searches one scenario after another, until a run fails.
     fn hunt(&self, slug: &str, plant: Option<&PlantedBug>) -> Result<HuntResult, String> {
         let binaries = self.tree.build(slug, plant.map(|plant| plant.patch.as_str()))?;
-        let hunt = Hunt {
-            scenario: self.cli.scenario.clone(),
+        let mut hunt = Hunt {
+            scenario: String::new(),
             seconds: self.cli.seconds,
             until_first: plant.is_some(),
             seed: self.cli.seed.unwrap_or_else(fresh_seed),
@@ -150,7 +159,17 @@ impl Zoo<'_> {
         };
         // Remove the failure files of the previous build of this bug.
         let _ = std::fs::remove_dir_all(self.tree.failures(slug));
-        let mut catch = hunt.go(&binaries, &self.tree.failures(slug))?;
+        let mut catch = HuntResult::default();
+        for scenario in self.scenarios(plant) {
+            hunt.scenario = scenario.to_string();
+            let next = hunt.go(&binaries, &self.tree.failures(slug))?;
+            let events = next.events + if next.caught.is_none() { catch.events } else { 0 };
+            catch =
+                HuntResult { seeds: catch.seeds + next.seeds, wall_ms: catch.wall_ms + next.wall_ms, events, ..next };
+            if catch.caught.is_some() {
+                break;
+            }
+        }
         if let Some(file) = catch.caught.as_ref().and_then(|row| row.repro.as_ref()).filter(|_| self.cli.shrink) {
             catch.shrunk = Some(shrink(&binaries, file, &hunt)?);
         }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use detcd_sim::check::drills;
 use serde::Deserialize;
 
 use crate::usage::UsageError;
@@ -21,6 +22,9 @@ pub struct PlantedBug {
     /// For a bug that is hard to find, the conditions that must coincide to trigger it.
     pub hard: Option<String>,
 }
+
+/// The scenarios that together have all checkers of the core level. Only the second has the drills.
+pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
 
 /// The contents of `SLUG.toml`.
 #[derive(Debug, Deserialize)]
@@ -77,6 +81,15 @@ impl PlantedBug {
     pub fn expects(&self, checker: &str) -> bool {
         self.expect.is_empty() || self.expect.iter().any(|expected| expected == checker)
     }
+
+    /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug.
+    pub fn scenarios(&self) -> &'static [&'static str] {
+        match self.expect.as_slice() {
+            [only] if only == drills::NAME => &SCENARIOS[1..],
+            _ if self.expects(drills::NAME) => &SCENARIOS,
+            _ => &SCENARIOS[..1],
+        }
+    }
 }
 
 fn read(path: &Path) -> Result<String, UsageError> {
@@ -116,6 +129,20 @@ mod tests {
         assert_eq!(slugs(&["b".to_string()]), ["b"]);
         let error = PlantedBug::all(directory.path(), &["c".to_string()]).expect_err("there is no c");
         assert_eq!(error.0, "unknown planted bug 'c'; expected one of: a, b");
+    }
+
+    #[test]
+    fn a_bug_is_searched_for_in_the_scenarios_that_have_its_checkers() {
+        let scenarios = |expect: &[&str]| {
+            let expect = expect.iter().map(ToString::to_string).collect();
+            PlantedBug { slug: "a".into(), patch: String::new(), what: String::new(), expect, hard: None }.scenarios()
+        };
+        assert_eq!(scenarios(&["leases"]), ["swarm"]);
+        assert_eq!(scenarios(&["drills"]), ["drills"]);
+        assert_eq!(scenarios(&["drills", "work"]), ["swarm", "drills"]);
+        assert_eq!(scenarios(&[]), ["swarm", "drills"]);
+        let has_drills = |name| crate::catalogue::one(name).expect("it is built in").scenario.drills;
+        assert_eq!(SCENARIOS.map(has_drills), [false, true]);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub struct CheckConfig {
     pub has_low_memory: bool,
     /// Whether members may have encryption keys.
     pub has_encryption: bool,
+    /// Whether the scenario asks for the [drills](super::drills).
+    pub has_drills: bool,
     /// How long an unused simple token stays valid, or `None` if the run has no users.
     pub token_ttl: Option<Nanos>,
     /// The auto-compaction mode of each member, or `None` if it is unknown.
@@ -95,6 +97,7 @@ impl CheckConfig {
             has_full_disks: false,
             has_low_memory: false,
             has_encryption: false,
+            has_drills: false,
             token_ttl: None,
             auto_compactions: Some(PerMachine::new(machines, |_| AutoCompaction::Off)),
             txn_ops_max: 128,
@@ -132,6 +135,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
     CheckConfig {
         has_quota: plan.has_quota() || plan.has_low_memory(),
         has_encryption: plan.has_encryption(),
+        has_drills: plan.has_drills,
         has_low_memory: plan.has_low_memory(),
         has_full_disks: is_full,
         token_ttl: plan.users.as_ref().map(|users| nanos(users.token_ttl)),

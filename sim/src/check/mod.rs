@@ -140,7 +140,6 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(alarms::Alarms::new(config)),
         Box::new(hashes::Hashes::new(config)),
         Box::new(contents::Contents::default()),
-        Box::new(drills::Drills::default()),
         Box::new(compactions::Compactions::new(config)),
         Box::new(monotonic_reads::MonotonicReads::new(config)),
         Box::new(members::MembersAgree::new(config)),
@@ -160,6 +159,9 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
     all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all.push(Box::new(work::Work::new(config)));
+    if config.has_drills {
+        all.push(Box::new(drills::Drills::default()));
+    }
     all
 }
 
@@ -176,7 +178,7 @@ pub(crate) fn essential(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
 /// Returns the names under which the checkers of [`all`] report violations.
 #[doc(hidden)]
 pub fn names() -> Vec<&'static str> {
-    let all = all(&CheckConfig { token_ttl: Some(1), ..CheckConfig::new(1) });
+    let all = all(&CheckConfig { token_ttl: Some(1), has_drills: true, ..CheckConfig::new(1) });
     all.iter().map(|checker| checker.name()).chain([requests::TIMERS]).collect()
 }
 

@@ -84,6 +84,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Settings(&["[server]"]),                                                    [NO,  NO,  YES, NO,  NO,  NO,  NO ]),
     (Settings(&["[program]"]),                                                   [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Settings(&["swarm"]),                                                       [YES, YES, YES, NO,  YES, YES, YES]),
+    (Settings(&["drills"]),                                                      [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["members.late_start_ms", "users.guests_permille"]),              [YES, YES, NO,  NO,  IGN, IGN, IGN]),

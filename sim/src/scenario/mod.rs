@@ -63,6 +63,10 @@ pub struct Scenario {
     /// Enables swarm testing: every omitted section is drawn from the seed.
     #[serde(default)]
     pub swarm: bool,
+    /// Runs the drills with every seed: exact tests of limits, schedules and damaged files, on clusters of their own.
+    /// It excludes `swarm` and `faults`, so that no run with faults fails for a cause outside it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drills: bool,
     /// The durations of the phases of a run.
     #[serde(default)]
     pub phases: Phases,

@@ -1,8 +1,10 @@
 //! The `drills` checker: limits and schedules hold exactly, and damaged files are never ignored.
 //!
-//! Faults blur when a check is due and which write reaches a limit, and members never diverge in a run. So at the end
-//! of a run, the checker exercises the features that the run has enabled on small clusters of its own, which have no
-//! delays and no other load. A drill's sizes follow from the members' seed. The simulated cluster is not affected.
+//! Faults blur when a check is due and which write reaches a limit, and members never diverge in a run. So each drill
+//! exercises one feature on a small cluster of its own, without delays or other load. The seed decides its sizes.
+//!
+//! A drill does not depend on what happens in the run, so only a scenario with `drills = true` has this checker. Every
+//! seed of it runs every drill.
 
 mod checked_cluster;
 mod compaction;
@@ -18,16 +20,13 @@ mod tokens;
 mod validation;
 mod versions;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use detcd_core::NodeConfig;
-use detcd_core::config::AutoCompaction;
+use std::panic::catch_unwind;
 
 use super::{Checker, Interest, Violation};
 use crate::describe;
 use crate::history::Nanos;
 use crate::observe::{IoEvent, Observation, Observed};
-use crate::prng::{nth, permille};
+use crate::prng::nth;
 
 /// The checker's name.
 pub const NAME: &str = "drills";
@@ -38,78 +37,41 @@ fn alarmed(ids: &[u64]) -> String {
     if names.is_empty() { "no member".into() } else { names.join(" and ") }
 }
 
-struct Drill {
-    name: &'static str,
-    /// Whether a member's configuration enables the feature, or changes its default.
-    applies: fn(config: &NodeConfig, defaults: &NodeConfig) -> bool,
-    /// In how many of 1,000 such runs the drill takes place.
-    runs_permille: u64,
-    run: fn(draw: u64) -> Result<(), String>,
-}
+/// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
+type Drill = fn(draw: u64) -> Result<(), String>;
 
-const DRILLS: [Drill; 15] = [
-    Drill {
-        name: "corruption check",
-        applies: |config, _| config.history_check_interval.is_some() || config.compares_itself,
-        runs_permille: 1_000,
-        run: corruption::drill,
-    },
-    Drill {
-        name: "quota",
-        applies: |config, defaults| config.quota_bytes != defaults.quota_bytes,
-        runs_permille: 1_000,
-        run: limits::quota,
-    },
-    Drill {
-        name: "scan limit",
-        applies: |config, defaults| config.scan_keys_max != defaults.scan_keys_max,
-        runs_permille: 250,
-        run: limits::scans,
-    },
-    Drill {
-        name: "auto-compaction",
-        applies: |config, _| config.auto_compaction != AutoCompaction::Off,
-        runs_permille: 1_000,
-        run: compaction::automatic,
-    },
-    Drill {
-        name: "compaction",
-        applies: |config, _| config.compaction_check_interval.is_some(),
-        runs_permille: 250,
-        run: compaction::physical,
-    },
-    Drill { name: "memory alarm", applies: |_, _| true, runs_permille: 50, run: memory::alarm },
-    Drill {
-        name: "restart",
-        applies: |config, defaults| config.log_bytes_max != defaults.log_bytes_max,
-        runs_permille: 50,
-        run: memory::restart,
-    },
-    Drill { name: "damage", applies: |_, _| true, runs_permille: 500, run: damage::drill },
-    Drill { name: "validation", applies: |_, _| true, runs_permille: 50, run: validation::drill },
-    Drill {
-        name: "slices",
-        applies: |config, defaults| config.apply_slice_keys != defaults.apply_slice_keys,
-        runs_permille: 1_000,
-        run: slices::drill,
-    },
-    Drill { name: "tokens", applies: |_, _| true, runs_permille: 100, run: tokens::drill },
-    Drill { name: "versions", applies: |_, _| true, runs_permille: 50, run: versions::drill },
-    Drill { name: "response", applies: |_, _| true, runs_permille: 250, run: slices::response },
-    Drill {
-        name: "renewal",
-        applies: |config, _| config.compares_itself,
-        runs_permille: 250,
-        run: corruption::renewal,
-    },
-    Drill { name: "live copy", applies: |_, _| true, runs_permille: 100, run: live_copy::drill },
+const DRILLS: [(&str, Drill); 15] = [
+    ("corruption check", corruption::drill),
+    ("quota", limits::quota),
+    ("scan limit", limits::scans),
+    ("auto-compaction", compaction::automatic),
+    ("compaction", compaction::physical),
+    ("memory alarm", memory::alarm),
+    ("restart", memory::restart),
+    ("damage", damage::drill),
+    ("validation", validation::drill),
+    ("slices", slices::drill),
+    ("tokens", tokens::drill),
+    ("versions", versions::drill),
+    ("response", slices::response),
+    ("renewal", corruption::renewal),
+    ("live copy", live_copy::drill),
 ];
 
-/// Runs the drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
+/// Runs `drills` in order, and returns the name and the error of the first that fails or panics.
+fn run(drills: &[(&str, Drill)], seed: u64) -> Result<(), String> {
+    (0..).zip(drills).try_for_each(|(number, (name, drill))| {
+        catch_unwind(|| drill(nth(seed, number)))
+            .unwrap_or_else(|why| Err(format!("panic: {}", describe::panic(&*why))))
+            .map_err(|why| format!("{name} drill: {why}"))
+    })
+}
+
+/// Runs all drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
 #[derive(Debug, Default)]
 pub struct Drills {
-    /// The configuration of the member that started first.
-    config: Option<NodeConfig>,
+    /// The seed of the member that started first, which is derived from the seed of the run.
+    seed: Option<u64>,
 }
 
 impl Checker for Drills {
@@ -123,36 +85,51 @@ impl Checker for Drills {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         if let Observation::Io { event: IoEvent::Recovered(config), .. } = seen.what {
-            self.config.get_or_insert_with(|| config.clone());
+            self.seed.get_or_insert(config.seed);
         }
         Ok(())
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
-        let Some(config) = &self.config else { return Ok(()) };
-        let defaults = NodeConfig::with_etcd_defaults(config.cluster_id, config.node_id, Vec::new(), 0);
-        for (number, drill) in (0..).zip(&DRILLS) {
-            let draw = nth(config.seed, number);
-            if (drill.applies)(config, &defaults) && permille(draw, drill.runs_permille) {
-                catch_unwind(AssertUnwindSafe(|| (drill.run)(nth(draw, 0))))
-                    .unwrap_or_else(|why| Err(format!("panic: {}", describe::panic(&*why))))
-                    .map_err(|why| Violation::safety(NAME, at, format!("{} drill: {why}", drill.name)))?;
-            }
-        }
-        Ok(())
+        self.seed.map_or(Ok(()), |seed| run(&DRILLS, seed)).map_err(|detail| Violation::safety(NAME, at, detail))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check;
+    use crate::plan::Plan;
+    use crate::run::{RunOptions, check_config};
+    use crate::scenario::Scenario;
 
     #[test]
     fn the_core_passes_every_drill() {
-        for drill in &DRILLS {
-            for seed in 0..20 {
-                assert_eq!((drill.run)(nth(seed, 0)), Ok(()), "{}, seed {seed}", drill.name);
-            }
+        for seed in 0..20 {
+            assert_eq!(run(&DRILLS, seed), Ok(()), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_failure_says_which_drill_failed_and_how() {
+        let passes: (&str, Drill) = ("first", |_| Ok(()));
+        let failed = run(&[passes, ("second", |_| Err("a put fails".into()))], 0);
+        assert_eq!(failed, Err("second drill: a put fails".into()));
+        let panicked = run(&[passes, ("second", |_| panic!("no leader"))], 0).unwrap_err();
+        assert!(panicked.starts_with("second drill: panic: ") && panicked.contains("no leader"), "{panicked}");
+    }
+
+    #[test]
+    fn only_a_scenario_without_faults_that_asks_for_the_drills_has_them() {
+        let has_drills = |fields: &str| {
+            let scenario = Scenario::parse("", &format!("name = \"a\"\nwhy = \"b\"\nnodes = 1\n{fields}")).ok()?;
+            let config = check_config(&Plan::draw(&scenario, 0, &RunOptions::default()));
+            Some(check::all(&config).iter().any(|checker| checker.name() == NAME))
+        };
+        assert_eq!(["", "swarm = true", "drills = true"].map(has_drills), [Some(false), Some(false), Some(true)]);
+        for other in ["swarm = true", "faults = []", "[server]"] {
+            assert!(has_drills(other).is_some(), "{other}");
+            assert_eq!(has_drills(&format!("drills = true\n{other}")), None, "{other}");
         }
     }
 }

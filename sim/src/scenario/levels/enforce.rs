@@ -74,6 +74,7 @@ impl Scenario {
             ("[workload]", "workload", self.workload.is_some()),
             ("[workload.locks]", "locks", workload.locks.is_some()),
             ("swarm", "swarm", self.swarm),
+            ("drills", "drills", self.drills),
             (SEVERAL_REGIONS, "regions", workload.regions.len() > 1),
             (EXPECT_BOUNDS, "expect", has_bounds),
             ("expect.marks", "marks", !self.expect.marks.is_empty()),
@@ -195,6 +196,7 @@ impl Scenario {
     /// Removes a section or field that the table leaves out for programs.
     fn remove(&mut self, setting: &str) {
         match setting {
+            "drills" => self.drills = false,
             "[members]" => self.members = None,
             "[users]" => self.users = None,
             "phases.minority_left_behind_permille" => self.phases.minority_left_behind_permille = 0,
