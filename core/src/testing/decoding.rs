@@ -33,7 +33,7 @@ pub enum Fate {
     Answered,
 }
 
-/// One of the requests that clients can send, by a number.
+/// Decodes the request of the RPC that `kind` selects.
 fn decode(kind: u8, bytes: Bytes) -> Result<Request, prost::DecodeError> {
     Ok(match kind % 12 {
         0 => Request::Range(Message::decode(bytes)?),
@@ -91,7 +91,7 @@ fn as_read(request: &Request) -> Option<ReadRequest> {
     }
 }
 
-/// A write goes through the log, where it is decoded again, to the store.
+/// Encodes a write as a log entry, decodes that entry, and applies it to the store.
 fn write(request: Request) -> Fate {
     let entry = propose(request, &Caller::Nobody, PROPOSAL).expect("it is a write");
     let bytes = Bytes::from(entry.encode_to_vec());

@@ -67,7 +67,7 @@ fn txn() -> impl Strategy<Value = pb::TxnRequest> {
         .prop_map(|(compare, success, failure)| pb::TxnRequest { compare, success, failure })
 }
 
-/// A call as the harness takes it: its number, then its request.
+/// Generates an input for `decoding::call`: the number of the RPC, then its request.
 fn valid_call() -> impl Strategy<Value = Vec<u8>> {
     let call = |kind: u8, request: Vec<u8>| [&[kind], &request[..]].concat();
     prop_oneof![
@@ -77,7 +77,7 @@ fn valid_call() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Requests on a watch stream as the harness takes them: each behind its length.
+/// Generates an input for the watch harness: requests, each prefixed with its length.
 fn valid_watch() -> impl Strategy<Value = Vec<u8>> {
     use pb::watch_request::RequestUnion;
     let create = (key(), key(), -1..9i64, 0..3i64, any::<[bool; 3]>(), prop::collection::vec(0..3i32, 0..3)).prop_map(
@@ -119,8 +119,8 @@ fn damaged(valid: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = Vec<u
 fn damaged_backup() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4).prop_map(|damage| {
         let mut bytes = decoding::valid_backup();
-        let told: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        damage.into_iter().for_each(|(at, byte)| bytes[*at.get(&told)] = byte);
+        let nonzero: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+        damage.into_iter().for_each(|(at, byte)| bytes[*at.get(&nonzero)] = byte);
         bytes
     })
 }
@@ -163,7 +163,7 @@ proptest! {
     }
 }
 
-/// The harness does get to where it wants: valid requests are answered, in each of its ways.
+/// Valid requests reach the store, and produce each kind of outcome.
 #[test]
 fn requests_reach_the_store() {
     let put = pb::PutRequest { key: "k".into(), ..Default::default() };

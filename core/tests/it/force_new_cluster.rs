@@ -37,7 +37,7 @@ fn listing(cluster: &Cluster, at: usize) -> Listing {
     Listing { files: cluster.disks[at].iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
 }
 
-/// What a member that is down has, and who it would go on without.
+/// Returns the state of a member that is down, and the members that forcing it would remove.
 fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), HaltReason> {
     let (config, listing) = (cluster.config_mut(at).clone(), listing(cluster, at));
     let cluster = RefCell::new(cluster);
@@ -53,7 +53,7 @@ fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), Ha
     Ok((survivor, others))
 }
 
-/// Lets a member that is down go on alone; the disk does so many things for it, and then no more.
+/// Forces a new cluster on a member that is down. Its disk fails after the given number of actions.
 pub fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreView, HaltReason> {
     let (survivor, _) = survivor(cluster, at)?;
     let (config, mut left) = (cluster.config_mut(at).clone(), actions);
@@ -63,7 +63,7 @@ pub fn force(cluster: &mut Cluster, at: usize, actions: usize) -> Result<StoreVi
     })
 }
 
-/// Three members that have met, with leases, an alarm and a history.
+/// Returns a cluster of three members with leases, an alarm and a history.
 fn used(adjust: impl Fn(&mut NodeConfig)) -> Cluster {
     let mut cluster = Cluster::new(3, adjust);
     cluster.leader();
@@ -121,7 +121,7 @@ fn the_last_member_goes_on_with_everything_and_the_cluster_grows_again() {
     assert_eq!(value(&mut cluster, newest[1]), "three again");
 }
 
-/// Two members come back that were given up; they have a quorum of the former cluster.
+/// The two removed members restart. Together they are a quorum of the former cluster.
 fn expect_two_histories(mut cluster: Cluster) {
     lose_all(&mut cluster);
     force(&mut cluster, 0, usize::MAX).expect("forcing succeeds");
@@ -133,8 +133,8 @@ fn expect_two_histories(mut cluster: Cluster) {
     assert_eq!([0, 1, 2].map(|at| value(&mut cluster, at)), ["new", "former", "former"]);
     assert_eq!(cluster.node(0).status().role, Role::Leader);
     assert!(cluster.halted.iter().all(Option::is_none));
-    let unheard = |at: usize| cluster.node(at).status().unheard;
-    assert!(matches!(unheard(0), Some((_, PeerRejection::OtherFounding))), "{:?}", unheard(0));
+    let rejection = |at: usize| cluster.node(at).status().unheard;
+    assert!(matches!(rejection(0), Some((_, PeerRejection::OtherFounding))), "{:?}", rejection(0));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
     assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), PeerRejection::OtherFounding)));
     cluster.kill(1);
     cluster.run_ms(11_000);
-    assert_eq!(cluster.node(0).status().unheard, None, "who is gone is not spoken of for ever");
+    assert_eq!(cluster.node(0).status().unheard, None, "the rejection of a stopped peer expires");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_write_is_kept_that_only_the_lost_leader_knew_to_be_acknowledged() {
     let survivor = (leader + 1) % 3;
     cluster.kill((leader + 2) % 3);
     let request = pb::PutRequest { key: "k".into(), value: "acknowledged".into(), ..Default::default() };
-    // An append to each of the others, and nothing that tells of the commit.
+    // Deliver one append to each follower, but no message with the new commit index.
     cluster.filter({
         let mut appends = 0;
         move |kind| {
@@ -271,7 +271,7 @@ fn whenever_it_is_interrupted_the_member_has_all_it_had_in_the_former_cluster_or
 }
 
 #[test]
-fn on_a_full_disk_it_goes_on_with_the_room_that_it_had_kept_for_the_next_checkpoint() {
+fn on_a_full_disk_forcing_uses_the_space_reserved_for_the_next_checkpoint() {
     const RESERVE: &str = "member/snap/reserve.tmp";
     let mut cluster = used(snapshots_soon);
     lose_all(&mut cluster);

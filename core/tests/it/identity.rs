@@ -23,7 +23,7 @@ fn versions(cluster: &Cluster) -> Vec<u64> {
     cluster.nodes.iter().flatten().map(|node| node.view().version()).collect()
 }
 
-/// The disk comes back empty, and the member draws anew.
+/// Restarts a member on an empty disk, with a new seed.
 fn wipe(cluster: &mut Cluster, at: usize) {
     cluster.kill(at);
     cluster.disks[at].clear();
@@ -112,13 +112,17 @@ fn two_histories_of_one_name_stay_apart_and_both_sides_say_so() {
     cluster.run_ms(10_000);
     assert_eq!(value(&mut cluster, 0), Some("first history".into()));
     assert_eq!(value(&mut cluster, 1), Some("second history".into()));
-    let unheard = |at: usize| cluster.node(at).status().unheard.map(|(_, why)| why);
+    let rejection = |at: usize| cluster.node(at).status().unheard.map(|(_, why)| why);
     assert!(
-        matches!(unheard(0), Some(PeerRejection::OtherFounding | PeerRejection::OtherDirectory)),
+        matches!(rejection(0), Some(PeerRejection::OtherFounding | PeerRejection::OtherDirectory)),
         "{:?}",
-        unheard(0)
+        rejection(0)
     );
-    assert!(matches!(unheard(1), Some(PeerRejection::OtherFounding | PeerRejection::OtherHistory)), "{:?}", unheard(1));
+    assert!(
+        matches!(rejection(1), Some(PeerRejection::OtherFounding | PeerRejection::OtherHistory)),
+        "{:?}",
+        rejection(1)
+    );
 }
 
 #[test]

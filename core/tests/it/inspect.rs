@@ -257,7 +257,7 @@ fn a_restored_member_with_compressed_values_is_fenced_against_older_releases() {
 }
 
 #[test]
-fn a_disk_without_room_for_the_log_is_told_when_a_member_is_written() {
+fn writing_a_member_fails_if_the_disk_has_no_space_for_the_wal() {
     let config = Cluster::new(1, |_| {}).config_mut(0).clone();
     let mut writer = BackupWriter::new(used(1).node(0).view(), Term(2));
     let backup: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1 << 20)).flatten().collect();
@@ -306,8 +306,9 @@ fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_star
                 Ok(read(&disk, file, offset, len))
             }) {
                 RecoveryOutcome::Halts(reason) | RecoveryOutcome::BeginsAnew(reason) => {
-                    let is_told = found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());
-                    assert!(is_told, "{damage}: {reason}");
+                    let is_reported =
+                        found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());
+                    assert!(is_reported, "{damage}: {reason}");
                 }
                 RecoveryOutcome::GoesOn if found.damage.is_some() => {}
                 RecoveryOutcome::GoesOn => assert_eq!(newest, Some((whole.applied(), whole.digest())), "{damage}"),

@@ -85,7 +85,7 @@ fn a_cluster_grows_from_one_to_five_replaces_every_member_and_shrinks_to_one() {
 }
 
 #[test]
-fn a_leader_that_is_removed_hands_on_first_and_nobody_waits_for_an_election() {
+fn a_leader_that_is_removed_transfers_leadership_first_and_nobody_waits_for_an_election() {
     let (mut cluster, leader) = settled(3, |_| {});
     cluster.run_ms(5_000);
     let begun = cluster.now_ms;
@@ -198,7 +198,7 @@ fn a_watch_stream_that_was_opened_before_the_first_snapshot_fails_on_a_learner()
 }
 
 #[test]
-fn a_learner_that_is_told_to_asks_for_its_promotion_itself() {
+fn a_learner_with_auto_promotion_requests_its_own_promotion() {
     let (mut cluster, leader) = settled(1, |_| {});
     add(&mut cluster, leader, true).unwrap();
     let learner = cluster.join(leader, |config| config.seeks_promotion = true);
@@ -366,7 +366,7 @@ fn a_member_that_died_before_all_had_met_comes_back_with_an_older_program_and_ch
     assert!(left.iter().all(|at| cluster.node(*at).view().version() == CLUSTER_VERSION));
     put(&mut cluster, left[1], "of two");
 
-    // Nobody tells it so; it would have to find out by itself, and cannot.
+    // No peer notifies it of its removal, and it cannot detect that by itself.
     cluster.tells_removed = false;
     cluster.kill(left[0]);
     cluster.open(gone);

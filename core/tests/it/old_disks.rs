@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::{HaltReason, Mark, PeerRejection, seed};
 
-/// Whoever knows for so long that something is committed knows it in its next life, too.
+/// After this long, a member's commit index is durable and survives a restart.
 const TICK_MS: u64 = 150;
 
 fn put(key: &str) -> Request {
@@ -60,30 +60,30 @@ fn who_knows_what_was_lost_over_an_old_disk_keeps_it_and_says_so() {
 
         cluster.open(knows);
         cluster.run_ms(5_000);
-        let told = cluster.node(knows).status().unheard;
-        assert!(matches!(told, Some((_, PeerRejection::LostHistory))), "{told:?}");
+        let rejection = cluster.node(knows).status().unheard;
+        assert!(matches!(rejection, Some((_, PeerRejection::LostHistory))), "{rejection:?}");
         assert!(has(&mut cluster, knows, "k") && !has(&mut cluster, knows, "later 1"));
         cluster.ask(leader, put("on")).expect("the others go on");
     }
 }
 
-/// Whether a member said that something was lost.
-fn is_told(cluster: &Cluster) -> bool {
+/// Returns whether any member has reported lost history.
+fn is_reported(cluster: &Cluster) -> bool {
     let halted = cluster.halted.iter().any(|reason| matches!(reason, Some(HaltReason::LostAcknowledged { .. })));
     halted
         || (0..cluster.nodes.len())
             .any(|at| cluster.marked(at, Mark::LostHistory) || cluster.marked(at, Mark::MembersDiffer))
 }
 
-/// Members that write and die, of which one gets an old disk. Whether something that was acknowledged is gone in the
-/// end, and whether anybody has told. With the old disk a term may come twice: then only what was written in it tells
-/// one leader's entries from the other's.
+/// Runs random writes and kills, and rolls one member's disk back. Returns whether an acknowledged write is missing
+/// in the end, and whether any member reported lost history. After the rollback a term can be used twice, and then
+/// only the contents of its entries distinguish the two leaders.
 fn outcome(number: u64) -> (bool, bool) {
     let size = 3 + 2 * (number as usize % 2);
     let mut cluster = Cluster::new(size, |config| config.checkpoint_entries = 15);
     cluster.leader();
     let draw = |step: u64, what, bound: usize| seed::draw_below(number, &[step, what], bound as u64) as usize;
-    let (old, mut image, mut acknowledged, mut was_told) = (draw(0, 0, size), None, Vec::new(), false);
+    let (old, mut image, mut acknowledged, mut was_reported) = (draw(0, 0, size), None, Vec::new(), false);
     let (taken, given) = (1 + draw(0, 1, 20) as u64, 21 + draw(0, 2, 20) as u64);
     for step in 1..60 {
         if step == taken {
@@ -108,7 +108,7 @@ fn outcome(number: u64) -> (bool, bool) {
             _ => {}
         }
         cluster.run_ms([TICK_MS, 2_000][draw(step, 5, 2)]);
-        was_told |= is_told(&cluster);
+        was_reported |= is_reported(&cluster);
     }
     for at in 0..size {
         if cluster.nodes[at].is_none() {
@@ -118,13 +118,13 @@ fn outcome(number: u64) -> (bool, bool) {
     cluster.run_ms(10_000);
     let leader = cluster.leader();
     let is_lost = acknowledged.iter().any(|key| !has(&mut cluster, leader, key));
-    (is_lost, was_told || is_told(&cluster))
+    (is_lost, was_reported || is_reported(&cluster))
 }
 
 #[test]
 fn nothing_is_lost_over_an_old_disk_without_a_word() {
     let outcomes: Vec<(bool, bool)> = (0..200).map(outcome).collect();
-    let silent = outcomes.iter().position(|(is_lost, is_told)| *is_lost && !is_told);
+    let silent = outcomes.iter().position(|(is_lost, is_reported)| *is_lost && !is_reported);
     assert_eq!(silent, None, "something is gone, and nobody says so");
     let lost = outcomes.iter().filter(|(is_lost, _)| *is_lost).count();
     assert!(lost > 3, "{lost} losses are too few to be sure");

@@ -23,7 +23,7 @@ fn count(cluster: &mut Cluster, at: usize, key: &str) -> i64 {
     }
 }
 
-/// Puts a key and gives control back at once, before a mark is written.
+/// Puts a key, and returns before the watermark covers it.
 fn put_quickly(cluster: &mut Cluster, at: usize, key: &str) {
     // A tick has just passed.
     cluster.run_ms(120);
@@ -142,20 +142,20 @@ fn a_leader_whose_tail_rots_does_not_lead_again_before_it_has_it_back() {
     assert_eq!(count(&mut cluster, rotten, "k"), 1);
 }
 
-/// Random lives of three or five members. At most one at a time lacks what it had acknowledged.
-struct Lives {
+/// Random writes, crashes and corruption on three or five members. At most one at a time lacks acknowledged entries.
+struct RandomRun {
     cluster: Cluster,
     seed: u64,
     draws: u64,
-    /// Who may lack something, until it serves again.
+    /// The member that may lack entries, until it serves again.
     lacking: Option<usize>,
     waiting: Vec<(CallId, String)>,
     acknowledged: Vec<String>,
     rotten_tails: usize,
 }
 
-impl Lives {
-    fn new(seed: u64) -> Lives {
+impl RandomRun {
+    fn new(seed: u64) -> RandomRun {
         let size = 3 + 2 * (seed as usize % 2);
         let mut cluster = Cluster::new(size, |config| config.checkpoint_entries = 30);
         cluster.leader();
@@ -165,7 +165,7 @@ impl Lives {
             usize::from(draw_below(seed, &[1, messages], 30) > 0)
         });
         let (waiting, acknowledged) = (Vec::new(), Vec::new());
-        Lives { cluster, seed, draws: 0, lacking: None, waiting, acknowledged, rotten_tails: 0 }
+        RandomRun { cluster, seed, draws: 0, lacking: None, waiting, acknowledged, rotten_tails: 0 }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -229,7 +229,7 @@ impl Lives {
         self.cluster.open(at);
         self.cluster.run_ms(3);
         if self.cluster.halted[at].is_some() {
-            // A mark covers it. The same bit again, and all is well.
+            // The watermark covers the record. Flipping the same bit again repairs it.
             rot(&mut self.cluster, at);
             self.cluster.open(at);
         } else {
@@ -254,7 +254,7 @@ impl Lives {
         }
     }
 
-    /// Everybody comes back, and everything that was acknowledged is there.
+    /// Restarts all members, and checks that no acknowledged write is lost.
     fn end(mut self) -> (usize, usize) {
         self.cluster.filter(|_| 1);
         for at in 0..self.cluster.nodes.len() {
@@ -276,9 +276,9 @@ impl Lives {
 #[test]
 fn no_rotten_tail_takes_what_was_acknowledged() {
     let ended = (0..100).map(|seed| {
-        let mut lives = Lives::new(seed);
-        (0..40).for_each(|_| lives.step());
-        lives.end()
+        let mut run = RandomRun::new(seed);
+        (0..40).for_each(|_| run.step());
+        run.end()
     });
     let (rotten_tails, acknowledged) = ended.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     assert!(rotten_tails > 100 && acknowledged > 500, "{rotten_tails} tails, {acknowledged} keys: too few");
@@ -290,7 +290,7 @@ fn end(cluster: &mut Cluster, at: usize) -> usize {
     content.iter().rposition(|&byte| byte != 0).expect("a record") + 1
 }
 
-/// For which file, and why, a member has begun anew.
+/// Returns the file and the damage that made a member rebuild its data.
 fn found_damaged(cluster: &Cluster, at: usize) -> Option<(String, String)> {
     cluster.notes[at].iter().find_map(|note| match note {
         Note::Damaged(HaltReason::Damaged { file, what, .. }) => Some((file.clone(), what.clone())),
@@ -298,8 +298,8 @@ fn found_damaged(cluster: &Cluster, at: usize) -> Option<(String, String)> {
     })
 }
 
-/// The limit of what can be told: what is lost as a whole never came, unless a mark covers it. One does at the next
-/// tick.
+/// The limit of detection: a record that is lost entirely looks as if it was never written, unless the watermark
+/// covers it. The watermark advances at the next tick.
 #[test]
 fn a_lost_write_is_damage_from_the_next_tick_on() {
     for passed_ms in [0, 150, 250, 350] {
@@ -340,14 +340,14 @@ fn without_enough_others_a_rotten_tail_is_refused_and_nothing_is_written() {
         };
         assert_eq!(*file, name);
         assert!(*offset < last);
-        let told = reason.to_string();
-        assert!(told.contains("may have been acknowledged") && !told.contains('\n'), "{told}");
+        let message = reason.to_string();
+        assert!(message.contains("may have been acknowledged") && !message.contains('\n'), "{message}");
         assert!(disk == cluster.disks[leader], "something was written");
     }
 }
 
 #[test]
-fn a_log_that_goes_on_from_a_missing_checkpoint_is_told_by_the_name_of_its_rotten_end_if_it_has_one() {
+fn a_wal_without_its_checkpoint_is_reported_by_its_corrupt_tail_if_it_has_one() {
     for is_rotten in [false, true] {
         let mut cluster = Cluster::new(3, |config| {
             snapshots_soon(config);
@@ -361,7 +361,7 @@ fn a_log_that_goes_on_from_a_missing_checkpoint_is_told_by_the_name_of_its_rotte
         put_quickly(&mut cluster, leader, "k");
         cluster.run_ms(3);
         cluster.kill(behind);
-        // As if the mark of a newer one had stood in the rotten end: the older one goes when that is durable.
+        // As if the corrupt tail had the snapshot record of a newer checkpoint, which lets the older one be removed.
         cluster.disks[behind].retain(|name, _| !name.ends_with(".ckpt"));
         let segment = if is_rotten { rot(&mut cluster, behind).0 } else { String::new() };
         cluster.open(behind);
@@ -371,7 +371,7 @@ fn a_log_that_goes_on_from_a_missing_checkpoint_is_told_by_the_name_of_its_rotte
     }
 }
 
-/// The log as it was read may not be durable: what its last records say may be lost with the next failed write.
+/// The recovered WAL may not be durable: a failed write can still lose its last records.
 #[test]
 fn a_checkpoint_stays_until_the_mark_of_the_newer_one_is_durable_again() {
     let mut cluster = Cluster::new(3, snapshots_soon);
@@ -658,7 +658,7 @@ fn a_snapshot_with_the_name_of_a_damaged_checkpoint_stays() {
     let before = files(&cluster, rotten);
     cluster.held[rotten] = true;
     cluster.open(rotten);
-    // Its name is there, and its mark in the log is not: after a restart it counts as damaged, too.
+    // The checkpoint has its name, but no snapshot record in the WAL yet. After a restart it counts as damaged, too.
     let has_new =
         |cluster: &Cluster| files(cluster, rotten).iter().any(|file| file.ends_with(".ckpt") && !before.contains(file));
     while !has_new(&cluster) {

@@ -29,7 +29,7 @@ enum Step {
     Stop,
 }
 
-/// How a life ends.
+/// How an incarnation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Death {
     PowerLoss(u64),
@@ -103,7 +103,7 @@ impl Log {
         }
     }
 
-    /// What recovery makes of an entry or a mark whose hard state was torn off.
+    /// Adopts the term of an entry or snapshot record, as recovery does if the hard state after it was lost.
     fn raise(&mut self, term: Term) {
         if term > self.state.0 {
             self.state = (term, NodeId(0));
@@ -127,24 +127,24 @@ enum Record {
     Watermark(SnapshotMeta),
 }
 
-/// What a life found and what it appended.
+/// What one incarnation has recovered and appended.
 #[derive(Clone, Debug, Default)]
 struct Written {
     /// The log as recovery found it.
     recovered: Log,
     recovered_commit: u64,
-    /// Each with its write, and whether it is durable with it: a changed commit index alone need not be.
+    /// Each record with its write, and whether that write must be fsynced. A change of only the commit index need not.
     records: Vec<(WriteId, bool, Record)>,
-    /// Up to where the writer said that it is durable.
+    /// The last write that the writer has reported as durable.
     durable: WriteId,
 }
 
 struct World {
     config: WalConfig,
-    life: Life,
-    /// By the life that goes on.
+    wal: Incarnation,
+    /// What the current incarnation has written.
     written: Written,
-    /// By the last life that came as far as writing: only then is what it had found durable.
+    /// What the last incarnation that became ready has written. Only then is the log that it recovered durable.
     written_before: Written,
     /// The log with everything appended.
     log: Log,
@@ -161,11 +161,11 @@ struct World {
 
 impl World {
     fn new(config: WalConfig) -> World {
-        let life = Life::begin(&config, Disk::default()).expect("an empty disk is fine").0;
+        let wal = Incarnation::begin(&config, Disk::default()).expect("an empty disk is fine").0;
         let start = Log { marks: vec![SnapshotMeta::default()], ..Log::default() };
         World {
             config,
-            life,
+            wal,
             written: Written { recovered: start.clone(), ..Written::default() },
             written_before: Written { recovered: start.clone(), ..Written::default() },
             log: start,
@@ -181,7 +181,7 @@ impl World {
 
     fn append(&mut self, entries: Vec<Entry>, mark: Option<SnapshotMeta>) {
         let state = HardState { term: self.term, vote: self.vote, commit: LogIndex(self.commit) };
-        let id = self.life.writer.append(entries.clone(), Some(state), mark.clone());
+        let id = self.wal.writer.append(entries.clone(), Some(state), mark.clone());
         let must_sync = !entries.is_empty() || mark.is_some() || self.log.state != (self.term, self.vote);
         let entries = entries.into_iter().map(Record::Entry);
         for record in mark.map(Record::Watermark).into_iter().chain(entries).chain([Record::State(state)]) {
@@ -227,50 +227,50 @@ impl World {
                 let entries = self.entries(self.commit + 1, 1, 30);
                 self.append(entries, Some(mark(self.term.0, self.commit)));
             }
-            Step::Flush => self.life.writer.flush(&mut self.life.queue),
+            Step::Flush => self.wal.writer.flush(&mut self.wal.queue),
             Step::Complete(pick) => self.complete(*pick),
             Step::Settle => _ = self.settle(),
             Step::Release { back } => self.release(*back),
-            Step::Watermark => self.life.writer.write_mark(&mut self.life.queue),
-            Step::Note => self.life.writer.note_mark(&mut self.life.queue),
-            Step::Full(is_full) => self.life.disk.is_full = *is_full,
-            Step::Retry => self.life.writer.retry_allocate(&mut self.life.queue),
+            Step::Watermark => self.wal.writer.write_mark(&mut self.wal.queue),
+            Step::Note => self.wal.writer.note_mark(&mut self.wal.queue),
+            Step::Full(is_full) => self.wal.disk.is_full = *is_full,
+            Step::Retry => self.wal.writer.retry_allocate(&mut self.wal.queue),
             Step::PowerLoss(seed) => self.crash(Death::PowerLoss(*seed)),
             Step::Kill(seed) => self.crash(Death::Kill(*seed)),
             Step::FailedSync => self.crash(Death::FailedSync),
             Step::FailedWrite(death) => {
                 self.death = *death;
-                self.life.disk.fails_next_write = true;
+                self.wal.disk.fails_next_write = true;
             }
             Step::Stop => {
-                self.life.writer.stop(&mut self.life.queue);
+                self.wal.writer.stop(&mut self.wal.queue);
                 if self.settle() {
-                    assert!(self.life.writer.is_stopped(), "a stop does not end: {:?}", self.life.writer);
+                    assert!(self.wal.writer.is_stopped(), "a stop does not end: {:?}", self.wal.writer);
                     self.crash(Death::PowerLoss(0));
                 }
             }
         }
-        self.life.issue();
+        self.wal.issue();
     }
 
     fn complete(&mut self, pick: u64) {
-        if self.life.outstanding.is_empty() {
+        if self.wal.outstanding.is_empty() {
             return;
         }
-        let before = self.life.writer.durable();
-        let at = pick as usize % self.life.outstanding.len();
-        match self.life.try_complete(at) {
-            Ok(progress) => assert_eq!(progress.durable.unwrap_or(before), self.life.writer.durable()),
+        let before = self.wal.writer.durable();
+        let at = pick as usize % self.wal.outstanding.len();
+        match self.wal.try_complete(at) {
+            Ok(progress) => assert_eq!(progress.durable.unwrap_or(before), self.wal.writer.durable()),
             Err(_) => self.crash(self.death),
         }
     }
 
-    /// Completes everything, in order; false if something failed, and another life has begun.
+    /// Completes all operations in order. Returns false if one failed, which starts a new incarnation.
     fn settle(&mut self) -> bool {
-        self.life.writer.flush(&mut self.life.queue);
-        self.life.issue();
-        while !self.life.outstanding.is_empty() {
-            if self.life.try_complete(0).is_err() {
+        self.wal.writer.flush(&mut self.wal.queue);
+        self.wal.issue();
+        while !self.wal.outstanding.is_empty() {
+            if self.wal.try_complete(0).is_err() {
                 self.crash(self.death);
                 return false;
             }
@@ -278,9 +278,9 @@ impl World {
         true
     }
 
-    /// Releases behind the newest mark that is durable, as a node does that keeps one checkpoint.
+    /// Releases the entries before the newest durable snapshot record, as a node with one checkpoint does.
     fn release(&mut self, back: u64) {
-        let durable = self.life.writer.durable();
+        let durable = self.wal.writer.durable();
         let marks =
             self.written.records.iter().filter(|(id, ..)| *id <= durable).filter_map(|(.., record)| match record {
                 Record::Watermark(mark) => Some(mark.index.0),
@@ -291,24 +291,24 @@ impl World {
         };
         let index = (newest + 1).saturating_sub(back);
         self.released = self.released.max(index);
-        self.life.writer.release_before(LogIndex(index), &mut self.life.queue);
+        self.wal.writer.release_before(LogIndex(index), &mut self.wal.queue);
     }
 
     fn crash(&mut self, death: Death) {
-        if self.life.writer.is_ready() {
-            self.written.durable = self.life.writer.durable();
+        if self.wal.writer.is_ready() {
+            self.written.durable = self.wal.writer.durable();
             self.written_before = std::mem::take(&mut self.written);
-            assert!(self.life.writer.boot() > self.last_boot, "a boot is used twice");
-            self.last_boot = self.life.writer.boot();
+            assert!(self.wal.writer.boot() > self.last_boot, "a boot is used twice");
+            self.last_boot = self.wal.writer.boot();
         }
-        let mut disk = std::mem::take(&mut self.life.disk);
+        let mut disk = std::mem::take(&mut self.wal.disk);
         match death {
             Death::PowerLoss(seed) => disk.lose_power_at_random(seed),
             Death::Kill(seed) => disk.kill(seed),
             Death::FailedSync => disk.fail_syncs(),
         }
-        let (life, recovered) = Life::begin(&self.config, disk).expect("a crash does no damage");
-        self.life = life;
+        let (wal, recovered) = Incarnation::begin(&self.config, disk).expect("a crash does no damage");
+        self.wal = wal;
         self.compare(&recovered);
     }
 
@@ -365,16 +365,16 @@ fn run(config: WalConfig, steps: &[Step]) {
     }
     world.crash(Death::PowerLoss(1));
     while !world.settle() {}
-    world.life.disk.is_full = false;
-    world.life.disk.fails_next_write = false;
-    world.life.settle();
-    world.life.writer.retry_allocate(&mut world.life.queue);
-    world.life.settle();
-    assert!(world.life.writer.is_open());
-    let before = world.life.writer.durable();
+    world.wal.disk.is_full = false;
+    world.wal.disk.fails_next_write = false;
+    world.wal.settle();
+    world.wal.writer.retry_allocate(&mut world.wal.queue);
+    world.wal.settle();
+    assert!(world.wal.writer.is_open());
+    let before = world.wal.writer.durable();
     world.run(&Step::Append { entries: 1, data_bytes: 10 });
-    world.life.settle();
-    assert_eq!(world.life.writer.durable(), WriteId(before.0 + 1), "after everything, the log still works");
+    world.wal.settle();
+    assert_eq!(world.wal.writer.durable(), WriteId(before.0 + 1), "after everything, the log still works");
     world.crash(Death::PowerLoss(2));
     assert_eq!(world.log.entries.last().map(|entry| entry.data.len()), Some(10));
 }

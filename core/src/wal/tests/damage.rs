@@ -9,18 +9,18 @@ const FIRST: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 /// A cleanly stopped log of this many entries, in several segments.
 fn stopped(config: &WalConfig, entries: u64) -> (Disk, Vec<String>) {
-    let mut life = Life::fresh(config);
+    let mut wal = Incarnation::fresh(config);
     for index in 1..=entries {
         let data = vec![index as u8; 100 + (index as usize * 37) % 90];
         let state = HardState { term: Term(1), vote: NodeId(1), commit: LogIndex(index - 1) };
         let mark = (index % 5 == 0).then(|| mark(1, index - 1));
         // Entries without data are the ones that a changed type could turn into something else.
         let data = if index % 4 == 0 { &[] } else { &data[..] };
-        life.writer.append([entry(1, index, data)], Some(state), mark);
-        life.settle();
+        wal.writer.append([entry(1, index, data)], Some(state), mark);
+        wal.settle();
     }
-    let segments = life.segments();
-    (life.stop(), segments)
+    let segments = wal.segments();
+    (wal.stop(), segments)
 }
 
 fn refusal(config: &WalConfig, disk: &mut Disk) -> (String, u64, String) {
@@ -145,13 +145,13 @@ fn a_log_knows_its_member_and_its_cluster_and_is_of_one_alone() {
 
 /// A log of which the last entries are not marked as durable, and the end of what is marked.
 fn with_unmarked_entries(config: &WalConfig, entries: u64) -> (Disk, u64) {
-    let mut life = Life::fresh(config);
-    life.writer.append([], Some(HardState { term: Term(1), ..HardState::default() }), None);
+    let mut wal = Incarnation::fresh(config);
+    wal.writer.append([], Some(HardState { term: Term(1), ..HardState::default() }), None);
     for index in 1..=entries {
-        life.append(&[entry(1, index, &[index as u8; 100])]);
+        wal.append(&[entry(1, index, &[index as u8; 100])]);
     }
-    let marked = recover(config, &mut life.disk).unwrap().start.watermark.durable.offset;
-    (life.disk, marked)
+    let marked = recover(config, &mut wal.disk).unwrap().start.watermark.durable.offset;
+    (wal.disk, marked)
 }
 
 fn never_marking() -> WalConfig {
@@ -173,15 +173,15 @@ fn damage_behind_the_mark_is_cut_and_the_log_goes_on() {
         assert_eq!(&*cut.file, FIRST);
         assert_eq!(recovered.entries, whole.entries[..recovered.entries.len()]);
 
-        let (mut life, _) = Life::begin(&config, disk).unwrap();
-        life.settle();
+        let (mut wal, _) = Incarnation::begin(&config, disk).unwrap();
+        wal.settle();
         // Behind the end stand only the raised term and zeros.
-        let end = recover(&config, &mut life.disk).unwrap().start.tail.offset;
-        assert!(life.disk.content(FIRST)[end as usize..].iter().all(|&byte| byte == 0));
+        let end = recover(&config, &mut wal.disk).unwrap().start.tail.offset;
+        assert!(wal.disk.content(FIRST)[end as usize..].iter().all(|&byte| byte == 0));
         let next = recovered.last_index().next().0;
-        life.append(&[entry(2, next, b"after")]);
-        life.disk.lose_power_at_random(offset);
-        let again = recover(&config, &mut life.disk).unwrap();
+        wal.append(&[entry(2, next, b"after")]);
+        wal.disk.lose_power_at_random(offset);
+        let again = recover(&config, &mut wal.disk).unwrap();
         assert_eq!((again.last_index().0, again.cut), (next, None));
     }
 }
@@ -205,7 +205,7 @@ fn damage_with_intact_records_far_behind_it_is_refused() {
 }
 
 #[test]
-fn the_bound_is_that_of_the_life_that_wrote() {
+fn the_bound_is_that_of_the_incarnation_that_wrote() {
     let config = never_marking();
     let (mut disk, marked) = with_unmarked_entries(&config, 40);
     disk.rot(FIRST, marked, 0x40);
@@ -217,18 +217,18 @@ fn the_bound_is_that_of_the_life_that_wrote() {
 #[test]
 fn nothing_remains_of_a_torn_record_that_is_longer_than_expected() {
     let config = never_marking();
-    let mut life = Life::fresh(&config);
-    let start = recover(&config, &mut life.disk).unwrap().start.tail.offset as usize;
-    life.append(&[entry(1, 1, &[7; 8_000])]);
+    let mut wal = Incarnation::fresh(&config);
+    let start = recover(&config, &mut wal.disk).unwrap().start.tail.offset as usize;
+    wal.append(&[entry(1, 1, &[7; 8_000])]);
     // The power failed before the fsync, and only the later sectors had been written.
-    let mut content = life.disk.content(FIRST);
+    let mut content = wal.disk.content(FIRST);
     content[start..4_096].fill(0);
-    life.disk.put(FIRST, content);
+    wal.disk.put(FIRST, content);
 
-    let (mut life, recovered) = Life::begin(&config, life.disk).unwrap();
+    let (mut wal, recovered) = Incarnation::begin(&config, wal.disk).unwrap();
     assert_eq!((recovered.last_index(), recovered.lost_until), (LogIndex(0), None));
-    (1..=40).for_each(|index| life.append(&[entry(1, index, &[1; 100])]));
-    let recovered = recover(&config, &mut life.stop()).unwrap();
+    (1..=40).for_each(|index| wal.append(&[entry(1, index, &[1; 100])]));
+    let recovered = recover(&config, &mut wal.stop()).unwrap();
     assert_eq!((recovered.last_index(), recovered.cut), (LogIndex(40), None));
 }
 
@@ -249,7 +249,7 @@ fn a_file_cut_short_is_refused_if_it_was_durable() {
 #[test]
 fn a_directory_whose_creation_was_not_completed_is_fresh() {
     let config = small_config();
-    let disk = Life::fresh(&config).disk;
+    let disk = Incarnation::fresh(&config).disk;
     let header = disk.content(FIRST);
     for kept in [0, 8, 16, 60, header.len()] {
         let mut content = header[..kept].to_vec();
@@ -258,11 +258,11 @@ fn a_directory_whose_creation_was_not_completed_is_fresh() {
         disk.put(FIRST, content);
         disk.put("member/wal/durable.marks.tmp", vec![1; 100]);
         disk.put("member/wal/0000000000000000.tmp", vec![1; 100]);
-        let (mut life, recovered) = Life::begin(&config, disk).unwrap();
+        let (mut wal, recovered) = Incarnation::begin(&config, disk).unwrap();
         assert_eq!((recovered.fresh, recovered.boot, recovered.cut), (true, 1, None), "{kept}");
-        life.settle();
-        life.append(&[entry(1, 1, b"x")]);
-        let mut disk = life.stop();
+        wal.settle();
+        wal.append(&[entry(1, 1, b"x")]);
+        let mut disk = wal.stop();
         assert_eq!(recover(&config, &mut disk).unwrap().entries.len(), 1);
     }
 }

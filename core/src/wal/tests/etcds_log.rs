@@ -13,7 +13,7 @@ use crate::state_machine::{Command, StateMachine};
 use crate::wal::etcds_log::{EtcdsLog, read_etcds_log};
 use crate::wal::record::{RecordKind, put_record};
 
-/// A log in the making: its segments and the running checksum.
+/// Builds a WAL: its segments, and the running checksum.
 #[derive(Clone, Default)]
 struct Etcd {
     files: Vec<(String, Vec<u8>)>,
@@ -57,7 +57,7 @@ impl Etcd {
         Listing { files: self.files.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
     }
 
-    /// A whole file, in which room is taken behind its records.
+    /// Adds a complete segment, with preallocated space after its records.
     fn file(&self, file: &str) -> Bytes {
         let found = self.files.iter().find(|(name, _)| name == file).expect("a file that was listed");
         [&found.1[..], &[0; 2000]].concat().into()

@@ -48,10 +48,10 @@ fn records_are_byte_for_byte_those_of_etcd() {
 
 #[test]
 fn a_segment_of_the_writer_is_byte_for_byte_one_of_etcd() {
-    let mut life = Life::fresh(&small_config());
-    life.writer.append([conf_change_entry()], Some(FIRST_STATE), None);
-    life.settle();
-    let content = life.disk.content("member/wal/0000000000000000-0000000000000000.wal");
+    let mut wal = Incarnation::fresh(&small_config());
+    wal.writer.append([conf_change_entry()], Some(FIRST_STATE), None);
+    wal.settle();
+    let content = wal.disk.content("member/wal/0000000000000000-0000000000000000.wal");
     assert_eq!(content[..0xe0], written_by_etcd());
     assert_eq!(content.len(), 2048);
     assert!(content[0xe0..].iter().all(|&byte| byte == 0));
@@ -206,7 +206,7 @@ proptest! {
     ) {
         let mut content = written_by_etcd()[..keep].to_vec();
         content.extend(&bytes);
-        let mut disk = Life::fresh(&small_config()).stop();
+        let mut disk = Incarnation::fresh(&small_config()).stop();
         disk.put("member/wal/0000000000000000-0000000000000000.wal", content);
         let _ = recover(&small_config(), &mut disk);
         disk.remove("member/wal/durable.marks");

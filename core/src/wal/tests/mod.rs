@@ -58,8 +58,8 @@ fn recover(config: &WalConfig, disk: &mut Disk) -> Result<Recovered, HaltReason>
     recovery.finish()
 }
 
-/// One life of a node, as far as its log goes.
-struct Life {
+/// The WAL of a node between one start and the next crash or stop.
+struct Incarnation {
     disk: Disk,
     queue: DiskQueue,
     /// The operations in flight, each with the result that it will have.
@@ -67,27 +67,27 @@ struct Life {
     writer: Writer,
 }
 
-impl Life {
-    /// Begins a life with what the disk holds.
-    fn begin(config: &WalConfig, mut disk: Disk) -> Result<(Life, Recovered), HaltReason> {
+impl Incarnation {
+    /// Recovers the WAL from `disk`, and opens its writer.
+    fn begin(config: &WalConfig, mut disk: Disk) -> Result<(Incarnation, Recovered), HaltReason> {
         let recovered = recover(config, &mut disk)?;
         let mut queue = DiskQueue::default();
         let writer = Writer::open(config.clone(), recovered.start.clone(), &mut queue);
-        let mut life = Life { disk, queue, outstanding: Vec::new(), writer };
-        life.issue();
-        Ok((life, recovered))
+        let mut wal = Incarnation { disk, queue, outstanding: Vec::new(), writer };
+        wal.issue();
+        Ok((wal, recovered))
     }
 
-    /// A life on an empty disk, open.
-    fn fresh(config: &WalConfig) -> Life {
-        let (mut life, recovered) = Life::begin(config, Disk::default()).expect("an empty disk is fine");
+    /// Starts on an empty disk, and runs until the WAL is open.
+    fn fresh(config: &WalConfig) -> Incarnation {
+        let (mut wal, recovered) = Incarnation::begin(config, Disk::default()).expect("an empty disk is fine");
         assert!(recovered.fresh);
-        life.settle();
-        assert!(life.writer.is_open());
-        life
+        wal.settle();
+        assert!(wal.writer.is_open());
+        wal
     }
 
-    /// Hands what the writer asked for to the disk.
+    /// Issues the actions that the writer has queued.
     fn issue(&mut self) {
         let mut out = Outputs::default();
         self.queue.drain(&mut out);
@@ -100,12 +100,12 @@ impl Life {
         }
     }
 
-    /// Completes one of the operations under way.
+    /// Completes the operation in flight at index `at`, which must succeed.
     fn complete(&mut self, at: usize) -> Progress {
         self.try_complete(at).expect("the disk works")
     }
 
-    /// Completes one of the operations under way, which may fail.
+    /// Completes the operation in flight at index `at`, which may fail.
     fn try_complete(&mut self, at: usize) -> Result<Progress, HaltReason> {
         let (result, op, _) = self.outstanding.remove(at);
         self.disk.complete(op);

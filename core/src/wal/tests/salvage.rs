@@ -12,14 +12,14 @@ fn found(disk: &Disk) -> Salvaged {
 
 /// A stopped log of these entries, all known to be committed but for the last.
 fn stopped(config: &WalConfig, entries: &[Entry]) -> (Disk, Vec<String>) {
-    let mut life = Life::fresh(config);
+    let mut wal = Incarnation::fresh(config);
     for entry in entries {
         let state = HardState { term: entry.term, vote: NodeId(1), commit: LogIndex(entry.index.0 - 1) };
-        life.writer.append([entry.clone()], Some(state), None);
-        life.settle();
+        wal.writer.append([entry.clone()], Some(state), None);
+        wal.settle();
     }
-    let segments = life.segments();
-    (life.stop(), segments)
+    let segments = wal.segments();
+    (wal.stop(), segments)
 }
 
 #[test]
@@ -84,14 +84,14 @@ fn the_entries_of_a_new_leader_continue_the_log_across_damage_to_those_that_they
     let old = [entry(1, 1, b"a"), entry(1, 2, b"b"), entry(1, 3, b"c"), entry(1, 4, b"damaged")];
     let log = [old[0].clone(), old[1].clone(), entry(2, 3, b"x"), entry(2, 4, b"y")];
     for (commit, expected) in [(2, 4), (1, 1)] {
-        let mut life = Life::fresh(&small_config());
-        life.writer.append(old[..2].to_vec(), committed(1, commit), None);
-        life.append(&old[2..]);
-        life.writer.append(log[2..].to_vec(), committed(2, 4), None);
-        life.writer.append([], None, Some(mark(2, 3)));
-        life.settle();
-        let segment = life.segments().remove(0);
-        let mut disk = life.stop();
+        let mut wal = Incarnation::fresh(&small_config());
+        wal.writer.append(old[..2].to_vec(), committed(1, commit), None);
+        wal.append(&old[2..]);
+        wal.writer.append(log[2..].to_vec(), committed(2, 4), None);
+        wal.writer.append([], None, Some(mark(2, 3)));
+        wal.settle();
+        let segment = wal.segments().remove(0);
+        let mut disk = wal.stop();
         let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
         disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
         assert_eq!(found(&disk).entries_after(LogIndex(0), Term(0)), &log[..expected], "{commit}");
@@ -112,12 +112,12 @@ fn a_rebuild_that_has_fetched_some_entries_does_not_cost_the_end_of_the_former_l
 
 #[test]
 fn entries_that_a_snapshot_has_replaced_do_not_continue_from_it() {
-    let mut life = Life::fresh(&small_config());
-    life.append(&[entry(1, 1, b"a"), entry(2, 2, b"damaged"), entry(2, 3, b"replaced")]);
-    life.writer.append([], Some(HardState { term: Term(3), vote: NodeId(0), commit: LogIndex(2) }), Some(mark(3, 2)));
-    life.settle();
-    let segment = life.segments().remove(0);
-    let mut disk = life.stop();
+    let mut wal = Incarnation::fresh(&small_config());
+    wal.append(&[entry(1, 1, b"a"), entry(2, 2, b"damaged"), entry(2, 3, b"replaced")]);
+    wal.writer.append([], Some(HardState { term: Term(3), vote: NodeId(0), commit: LogIndex(2) }), Some(mark(3, 2)));
+    wal.settle();
+    let segment = wal.segments().remove(0);
+    let mut disk = wal.stop();
     let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
     disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
     assert_eq!(found(&disk).entries_after(LogIndex(2), Term(3)), []);
@@ -130,14 +130,14 @@ fn an_entry_of_a_later_term_continues_a_checkpoint_only_if_it_was_in_the_log_wit
     // A leader's snapshot with and without its record, and a checkpoint of the member's own.
     let cases = [(3, 1, true, vec![]), (3, 1, false, vec![]), (2, 2, true, vec![next.clone()])];
     for (term, commit, is_recorded, expected) in cases {
-        let mut life = Life::fresh(&small_config());
-        life.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), next.clone()], committed(commit), None);
+        let mut wal = Incarnation::fresh(&small_config());
+        wal.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), next.clone()], committed(commit), None);
         if is_recorded {
-            life.writer.append([], committed(2), Some(mark(2, 2)));
+            wal.writer.append([], committed(2), Some(mark(2, 2)));
         }
-        life.settle();
-        let segment = life.segments().remove(0);
-        let mut disk = life.stop();
+        wal.settle();
+        let segment = wal.segments().remove(0);
+        let mut disk = wal.stop();
         let place = disk.content(&segment).windows(7).position(|bytes| bytes == b"damaged");
         disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
         assert_eq!(found(&disk).entries_after(LogIndex(2), Term(2)), expected, "{term} {is_recorded}");
@@ -150,13 +150,13 @@ fn joining_parts_does_not_commit_entries_that_a_snapshot_has_replaced() {
     let later = [entry(3, 3, b"c"), entry(3, 4, b"d")];
     // A leader's snapshot, and a checkpoint of the member's own.
     for (term, commit, expected) in [(3, 1, &[][..]), (2, 2, &later[..])] {
-        let mut life = Life::fresh(&small_config());
-        life.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), later[0].clone()], committed(commit), None);
-        life.append(&[entry(3, 4, b"corrupt"), later[1].clone()]);
-        life.writer.append([], committed(2), Some(mark(2, 2)));
-        life.settle();
-        let segment = life.segments().remove(0);
-        let mut disk = life.stop();
+        let mut wal = Incarnation::fresh(&small_config());
+        wal.writer.append([entry(1, 1, b"a"), entry(term, 2, b"damaged"), later[0].clone()], committed(commit), None);
+        wal.append(&[entry(3, 4, b"corrupt"), later[1].clone()]);
+        wal.writer.append([], committed(2), Some(mark(2, 2)));
+        wal.settle();
+        let segment = wal.segments().remove(0);
+        let mut disk = wal.stop();
         for value in [b"damaged", b"corrupt"] {
             let place = disk.content(&segment).windows(7).position(|bytes| bytes == value);
             disk.rot(&segment, place.expect("it is in the first segment") as u64, 1);
@@ -190,9 +190,9 @@ fn the_copy_of_a_log_in_the_last_value_is_not_taken_for_the_log() {
     for shift in 0..8 {
         let value = [&vec![7; shift][..], &other.content(&segments[0])[..1024], b"damaged"].concat();
         let entries = [entry(1, 1, b"a"), entry(1, 2, b"b"), entry(1, 3, &value)];
-        let mut life = Life::fresh(&config);
-        life.append(&entries);
-        let disk = life.stop();
+        let mut wal = Incarnation::fresh(&config);
+        wal.append(&entries);
+        let disk = wal.stop();
         let place = disk.content(&segments[0]).windows(value.len()).position(|bytes| bytes == value);
         let start = place.expect("it is in the first segment");
         // The end of the value, and each byte of its record's header, which has at most 28.
@@ -227,7 +227,7 @@ fn the_copy_of_a_log_in_a_value_is_not_taken_for_the_log() {
         let (mut disk, segments) = stopped(&config, &entries);
         let content = disk.content(&segments[0]);
         let record = content.windows(value.len()).position(|bytes| bytes == value).expect("it stands there") / 8 * 8;
-        // The length of the record that has the value: where it ends cannot be told.
+        // Corrupt the length of the record that holds the value, so that its end is unknown.
         (0..64).step_by(8).for_each(|before| disk.rot(&segments[0], (record - before) as u64, 0xff));
         let parts = found(&disk).parts;
         assert!(parts.iter().flat_map(|part| &part.entries).all(|entry| entries.contains(entry)), "{parts:?}");

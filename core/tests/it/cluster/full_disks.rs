@@ -61,7 +61,7 @@ fn a_full_disk_does_not_keep_a_state_from_being_written_down() {
 }
 
 #[test]
-fn on_a_small_disk_deleting_a_part_makes_room_for_as_much() {
+fn on_a_small_disk_deleting_keys_frees_space_for_as_many() {
     for room_bytes in (500_000..1_000_000).step_by(50_000) {
         let mut cluster = Cluster::new(1, |_| {});
         cluster.leader();
@@ -92,7 +92,7 @@ fn whoever_compacts_writes_on_for_ever_on_a_disk_that_others_have_filled() {
 }
 
 #[test]
-fn there_is_room_for_many_deletions_and_for_elections_however_long_a_disk_is_full() {
+fn deletions_and_elections_succeed_however_long_a_disk_is_full() {
     let mut cluster = on_a_full_disk(300);
     refused(&mut cluster, 400);
     for n in 0..5_000 {
@@ -109,7 +109,7 @@ fn there_is_room_for_many_deletions_and_for_elections_however_long_a_disk_is_ful
 }
 
 #[test]
-fn a_disk_with_room_is_not_called_full_while_the_first_checkpoint_after_a_start_is_written() {
+fn a_disk_with_free_space_is_not_called_full_while_the_first_checkpoint_after_a_start_is_written() {
     let mut cluster = Cluster::new(1, |config| config.checkpoint_entries = 10_000);
     cluster.leader();
     assert_eq!(refused(&mut cluster, 500), 0);

@@ -10,7 +10,7 @@ use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 /// How many compactions a member remembers.
 const REMEMBERED: usize = 10;
 
-/// The hash up to a revision, as a member tells it: the hash, and the two revisions that stand beside it.
+/// Returns a member's `HashKV` response: the hash, and the two revisions that come with it.
 fn hash(cluster: &mut Cluster, at: usize, revision: i64) -> Result<(u32, i64, i64), Status> {
     let response = cluster.ask(at, Request::HashKv(pb::HashKvRequest { revision }))?;
     let Response::HashKv(pb::HashKvResponse { header, hash, compact_revision, hash_revision }) = response else {
@@ -63,7 +63,7 @@ fn who_asks_for_the_hash_of_a_compaction_waits_until_it_is_taken() {
     let mut cluster = Cluster::new(1, |_| {});
     cluster.leader();
     cluster.holds_hashes = true;
-    // The hash of the first one is being taken when nobody wants it any more; that of the second was not begun.
+    // The first call is canceled while its hash is being computed, and the second before its hash has started.
     let forgotten: Vec<_> = (0..2).map(|_| compact(&mut cluster)).collect();
     let compactions: Vec<_> = (0..REMEMBERED).map(|_| compact(&mut cluster)).collect();
     for (revision, _) in forgotten {

@@ -31,7 +31,7 @@ fn renewed_for(cluster: &mut Cluster, call: CallId) -> Option<i64> {
     Some(response.ttl)
 }
 
-/// What the members that live say remains of the lease; they have to agree.
+/// Returns the remaining TTL of the lease, on which all running members must agree.
 fn remaining_s(cluster: &Cluster) -> Option<i64> {
     let mut said = cluster.nodes.iter().flatten().map(|node| node.view().lease_time(LeaseId(ID)));
     let first = said.next().expect("one lives");
@@ -39,7 +39,7 @@ fn remaining_s(cluster: &Cluster) -> Option<i64> {
     first.map(|time| time.remaining_s)
 }
 
-/// The leader dies, and another one leads; how many milliseconds later.
+/// Kills the leader. Returns the next one, and how many milliseconds its election took.
 fn change_leader(cluster: &mut Cluster, leader: usize) -> (usize, u64) {
     let since_ms = cluster.now_ms;
     cluster.kill(leader);
@@ -64,7 +64,7 @@ fn a_new_leader_ends_a_lease_after_what_remained_of_it_and_not_after_its_full_ti
 }
 
 #[test]
-fn a_lease_that_was_renewed_after_a_checkpoint_lives_its_full_time_under_a_new_leader() {
+fn a_lease_that_was_renewed_after_a_checkpoint_gets_its_full_ttl_under_a_new_leader() {
     for asks_the_leader in [true, false] {
         let (mut cluster, leader) = with_a_lease();
         cluster.run_ms(50_000);

@@ -148,7 +148,7 @@ fn the_log_is_kept_for_the_recipient_of_a_snapshot_while_it_is_much_smaller_than
 }
 
 #[test]
-fn a_snapshot_over_a_longer_log_and_one_over_a_shorter_are_told_apart() {
+fn a_snapshot_over_a_longer_log_and_one_over_a_shorter_have_different_marks() {
     let over_longer = Mark::SnapshotOverLongerLog;
     for tail in [60, 3] {
         let mut cluster = Cluster::new(3, |config| {
@@ -179,13 +179,13 @@ fn a_snapshot_over_a_longer_log_and_one_over_a_shorter_are_told_apart() {
 }
 
 #[test]
-fn a_read_that_waits_through_an_election_is_told_of_and_others_are_not() {
+fn only_a_read_that_waits_through_an_election_is_noted() {
     let confirmed = |cluster: &Cluster, at: usize| -> Vec<(CallId, Term)> {
-        let told = |note: &Note| match note {
+        let noted = |note: &Note| match note {
             Note::ReadConfirmed { call, term } => Some((*call, *term)),
             _ => None,
         };
-        cluster.notes[at].iter().filter_map(told).collect()
+        cluster.notes[at].iter().filter_map(noted).collect()
     };
     let mut cluster = Cluster::new(3, |_| {});
     let old = cluster.leader();
@@ -205,7 +205,7 @@ fn a_read_that_waits_through_an_election_is_told_of_and_others_are_not() {
 }
 
 #[test]
-fn a_member_tells_of_each_segment_that_it_begins_and_of_room_that_comes_back() {
+fn a_member_reports_each_new_segment_and_regained_disk_space() {
     let mut cluster = Cluster::new(1, |_| {});
     let leader = cluster.leader();
     cluster.ask(leader, put("k", "v")).unwrap();
@@ -217,7 +217,7 @@ fn a_member_tells_of_each_segment_that_it_begins_and_of_room_that_comes_back() {
     assert!(!cluster.marked(leader, Mark::RoomCameBack));
     cluster.full[leader] = false;
     cluster.run_ms(1000);
-    // It has to be asked for again although a shorter write than the one that was refused would have fit.
+    // The allocation must be retried, although a shorter write than the rejected one would have fit.
     cluster.ask(leader, put("k", &"v".repeat(1000))).unwrap();
     assert_eq!(cluster.marks(leader, Mark::RoomCameBack), 1);
 
@@ -261,7 +261,7 @@ fn a_checkpoint_is_due_by_bytes_too_and_waits_until_the_log_has_outgrown_the_sta
 }
 
 #[test]
-fn a_snapshot_is_begun_anew_when_its_sender_lost_patience_before_its_receiver() {
+fn a_snapshot_transfer_restarts_if_the_sender_times_out_before_the_receiver() {
     let mut cluster = Cluster::new(3, |config| {
         snapshots_soon(config);
         let ms = if config.node_id.0 == 3 { 5000 } else { 600 };
@@ -326,7 +326,7 @@ fn a_data_directory_knows_its_cluster_and_its_members_with_and_without_a_checkpo
         assert_eq!(cluster.marked(leader, Mark::CheckpointDurable), checkpoint_entries == 10);
         for at in 0..3 {
             cluster.kill(at);
-            // What each is told now names nobody but itself, as a cluster of its own, and by another name.
+            // Each member is now configured as the only member of another cluster, under another name.
             let config = cluster.config_mut(at);
             config.members.retain(|member| member.id == config.node_id);
             config.members[0].name = format!("again-{at}");
@@ -348,7 +348,7 @@ fn a_data_directory_knows_its_cluster_and_its_members_with_and_without_a_checkpo
 }
 
 #[test]
-fn a_member_that_is_killed_while_its_data_directory_is_made_begins_anew() {
+fn a_member_that_is_killed_while_it_creates_its_data_directory_creates_it_again() {
     for steps in 0.. {
         let mut cluster = Cluster::new(1, |_| {});
         cluster.kill(0);
@@ -374,7 +374,7 @@ fn a_member_that_is_killed_while_its_data_directory_is_made_begins_anew() {
     }
 }
 
-/// Contract, section 4: a member that is told to stop transfers leadership.
+/// Contract, section 4: a stopping member transfers leadership.
 #[test]
 fn a_stopping_leader_prefers_a_successor_that_is_still_connected() {
     let mut cluster = Cluster::new(5, |_| {});
@@ -409,7 +409,7 @@ fn a_leader_that_stops_hands_leadership_on_first() {
     assert_eq!(cluster.node(leader).status().role, Role::Follower);
 }
 
-/// Contract, section 4: a member that is told to stop finishes its open calls.
+/// Contract, section 4: a stopping member finishes its open calls.
 #[test]
 fn a_membership_change_holds_up_no_write_on_a_stopping_leader() {
     for has_change in [false, true] {
@@ -444,7 +444,7 @@ fn a_leader_that_handed_on_and_stopped_can_be_read_alone() {
         let status = cluster.node(leader).status();
         status.role == Role::Follower && status.leader != NodeId(0)
     };
-    // That the entry is committed is told by the next heartbeat.
+    // The next heartbeat carries the entry's commit index.
     let mut appends = 0;
     cluster.filter(move |kind| {
         appends += usize::from(kind == "append");
@@ -464,7 +464,7 @@ fn a_leader_that_handed_on_and_stopped_can_be_read_alone() {
     assert!(matches!(&answer, Ok(Response::Range(range)) if range.kvs.len() == 1), "{answer:?}");
 }
 
-/// A leader that stops, and cannot hand leadership on for as long as it waits for a successor.
+/// Stops a leader whose leadership transfer cannot succeed before it times out.
 fn with_a_leader_that_refuses() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
@@ -521,7 +521,7 @@ fn a_member_without_a_leader_sleeps_although_it_has_something_to_forward() {
 }
 
 #[test]
-fn a_leader_hands_on_when_one_write_takes_too_long_although_an_older_one_is_done() {
+fn a_leader_transfers_leadership_when_one_write_takes_too_long_although_an_older_one_is_done() {
     let mut cluster = Cluster::new(3, |config| config.wal_writes_in_flight_max = 2);
     let leader = cluster.leader();
     cluster.held[leader] = true;
@@ -537,7 +537,7 @@ fn a_leader_hands_on_when_one_write_takes_too_long_although_an_older_one_is_done
 }
 
 #[test]
-fn a_write_whose_time_is_over_is_told_what_the_cause_may_be() {
+fn the_timeout_of_a_write_names_its_likely_cause() {
     // They lead in the order of their ids.
     let mut cluster = Cluster::new(3, |config| {
         config.election_timeout = Duration::from_millis([600, 1_000, 2_400][config.node_id.0 as usize - 1]);
@@ -551,7 +551,7 @@ fn a_write_whose_time_is_over_is_told_what_the_cause_may_be() {
         cluster.run_ms(3_000);
         answer
     };
-    // A forwarded proposal is never heard of, and nothing else is wrong.
+    // A forwarded proposal is lost, and nothing else is wrong.
     let lost = |kind| usize::from(kind != "forward-propose");
     assert_eq!(time_out(&mut cluster, follower, lost), Err(Status::Timeout));
     cluster.input(follower, Input::Link { peer: peer(leader), up: false });
@@ -559,7 +559,7 @@ fn a_write_whose_time_is_over_is_told_what_the_cause_may_be() {
     cluster.input(follower, Input::Link { peer: peer(leader), up: true });
     cluster.run_ms(10);
     assert_eq!(time_out(&mut cluster, follower, lost), Err(Status::Timeout), "it is up again since before that");
-    // The leader fails, and the next one does not hear of the write, either.
+    // The leader fails, and the write does not reach the next one either.
     cluster.filter(lost);
     let call = cluster.call(follower, put("k", "v"));
     cluster.run_ms(100);
@@ -586,7 +586,7 @@ fn a_write_that_is_lost_with_its_leader_is_proposed_to_the_next_one_and_done_onc
 }
 
 #[test]
-fn a_member_that_is_started_on_a_full_disk_serves_when_there_is_room() {
+fn a_member_that_is_started_on_a_full_disk_serves_once_there_is_space() {
     let mut cluster = Cluster::new(1, |_| {});
     cluster.kill(0);
     cluster.disks[0].clear();
@@ -636,7 +636,7 @@ fn a_keepalive_names_no_revision_after_the_question() {
     }
 }
 
-/// Puts until the leader has no room, which every disk denies that is full; the number of puts.
+/// Puts keys until the leader, whose disk is full, runs out of preallocated WAL space. Returns the number of puts.
 fn fill(cluster: &mut Cluster, leader: usize) -> usize {
     for n in 0..400 {
         match cluster.ask(leader, put(&format!("k{n}"), &"v".repeat(1000))) {
@@ -653,7 +653,7 @@ fn delete(key: &str) -> Request {
     Request::DeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
 }
 
-/// Asks the leader, whoever that is, until it has time: leadership is handed on without room.
+/// Retries a request at the current leader. A leader without disk space transfers leadership, and is busy meanwhile.
 fn ask_leader(cluster: &mut Cluster, request: &Request) -> Result<Response, Status> {
     for _ in 0..100 {
         let leader = cluster.leader();
@@ -666,7 +666,7 @@ fn ask_leader(cluster: &mut Cluster, request: &Request) -> Result<Response, Stat
 }
 
 #[test]
-fn members_without_room_refuse_writes_and_go_on_reading_and_deleting() {
+fn members_with_full_disks_reject_puts_but_serve_reads_and_deletions() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size, |_| {});
         let leader = cluster.leader();
@@ -692,7 +692,7 @@ fn members_without_room_refuse_writes_and_go_on_reading_and_deleting() {
 }
 
 #[test]
-fn a_leader_without_room_asks_for_more_and_hands_on() {
+fn a_leader_with_a_full_disk_retries_the_allocation_and_transfers_leadership() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size, |_| {});
         let leader = cluster.leader();
@@ -708,7 +708,7 @@ fn a_leader_without_room_asks_for_more_and_hands_on() {
 }
 
 #[test]
-fn a_follower_without_room_drops_entries_and_still_follows() {
+fn a_follower_with_a_full_disk_drops_entries_and_still_follows() {
     let mut cluster = Cluster::new(3, |_| {});
     let leader = cluster.leader();
     let behind = (leader + 1) % 3;

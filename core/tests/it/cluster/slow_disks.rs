@@ -17,7 +17,7 @@ fn terms(cluster: &Cluster) -> Vec<Term> {
     (0..cluster.nodes.len()).map(|at| cluster.node(at).status().term).collect()
 }
 
-/// Calls so often, at one member after the other, and waits for all answers; how long the slowest one took.
+/// Sends calls to the members in turn, and waits for all responses. Returns the highest latency.
 fn slowest_ms(cluster: &mut Cluster, calls: usize, pause_ms: u64, request: impl Fn(usize) -> Request) -> u64 {
     let mut begun: BTreeMap<CallId, u64> = BTreeMap::new();
     let (mut slowest_ms, mut made) = (0, 0);

@@ -44,17 +44,17 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 }
 
 #[test]
-fn the_winner_is_told_its_key_and_leads_with_its_value() {
+fn the_winner_gets_its_key_and_leads_with_its_value() {
     let mut world = with_leases(&[0x2a]);
     let done = elected(&mut world, "e", 0x2a, "v");
     assert_eq!(revision(done.header), 2);
     let expected = LeaderKey { name: bytes("e"), key: bytes("e/2a"), rev: 2, lease: 0x2a };
     assert_eq!(done.leader, Some(expected));
     world.put("other", "", 0);
-    let told = leader(&mut world, "e").expect("somebody leads");
-    let kv = told.kv.expect("a key");
+    let response = leader(&mut world, "e").expect("somebody leads");
+    let kv = response.kv.expect("a key");
     assert_eq!((kv.key, kv.value, kv.lease, kv.create_revision), (bytes("e/2a"), bytes("v"), 0x2a, 2));
-    assert_eq!(revision(told.header), 3);
+    assert_eq!(revision(response.header), 3);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_proclamation_keeps_its_implicit_lease_only_if_the_key_may_have_it() {
 }
 
 #[test]
-fn who_resigns_without_leading_is_told_that_all_is_well() {
+fn resigning_without_being_the_leader_succeeds() {
     let mut world = with_leases(&[1]);
     let first = elected(&mut world, "e", 1, "a").leader;
     assert_eq!(revision(resign(&mut world, first.clone()).expect("resigned").header), 3);

@@ -7,7 +7,7 @@ use super::elections::{campaign, elected};
 use super::locking::{lock, locked, with_leases};
 use super::world::{Talk, World};
 
-/// Lets a conversation of each kind of lease wait behind an owner, go `steps` far, and be left there.
+/// Queues a `Lock` call behind an owner, runs it for `steps` steps, and then cancels it.
 fn left_after(lease: i64, steps: usize) -> World {
     let mut world = with_leases(&[1, 2]);
     locked(&mut world, "n", 1);
@@ -21,13 +21,13 @@ fn left_after(lease: i64, steps: usize) -> World {
 
 #[test]
 fn who_leaves_before_its_turn_leaves_no_key() {
-    // With a lease of the caller's: entering, looking, waiting.
+    // With the caller's lease, the steps are: create the key, read the queue, wait.
     for steps in 0..=2 {
         let world = left_after(2, steps);
         assert_eq!(world.keys(), ["n/1"], "after {steps} steps");
         assert_eq!(world.leases().len(), 2, "the caller's lease is the caller's");
     }
-    // With one that the member made: granting, entering, looking, waiting.
+    // With an implicit lease, the steps are: grant it, create the key, read the queue, wait.
     for steps in 0..=3 {
         let world = left_after(0, steps);
         assert_eq!(world.keys(), ["n/1"], "after {steps} steps");
@@ -83,7 +83,7 @@ fn an_owner_that_asks_again_and_leaves_keeps_its_lock() {
 }
 
 #[test]
-fn a_lock_that_nobody_was_told_of_stays_only_where_it_can_be_found_again() {
+fn a_lock_whose_response_was_not_sent_stays_only_if_a_retry_can_find_it() {
     let mut world = with_leases(&[1]);
     lock("n", 1).leave(&mut world);
     assert_eq!(world.keys(), ["n/1"]);
@@ -111,15 +111,15 @@ fn a_candidate_that_waits_with_another_value_leaves_no_key() {
 fn nothing_is_undone_where_nothing_is_known_or_all_is_over() {
     let mut world = with_leases(&[1, 2]);
     locked(&mut world, "n", 1);
-    // Left while it entered, and the answer is that it may have.
+    // The call is canceled while it creates its key, and the outcome of that write is unknown.
     let second = lock("n", 2);
     let Left::Undecided(pending) = second.conversation.leave() else { panic!("it enters") };
     assert_eq!(pending.answered(Err(Status::Timeout)), None);
-    // The same with the lease that is to be made.
+    // The same while it grants its implicit lease.
     let granting = lock("n", 0);
     let Left::Undecided(pending) = granting.conversation.leave() else { panic!("it needs a lease") };
     assert_eq!(pending.answered(Err(Status::NoLeader)), None);
-    // A lease of its own goes, whatever is known of the key.
+    // An implicit lease is revoked, whether or not the key exists.
     let mut entering = lock("n", 0);
     assert!(entering.step(&mut world));
     let Left::Undecided(pending) = entering.conversation.leave() else { panic!("it enters") };
@@ -143,7 +143,7 @@ fn an_undo_that_is_interrupted_is_made_again() {
 }
 
 #[test]
-fn an_undo_spares_the_key_that_somebody_made_anew() {
+fn an_undo_spares_the_key_that_another_call_has_recreated() {
     let mut world = with_leases(&[1, 2]);
     locked(&mut world, "n", 1);
     let mut second = lock("n", 2);

@@ -135,7 +135,7 @@ fn a_predecessor_that_is_deleted_and_comes_back_is_behind() {
     let first = locked(&mut world, "n", 1);
     let mut second = lock("n", 2);
     assert!(second.go_on(&mut world).is_none());
-    // Both before the watcher is told anything.
+    // Both happen before the watcher receives an event.
     unlock(&mut world, &first.key);
     let mut again = lock("n", 1);
     assert!(again.go_on(&mut world).is_none());
@@ -186,7 +186,7 @@ fn a_lock_is_never_taken_on_a_dead_lease() {
     let first = locked(&mut world, "n", 1);
     let mut second = lock("n", 2);
     assert!(second.go_on(&mut world).is_none());
-    // Its turn comes, and before it looks its key goes, too.
+    // The waiter is next, but its own key is deleted before it reads the queue.
     unlock(&mut world, &first.key);
     assert!(matches!(second.ask, Ask::Watch(_)));
     assert!(second.step(&mut world));
@@ -196,7 +196,7 @@ fn a_lock_is_never_taken_on_a_dead_lease() {
 }
 
 #[test]
-fn a_key_that_was_deleted_and_made_anew_is_not_the_one_that_waited() {
+fn a_key_that_was_deleted_and_recreated_is_not_the_one_that_waited() {
     let mut world = with_leases(&[1, 2]);
     locked(&mut world, "n", 1);
     let mut second = lock("n", 2);
@@ -282,13 +282,13 @@ fn a_call_that_fails_while_others_are_before_it_takes_its_key_back() {
 #[test]
 fn a_failure_on_the_way_in_leaves_only_what_the_caller_can_find_again() {
     let mut world = with_leases(&[1]);
-    // The answer is lost, the key is there: with the same lease it is found.
+    // The response is lost, but the key exists. A retry with the same lease finds it.
     let mut first = lock("n", 1);
     first.fail(&mut world, true, Status::Timeout);
     assert_eq!(first.outcome(), Some(&Err(Status::Timeout)));
     assert_eq!(world.keys(), ["n/1"]);
     assert_eq!(locked(&mut world, "n", 1).key, "n/1");
-    // Nobody knows a lease that was made for the call.
+    // No client knows the ID of an implicit lease.
     let mut other = lock("m", 0);
     assert!(other.step(&mut world), "it gets its lease");
     other.fail(&mut world, true, Status::Timeout);

@@ -15,15 +15,15 @@ const LEASES: i64 = 4;
 enum Step {
     /// Another call of `Lock` with this lease; 0 for none.
     Begin(i64),
-    /// One of the calls goes on a bit.
+    /// One of the calls takes a step.
     GoOn(prop::sample::Index),
-    /// One of the calls is told that the member did not answer, whether or not it did what it was asked.
+    /// The pending request of one of the calls fails, whether or not it was applied.
     Fail(prop::sample::Index, bool),
-    /// The caller of one of the calls goes away.
+    /// One of the calls is canceled.
     Leave(prop::sample::Index),
-    /// The owner gives the lock back.
+    /// The owner unlocks.
     Release,
-    /// A lease ends, and comes back.
+    /// A lease is revoked, and granted again.
     Renew(i64),
     /// Somebody deletes a lease's key.
     Delete(i64),
@@ -110,7 +110,7 @@ impl Contest {
         }
     }
 
-    /// Everybody goes on, and who owns the lock gives it back: all calls come to an end.
+    /// Runs all calls to completion. Each owner unlocks.
     fn settle(&mut self) {
         loop {
             for which in 0..self.calls.len() {
@@ -133,13 +133,13 @@ proptest! {
         let mut contest = Contest::new();
         steps.iter().for_each(|step| contest.take(step));
         contest.settle();
-        // What is left is under leases that callers have; one that was made for a call goes with whoever was not told.
-        let told: Vec<Bytes> =
+        // The remaining keys have a caller's lease, or an implicit lease of a call that has returned its key.
+        let returned: Vec<Bytes> =
             contest.calls.iter().filter_map(|call| Some(call.outcome()?.as_ref().ok()?.key.clone())).collect();
         for (_, key) in queue(&contest.world.view()) {
             let digits = std::str::from_utf8(&key[2..]).expect("digits");
             let lease = i64::from_str_radix(digits, 16).expect("a number");
-            prop_assert!(lease < FIRST_DRAWN || told.contains(&key), "{key:?} was left behind");
+            prop_assert!(lease < FIRST_DRAWN || returned.contains(&key), "{key:?} was left behind");
         }
     }
 
@@ -148,7 +148,7 @@ proptest! {
         let mut contest = Contest::new();
         let calm = |step: &&Step| matches!(step, Step::Begin(_) | Step::GoOn(_) | Step::Compact);
         steps.iter().filter(calm).for_each(|step| contest.take(step));
-        // Who waits, on whatever lease, goes away; who owns the lock gives it back.
+        // All waiting calls are canceled, and the owner unlocks.
         let (owners, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut contest.calls)
             .into_iter()
             .partition(|call| matches!(call.outcome(), Some(Ok(_))));
@@ -158,7 +158,7 @@ proptest! {
             contest.world.delete(&done.key);
         }
         let left = queue(&contest.world.view());
-        // At most the one that has it already and was not told yet, which finds it when it asks again.
+        // Only a call that owns the lock but has not returned yet may leave its key. A retry finds that key.
         prop_assert!(left.len() <= 1, "{left:?}");
     }
 }

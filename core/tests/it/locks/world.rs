@@ -32,7 +32,7 @@ impl World {
         World { machine: StateMachine::genesis(ClusterId(1), &[member]), drawn: FIRST_DRAWN }
     }
 
-    /// What the member answers.
+    /// Executes a request, and returns the member's response.
     pub fn call(&mut self, request: &Request) -> Result<Response, Status> {
         validate::validate(request, &LIMITS)?;
         let read = match request {
@@ -95,7 +95,7 @@ impl World {
         self.view().leases().map(|LeaseId(id)| id).collect()
     }
 
-    /// What a watcher that was told everything before `from` is told next; `None` if that is nothing.
+    /// Returns a watcher's next response, with the events from revision `from` on, or `None` if there are none.
     fn watch(&self, watcher: &pb::WatchCreateRequest, from: i64) -> Option<pb::WatchResponse> {
         let view = self.view();
         let header = Some(pb::ResponseHeader { revision: view.revision(), ..Default::default() });
@@ -132,26 +132,26 @@ pub fn keys_below(view: &StoreView, key: &[u8], end: &[u8]) -> Vec<KeyValue> {
 pub struct Talk<C: Conversation> {
     /// The conversation.
     pub conversation: C,
-    /// What it asked for last.
+    /// Its latest request.
     pub ask: Ask<C::Answer>,
-    /// What its watchers were told already: everything before this revision.
-    told_before: i64,
+    /// Its watchers have received all events before this revision.
+    sent_before: i64,
 }
 
 impl<C: Conversation> Talk<C> {
     /// Begins it.
     pub fn begin(mut conversation: C) -> Talk<C> {
         let ask = conversation.begin();
-        Talk { conversation, ask, told_before: 0 }
+        Talk { conversation, ask, sent_before: 0 }
     }
 
-    /// Goes on for as long as it need not wait; the outcome, if it has one.
+    /// Runs it until it has to wait. Returns its outcome, if it has finished.
     pub fn go_on(&mut self, world: &mut World) -> Option<&Result<C::Answer, Status>> {
         while self.step(world) {}
         self.outcome()
     }
 
-    /// One call and its answer, or one response of a watcher; whether there was something to do.
+    /// Executes its pending request, or delivers one watch response. Returns whether there was either.
     pub fn step(&mut self, world: &mut World) -> bool {
         let next = match &self.ask {
             Ask::Done(_) => None,
@@ -162,18 +162,19 @@ impl<C: Conversation> Talk<C> {
             Ask::Watch(watchers) => {
                 let created = pb::WatchResponse { created: true, ..Default::default() };
                 assert!(self.conversation.watched(created).is_none(), "that a watcher exists is no news");
-                let from = |watcher: &pb::WatchCreateRequest| watcher.start_revision.max(self.told_before);
-                let told: Vec<_> = watchers.iter().filter_map(|watcher| world.watch(watcher, from(watcher))).collect();
-                self.told_before = world.view().revision() + 1;
-                told.into_iter().find_map(|response| self.conversation.watched(response))
+                let from = |watcher: &pb::WatchCreateRequest| watcher.start_revision.max(self.sent_before);
+                let responses: Vec<_> =
+                    watchers.iter().filter_map(|watcher| world.watch(watcher, from(watcher))).collect();
+                self.sent_before = world.view().revision() + 1;
+                responses.into_iter().find_map(|response| self.conversation.watched(response))
             }
         };
         let Some(next) = next else { return false };
-        (self.ask, self.told_before) = (next, 0);
+        (self.ask, self.sent_before) = (next, 0);
         true
     }
 
-    /// Fails the call that is asked for, which was `done` all the same or not.
+    /// Fails the pending request. If `done` is set, the request is applied nevertheless.
     pub fn fail(&mut self, world: &mut World, done: bool, why: Status) {
         let Ask::Call(request) = &self.ask else { panic!("it does not call") };
         if done {
@@ -190,7 +191,7 @@ impl<C: Conversation> Talk<C> {
         }
     }
 
-    /// The caller goes away. A call under way is answered before or after, as the member likes.
+    /// Cancels the call. Its pending request is answered either before or after that.
     pub fn leave(self, world: &mut World) {
         let undo = match self.conversation.leave() {
             Left::Nothing => None,

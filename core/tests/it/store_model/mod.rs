@@ -172,10 +172,10 @@ proptest! {
                 prop_assert_eq!(sliced.view().digest(), silent.digest());
             }
             let in_slices = sliced.apply_for(index, &command, Asker::IsElsewhere);
-            let unheard = silent.apply_for(index, &command, Asker::IsElsewhere);
-            prop_assert_eq!((&in_slices.result, &in_slices.leases), (&unheard.result, &unheard.leases));
+            let unawaited = silent.apply_for(index, &command, Asker::IsElsewhere);
+            prop_assert_eq!((&in_slices.result, &in_slices.leases), (&unawaited.result, &unawaited.leases));
             prop_assert_eq!(sliced.digest(), machine.digest());
-            prop_assert_eq!(unheard.result.map(|_| ()), found.clone().map(|_| ()));
+            prop_assert_eq!(unawaited.result.map(|_| ()), found.clone().map(|_| ()));
             prop_assert_eq!(silent.digest(), machine.digest());
             if let Some(expected) = run_model(&mut model, command) {
                 prop_assert_eq!(found, expected, "{:?}", step);

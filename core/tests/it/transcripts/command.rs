@@ -18,12 +18,12 @@ pub const GRAMMAR: &str = "
   repeat MESSAGES [KIND]              they arrive, and a copy stays on its way
   drop MESSAGES [KIND]                they are lost
   cut MEMBER | cut A-B                all links of a member, or one, are cut; heal makes all whole
-  link MEMBER A-B                     MEMBER is told that this link went down
+  link MEMBER A-B                     MEMBER learns that this link went down
   forge A>B MESSAGE                   a message as it is printed arrives, which A never sent
   hold WHO | release WHO              operations of their disks wait for the script, or do not any more
   done MEMBER [KIND|next|NUMBER]      operations under way end: all, of a kind, the oldest, or one
   fail MEMBER KIND|next|NUMBER TEXT   the oldest that is meant fails with this error
-  full WHO | room WHO                 their disks have no room, or have some again
+  full WHO | room WHO                 their disks are full, or have free space again
   kill WHO                            their processes are gone
   crash MEMBER [keep|tear KIND]       the power is gone; unsynced writes are kept, or but their last sector
   rot MEMBER                          a bit flips in the last record of its log
@@ -59,7 +59,7 @@ pub enum Command {
     Cut(Cut),
     Heal,
     LinkDown {
-        told: NodeId,
+        member: NodeId,
         link: Link,
     },
     Forge {
@@ -180,7 +180,7 @@ fn parse_words(line: &str) -> Result<Command, String> {
         ("restart", [members]) => Ok(Command::Restart(who(members)?)),
         ("cut", [place]) if place.contains('-') => Ok(Command::Cut(Cut::Link(link(place, '-')?))),
         ("cut", [member]) => Ok(Command::Cut(Cut::Member(node(member)?))),
-        ("link", [told, place]) => Ok(Command::LinkDown { told: node(told)?, link: link(place, '-')? }),
+        ("link", [member, place]) => Ok(Command::LinkDown { member: node(member)?, link: link(place, '-')? }),
         ("deliver", rest) => Ok(Command::Deliver(selector(rest)?)),
         ("repeat", rest) => Ok(Command::Repeat(selector(rest)?)),
         ("drop", rest) => Ok(Command::Drop(selector(rest)?)),

@@ -109,7 +109,7 @@ impl Transcript {
 
     /// Where `performed` differs from what is written here: file, line and command, and both outputs.
     pub fn differences(&self, performed: &Transcript) -> String {
-        let mut told = String::new();
+        let mut report = String::new();
         for parts in self.parts.iter().zip(&performed.parts) {
             let (Part::Command { line, text, output: wanted }, Part::Command { output: got, .. }) = parts else {
                 continue;
@@ -117,11 +117,11 @@ impl Transcript {
             if wanted != got {
                 let first = wanted.iter().zip(got).take_while(|(one, other)| one == other).count();
                 let at = line + 1 + first;
-                writeln!(told, "{}:{at}: '{text}' does something else", self.path).expect("a string grows");
-                told.push_str(&difference(wanted, got));
+                writeln!(report, "{}:{at}: '{text}' does something else", self.path).expect("a string grows");
+                report.push_str(&difference(wanted, got));
             }
         }
-        told
+        report
     }
 }
 

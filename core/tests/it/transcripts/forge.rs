@@ -90,7 +90,7 @@ fn entry(text: &str) -> Result<eraftpb::Entry, String> {
     Ok(eraftpb::Entry { entry_type, index, term, data, ..Default::default() })
 }
 
-/// A put that no member of the cluster has proposed in this life.
+/// Returns a put that no current incarnation of a member has proposed.
 fn put(index: u64, pair: &str) -> Result<Vec<u8>, String> {
     let (key, value) = pair.split_once('=').ok_or_else(|| format!("'{pair}' is no KEY=VALUE"))?;
     let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));

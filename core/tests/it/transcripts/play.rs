@@ -20,10 +20,10 @@ pub struct Play {
 }
 
 impl Play {
-    /// Carries out a command; the lines of what came of it.
+    /// Executes a command, and returns its output.
     ///
     /// # Errors
-    /// It cannot be carried out, or members did what no script may bring about.
+    /// Fails if the command is not possible, or if the members have violated an invariant.
     pub fn command(&mut self, command: &Command) -> Result<Vec<String>, String> {
         if let Command::Members { count, knobs } = command {
             if self.world.is_some() {
@@ -61,7 +61,7 @@ impl Play {
     }
 }
 
-/// Whether nothing is to come of a command at once.
+/// Returns whether a command is expected to have no output.
 fn is_setting(command: &Command) -> bool {
     matches!(
         command,
@@ -75,7 +75,7 @@ fn is_setting(command: &Command) -> bool {
     )
 }
 
-/// How all stand, and what is under way.
+/// Describes every member, and the messages and disk operations in flight.
 fn standings(world: &mut World) -> Vec<String> {
     world.begin(true);
     let mut lines = Vec::new();
@@ -176,7 +176,7 @@ impl World {
         let at = self.place(member)?;
         self.campaign(member)?;
         self.settle(&Who::All)?;
-        // What a leader commits, others hear of with the next heartbeat.
+        // The followers learn the commit index from the next heartbeat.
         self.wait(at, Duration::from_millis(100));
         self.settle(&Who::All)?;
         if self.has_role(at, Role::Leader) { Ok(()) } else { Err(format!("{member} does not win")) }
@@ -228,9 +228,9 @@ impl World {
                 let others = self.hosts.iter().map(|host| host.id).filter(|other| other != member);
                 others.flat_map(|other| [(*member, other), (other, *member)]).collect()
             }
-            Command::LinkDown { told, link } => {
-                let at = self.place(*told)?;
-                let peer = if link.0 == *told { link.1 } else { link.0 };
+            Command::LinkDown { member, link } => {
+                let at = self.place(*member)?;
+                let peer = if link.0 == *member { link.1 } else { link.0 };
                 self.step(at, format!("hears that its link to {peer} is down"), Input::Link { peer, up: false }, true);
                 return Ok(());
             }

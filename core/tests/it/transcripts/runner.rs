@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::transcripts::FILES;
 use crate::transcripts::file::{Transcript, guarded};
 
-/// Set to `rewrite`, the files are written anew instead of compared.
+/// If this variable is `rewrite`, the files are regenerated instead of compared.
 const VARIABLE: &str = "DETCD_TRANSCRIPTS";
 
 fn folder() -> PathBuf {
@@ -62,12 +62,15 @@ fn error(body: &str) -> String {
 }
 
 #[test]
-fn what_differs_is_told_by_file_line_and_command_and_a_rewrite_is_what_happens() {
+fn a_difference_names_its_file_line_and_command_and_a_rewrite_removes_it() {
     let written = read("members 2\n    1 leader\nquiet wait 1 1\n").unwrap();
     let performed = written.perform().unwrap();
-    let told = written.differences(&performed);
-    assert!(told.starts_with("mine.txt:6: 'members 2' does something else\n  - 1 leader\n  + 1 follower"), "{told}");
-    assert!(told.contains("mine.txt:8: 'quiet wait 1 1' does something else\n  + 1 follower"), "{told}");
+    let message = written.differences(&performed);
+    assert!(
+        message.starts_with("mine.txt:6: 'members 2' does something else\n  - 1 leader\n  + 1 follower"),
+        "{message}"
+    );
+    assert!(message.contains("mine.txt:8: 'quiet wait 1 1' does something else\n  + 1 follower"), "{message}");
 
     let rewritten = Transcript::read("mine.txt", &performed.text()).unwrap();
     assert!(rewritten.differences(&rewritten.perform().unwrap()).is_empty());
@@ -75,11 +78,11 @@ fn what_differs_is_told_by_file_line_and_command_and_a_rewrite_is_what_happens()
 }
 
 #[test]
-fn what_is_wrong_is_told_by_file_and_line_and_what_is_allowed() {
+fn an_error_names_its_file_and_line_and_the_allowed_values() {
     let unknown = error("members 1\nelect 1\n");
     assert!(unknown.starts_with("mine.txt:6: 'elect 1': no such command; these are the commands:"), "{unknown}");
     assert!(unknown.contains("campaign MEMBER"), "{unknown}");
-    for (body, told) in [
+    for (body, message) in [
         ("put 1 k v\n", "mine.txt:5: the first command is 'members'"),
         ("members 1 knob=1\n", "mine.txt:5: no knob is called 'knob'; there are: segment-bytes"),
         ("members 1\nput 2 k v\n", "mine.txt:6: there is no member 2; there are 1 to 1"),
@@ -90,7 +93,7 @@ fn what_is_wrong_is_told_by_file_and_line_and_what_is_allowed() {
         ("members 2\nforge 1>2 MsgAppend t=1 [1/1 take x]\n", "mine.txt:6: '1/1 take x' is no entry; one is [INDEX"),
     ] {
         let why = error(body);
-        assert!(why.starts_with(told), "{why}");
+        assert!(why.starts_with(message), "{why}");
     }
     assert_eq!(error("    output\n"), "mine.txt:5: output without a command right above it");
     let untitled = Transcript::read("mine.txt", "members 1\n").expect_err("nobody knows why it is there");
@@ -109,9 +112,9 @@ fn a_member_that_panics_fails_its_transcript_and_not_the_runner() {
 
 #[test]
 fn two_leaders_of_one_term_are_an_error_whatever_is_written_down() {
-    // Member 3 is told of votes that nobody gave.
+    // Member 3 receives forged votes.
     let body = "members 3\nquiet cut 3\nquiet lead 1\nquiet campaign 3\n\
                 forge 2>3 MsgRequestPreVoteResponse t=2\nforge 2>3 MsgRequestVoteResponse t=2\n";
-    let told = error(body);
-    assert!(told.starts_with("mine.txt:10: 1 and 3 both lead term 2\nbefore that:\n"), "{told}");
+    let message = error(body);
+    assert!(message.starts_with("mine.txt:10: 1 and 3 both lead term 2\nbefore that:\n"), "{message}");
 }

@@ -82,7 +82,7 @@ fn raft_text(kind: MessageType, message: &eraftpb::Message) -> String {
     }
 }
 
-/// The read round that a heartbeat confirms: the life of the member, and the round's number in it.
+/// Formats the ReadIndex round that a heartbeat confirms: the member's incarnation, and the round's number in it.
 fn round(context: &[u8]) -> String {
     let (numbers, _) = context.as_chunks::<8>();
     match numbers {

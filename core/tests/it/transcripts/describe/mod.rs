@@ -13,7 +13,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb;
 use detcd_core::{NodeStatus, Note, Phase, Role};
 
-/// A member's standing on one line.
+/// Formats a member's status on one line.
 pub fn status(status: &NodeStatus) -> String {
     let NodeStatus { role, term, leader, commit, applied, last, durable, .. } = status;
     let phase = match status.phase {
@@ -45,7 +45,7 @@ fn phase(phase: Phase) -> &'static str {
     }
 }
 
-/// Notes, each on a line; neighbours of one kind that count up are one line.
+/// Formats notes, one per line. A run of notes of one kind with consecutive numbers shares a line.
 pub fn notes(notes: &[Note]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut rest = notes;
@@ -58,7 +58,7 @@ pub fn notes(notes: &[Note]) -> Vec<String> {
     lines
 }
 
-/// How many notes from the first on are of one kind that counts up.
+/// Returns the length of the run of notes at the start.
 fn run_length(notes: &[Note]) -> usize {
     let continues = |pair: &&[Note]| match (&pair[0], &pair[1]) {
         (Note::Appended { index: a, .. }, Note::Appended { index: b, .. })
@@ -93,7 +93,7 @@ fn span(first: &Note, last: &Note) -> String {
     if first == last { place(first) } else { format!("{}..{}", place(first), place(last)) }
 }
 
-/// What a client is answered.
+/// Formats the response to a client.
 pub fn answer(result: &Result<Response, Status>) -> String {
     let response = match result {
         Ok(response) => response,
