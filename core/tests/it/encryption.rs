@@ -9,10 +9,9 @@ use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, KeyError, Keyring, MasterKey};
 use detcd_core::proto::etcdserverpb::{DowngradeRequest, PutRequest, downgrade_request::DowngradeAction};
 use detcd_core::testing::cluster::Cluster;
+use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::wal::MARKS_FILE;
 use detcd_core::{HaltReason, Input, Node, Phase, RecoveryOutcome};
-
-use crate::inspect::{Disk, listing, read};
 
 const SECRET: &str = "planted secret";
 /// The CRC-32C polynomial. XOR with it changes data, but not its checksum.
@@ -42,7 +41,7 @@ fn put(cluster: &mut Cluster) {
     cluster.run_ms(1_500);
 }
 
-fn has_secret(disk: &Disk) -> bool {
+fn has_secret(disk: &Files) -> bool {
     disk.values().any(|file| file.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes()))
 }
 
@@ -61,13 +60,13 @@ fn encrypted(size: usize) -> Cluster {
     cluster
 }
 
-fn file(disk: &Disk, suffix: &str) -> String {
+fn file(disk: &Files, suffix: &str) -> String {
     disk.keys().find(|name| name.ends_with(suffix)).unwrap().clone()
 }
 
-fn try_open(cluster: &mut Cluster, keyring: &Keyring, disk: &Disk) -> RecoveryOutcome {
+fn try_open(cluster: &mut Cluster, keyring: &Keyring, disk: &Files) -> RecoveryOutcome {
     let config = cluster.config_mut(0).clone();
-    Node::try_open(config, keyring, listing(disk), &|file, offset, len| Ok(read(disk, file, offset, len)))
+    Node::try_open(config, keyring, listing(disk), &reader(disk))
 }
 
 /// Returns the location of the data of each record after the metadata.
@@ -186,9 +185,9 @@ fn entries_are_salvaged_from_a_segment_whose_first_key_record_is_lost() {
     let cluster = encrypted(1);
     let mut disk = cluster.disks[0].clone();
     disk.get_mut(&file(&disk, ".wal")).unwrap()[..180].fill(0);
-    let found = inspect(&listing(&disk), &keyring(&[1]), &|file, offset, len| Ok(read(&disk, file, offset, len)));
+    let found = inspect(&listing(&disk), &keyring(&[1]), &reader(&disk));
     assert!(found.damage.is_some() && found.log.missing_key.is_none());
-    let keyless = inspect(&listing(&disk), &keyring(&[2]), &|file, offset, len| Ok(read(&disk, file, offset, len)));
+    let keyless = inspect(&listing(&disk), &keyring(&[2]), &reader(&disk));
     assert!(keyless.log.missing_key.is_some());
     assert_eq!(found.newest.unwrap().view.revision(), cluster.node(0).view().revision());
 }

@@ -1,18 +1,15 @@
 //! Tests forcing a new cluster: after a permanent loss of quorum, the surviving member continues alone with all its
 //! data.
 
-use std::cell::RefCell;
-
 use detcd_core::api::{Request, Response};
 use detcd_core::backup::Survivor;
 use detcd_core::encryption::{Encryption, Entropy, Keyring, MasterKey};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::testing::disk::{listing, reader};
 use detcd_core::types::NodeId;
 use detcd_core::wal::{Recovery, WalConfig};
-use detcd_core::{
-    DiskAction, DiskError, DiskReply, HaltReason, Listing, NodeConfig, PeerRejection, Readiness, Role, StoreView,
-};
+use detcd_core::{DiskAction, DiskError, HaltReason, NodeConfig, PeerRejection, Readiness, Role, StoreView};
 
 fn put(cluster: &mut Cluster, at: usize, value: &str) {
     let put = pb::PutRequest { key: "k".into(), value: value.to_owned().into(), ..Default::default() };
@@ -33,22 +30,10 @@ fn hash(cluster: &mut Cluster, at: usize) -> u32 {
     }
 }
 
-fn listing(cluster: &Cluster, at: usize) -> Listing {
-    Listing { files: cluster.disks[at].iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
-}
-
 /// Returns the state of a member that is down, and the members that forcing it would remove.
 fn survivor(cluster: &mut Cluster, at: usize) -> Result<(Survivor, Vec<u64>), HaltReason> {
-    let (config, listing) = (cluster.config_mut(at).clone(), listing(cluster, at));
-    let cluster = RefCell::new(cluster);
-    let read = |file: &str, offset, len| match cluster
-        .borrow_mut()
-        .disk(at, DiskAction::Read { file: file.into(), offset, len })
-    {
-        DiskReply::Data(bytes) => Ok(bytes),
-        DiskReply::Done => unreachable!("a read gives data"),
-    };
-    let survivor = Survivor::find(&config, &Default::default(), &listing, &read)?;
+    let files = &cluster.disks[at];
+    let survivor = Survivor::find(cluster.config(at), &Default::default(), &listing(files), &reader(files))?;
     let others = survivor.others().map(|member| member.id).collect();
     Ok((survivor, others))
 }
@@ -189,14 +174,8 @@ fn a_write_is_kept_that_only_the_lost_leader_knew_to_be_acknowledged() {
         cluster.run_ms(1);
     }
     lose_all(&mut cluster);
-    let (config, files) = (cluster.config_mut(survivor).clone(), listing(&cluster, survivor));
-    let disk = cluster.disks[survivor].clone();
-    let read = |file: &str, offset: u64, len: u64| {
-        let bytes = &disk[file];
-        let end = bytes.len().min((offset + len) as usize);
-        Ok(bytes[end.min(offset as usize)..end].to_vec().into())
-    };
-    let log = Recovery::read(WalConfig::of(&config), &files, &read).expect("it is whole");
+    let (config, files) = (cluster.config(survivor), &cluster.disks[survivor]);
+    let log = Recovery::read(WalConfig::of(config), &listing(files), &reader(files)).expect("it is whole");
     assert!(log.hard_state.commit < log.last_index(), "the survivor does not know that it was committed");
     force(&mut cluster, survivor, usize::MAX).expect("forcing succeeds");
     cluster.filter(|_| 1);

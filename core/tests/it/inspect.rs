@@ -1,33 +1,19 @@
 //! Tests that inspecting a data directory yields the state that a member would recover from it. For a corrupt directory
 //! it must yield the latest recoverable state that the member once had.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_core::backup::{BackupWriter, Inspected, Revisions, inspect, restore, write_member};
 use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{
-    DiskAction, DiskError, DiskReply, HaltReason, Listing, Mark, Node, NodeConfig, Note, RecoveryOutcome, seed,
-};
+use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Mark, Node, NodeConfig, Note, RecoveryOutcome, seed};
 
-pub type Disk = BTreeMap<String, Vec<u8>>;
-
-pub fn listing(disk: &Disk) -> Listing {
-    Listing { files: disk.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect() }
-}
-
-pub fn read(disk: &Disk, file: &str, offset: u64, len: u64) -> Bytes {
-    let bytes = &disk[file];
-    let start = bytes.len().min(offset as usize);
-    Bytes::copy_from_slice(&bytes[start..bytes.len().min(start + len as usize)])
-}
-
-fn inspected(disk: &Disk) -> Inspected {
-    inspect(&listing(disk), &Default::default(), &|file, offset, len| Ok(read(disk, file, offset, len)))
+fn inspected(disk: &Files) -> Inspected {
+    inspect(&listing(disk), &Default::default(), &reader(disk))
 }
 
 /// Members that wrote some keys, with leases, a compaction and checkpoints.
@@ -72,7 +58,7 @@ fn without_a_checkpoint_the_state_is_made_from_the_founding_on() {
     cluster.run_ms(3_000);
     let newest = inspected(&cluster.disks[0]).newest.expect("there is a log");
     assert_eq!(newest.view.digest(), cluster.node(0).view().digest());
-    assert!(inspected(&Disk::new()).newest.is_none(), "nothing is in an empty directory");
+    assert!(inspected(&Files::new()).newest.is_none(), "nothing is in an empty directory");
 }
 
 #[test]
@@ -113,7 +99,7 @@ fn a_corrupt_snapshot_from_the_leader_does_not_cost_the_committed_entries_before
     write(&mut cluster, 1);
     assert!(cluster.marked(at, Mark::SnapshotInstalled));
     let mut disk = cluster.disks[at].clone();
-    let revision = |disk: &Disk| inspected(disk).newest.map(|newest| newest.view.revision());
+    let revision = |disk: &Files| inspected(disk).newest.map(|newest| newest.view.revision());
     assert_eq!(revision(&disk), Some(67));
     disk.iter_mut().filter(|(file, _)| file.ends_with(".ckpt")).for_each(|(_, bytes)| bytes[200] ^= 1);
     assert_eq!(revision(&disk), Some(6));
@@ -152,7 +138,7 @@ fn damage_to_a_hard_state_or_a_segment_header_costs_no_entry() {
 }
 
 /// Returns the directory of a single member that has written `puts` keys.
-fn written(cluster_id: u64, puts: usize, adjust: fn(&mut NodeConfig)) -> Disk {
+fn written(cluster_id: u64, puts: usize, adjust: fn(&mut NodeConfig)) -> Files {
     let mut cluster = Cluster::new(1, |config| {
         (config.cluster_id.0, config.wal_segment_bytes) = (cluster_id, 4 << 10);
         adjust(config);
@@ -272,7 +258,7 @@ fn writing_a_member_fails_if_the_disk_has_no_space_for_the_wal() {
 }
 
 /// Damage that a disk may do, drawn by number: a file that is cut off, a sector that is lost, or a changed byte.
-fn damage(disk: &mut Disk, number: u64) -> String {
+fn damage(disk: &mut Files, number: u64) -> String {
     let draw = |what, bound: usize| seed::draw_below(7, &[number, what], bound as u64) as usize;
     let file = disk.keys().nth(draw(0, disk.len())).expect("one of them").clone();
     let bytes = disk.get_mut(&file).expect("one of them");
@@ -302,9 +288,7 @@ fn whatever_is_damaged_what_is_found_was_there_and_is_all_there_if_a_member_star
             let newest = found.newest.map(|newest| (newest.view.applied(), newest.view.digest()));
             assert!(newest.is_none_or(|newest| states.contains(&newest)), "{damage}: {newest:?} never was");
             let config = cluster.config_mut(0).clone();
-            match Node::try_open(config, &Default::default(), listing(&disk), &|file, offset, len| {
-                Ok(read(&disk, file, offset, len))
-            }) {
+            match Node::try_open(config, &Default::default(), listing(&disk), &reader(&disk)) {
                 RecoveryOutcome::Halts(reason) | RecoveryOutcome::BeginsAnew(reason) => {
                     let is_reported =
                         found.damage.is_some() || found.checkpoints.iter().any(|file| file.damage.is_some());

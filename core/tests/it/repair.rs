@@ -5,11 +5,10 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::seed::draw_below;
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::types::{CallId, ClusterId, NodeId};
 use detcd_core::wal::{Recovery, WalConfig};
 use detcd_core::{HaltReason, Mark, Note, Phase, Role};
-
-use crate::inspect::{Disk, listing, read};
 
 fn put(key: &str) -> Request {
     Request::Put(PutRequest { key: key.to_owned().into(), value: "value".into(), ..PutRequest::default() })
@@ -455,8 +454,8 @@ fn a_restart_halfway_through_a_rebuild_keeps_the_former_checkpoint() {
     cluster.sync_ms = 5;
     cluster.open(at);
     let config = WalConfig::of(cluster.config_mut(at));
-    let is_halfway = |disk: &Disk| {
-        let log = Recovery::read(config.clone(), &listing(disk), &|file, at, len| Ok(read(disk, file, at, len)));
+    let is_halfway = |disk: &Files| {
+        let log = Recovery::read(config.clone(), &listing(disk), &reader(disk));
         log.is_ok_and(|log| log.lost_until.is_some() && log.hard_state.commit.0 > 0)
     };
     while !is_halfway(&cluster.disks[at]) {
