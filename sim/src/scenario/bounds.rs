@@ -34,9 +34,8 @@ impl Scenario {
                 format!("`until_ms` must be greater than `from_ms` and at most {}", HOUR_MS + DAY_MS),
             ));
         }
-        if self.drills && (self.swarm || self.faults.is_some() || self.server_level_section().is_some()) {
-            let what = "`drills` cannot be combined with `swarm`, `faults`, `[server]` or `[program]`";
-            return Err(("drills", what.into()));
+        if self.drills && (self.swarm || self.faults.is_some()) {
+            return Err(("drills", "`drills` cannot be combined with `swarm` or `faults`".into()));
         }
         check(self.phases.fields())?;
         check(self.users.iter().flat_map(UserSpec::fields))?;

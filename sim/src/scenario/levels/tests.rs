@@ -6,7 +6,7 @@ use crate::scenario::Scenario;
 const HEAD: &str = "name = 'x'\nwhy = ''\nnodes = 3\n";
 
 /// Uses every section and field of the table, and so fits no level.
-const EVERYTHING: &str = "swarm = true\ndrills = true\nreleases = {}\nserver = {}\nclock = {}
+const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
     network = { duplicate_permille = 1, snapshot_scale = 2 }\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
@@ -32,7 +32,7 @@ fn each_kind_of_fault_is_in_exactly_one_row() {
 
 #[test]
 fn each_setting_of_the_table_is_one_that_a_scenario_can_use() {
-    let used = [EVERYTHING, "program = {}"].map(|text| unchecked(text).settings()).concat();
+    let used = [EVERYTHING, "program = {}", "drills = true"].map(|text| unchecked(text).settings()).concat();
     for name in TABLE.iter().flat_map(|(features, _)| if let Settings(names) = features { *names } else { &[] }) {
         assert!(used.iter().any(|(setting, _)| setting == name), "{name}");
     }
