@@ -70,7 +70,7 @@ impl Timeline {
         origin.play(start..end, &mut |line| {
             // Keep time monotonic, because the clocks of real members may disagree.
             now = line.at.max(now);
-            meter.line(now, line);
+            line.add_to(&mut meter, now);
             let (its, is_left_out) = (subjects.of(line), line.at < start);
             if lines.is_empty() && (!is_left_out || left_out % events_max == 0) {
                 moments.forget();

@@ -9,7 +9,7 @@ use crate::abstract_state::StateId;
 use crate::check::{Violation, ViolationKind};
 use crate::drive::Drive;
 use crate::facts::Facts;
-use crate::impact::Impact;
+use crate::impact::{Impact, Meter};
 use crate::machine::MachineId;
 pub use crate::network::MessageFate;
 use crate::options::Moment;
@@ -192,4 +192,15 @@ pub struct TraceLine {
     pub facts: Facts,
     /// The rolling digest after the event.
     pub digest: Digest,
+}
+
+impl TraceLine {
+    /// Adds the line's fault and history events to `meter`, as of the time `at`.
+    #[doc(hidden)]
+    pub fn add_to(&self, meter: &mut Meter, at: u64) {
+        if let Some(fault) = self.facts.fault {
+            meter.fault(at, fault, self.machine);
+        }
+        self.facts.history.iter().for_each(|event| meter.history(at, event));
+    }
 }

@@ -9,7 +9,6 @@ use detcd_core::types::Revision;
 use super::{FaultImpact, Impact, Percentiles};
 use crate::history::{HistoryEvent, MS, Nanos, OpId, Outcome, PROBES, WatcherId};
 use crate::machine::MachineId;
-use crate::report::TraceLine;
 use crate::scenario::FaultKind;
 
 const WRITES: usize = 0;
@@ -77,14 +76,6 @@ fn writes(txn: &TxnRequest) -> bool {
 }
 
 impl Meter {
-    /// Adds the fault and the history events of a trace line, as of the time `at`.
-    pub fn line(&mut self, at: Nanos, line: &TraceLine) {
-        if let Some(fault) = line.facts.fault {
-            self.fault(at, fault, line.machine);
-        }
-        line.facts.history.iter().for_each(|event| self.history(at, event));
-    }
-
     /// Adds the next event of the history.
     pub fn history(&mut self, at: Nanos, event: &HistoryEvent) {
         match event {

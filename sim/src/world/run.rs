@@ -106,7 +106,7 @@ impl Suite<'_> {
     /// Passes on an observation of the kernel. If it reveals a violation, the trace shows that in its place.
     ///
     /// Unlike [`Run::report`], this takes an event that borrows from the plan.
-    pub(super) fn report(&mut self, record: &mut Record<'_>, at: Nanos, event: KernelEvent<'_>) {
+    pub(super) fn report(&mut self, record: &mut Record<'_>, at: u64, event: KernelEvent<'_>) {
         let had_failed = self.violation.is_some();
         self.dispatch(&Observed { at, what: Observation::Kernel(event) });
         if let Some(violation) = self.violation.as_ref().filter(|_| !had_failed) {

@@ -40,7 +40,7 @@ pub struct Outcome {
 fn measure(lines: &[TraceLine]) -> RunReport {
     let (mut meter, mut kinds, mut terms) = (Meter::default(), BTreeMap::new(), BTreeSet::new());
     for line @ TraceLine { at, facts, .. } in lines {
-        meter.line(*at, line);
+        line.add_to(&mut meter, *at);
         if let Some((number, kind, _)) = facts.fault {
             kinds.insert(number, kind.name());
         }

@@ -59,7 +59,10 @@ impl Source {
             return String::new();
         }
         let code = self.code();
-        code.split("#[cfg(test)]\nmod ").next().unwrap_or_default().to_owned()
+        // `mod tests;` may stand at the top.
+        let is_inline = |at: &usize| code[*at..].lines().nth(1).is_some_and(|line| line.ends_with('{'));
+        let end = code.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at).find(is_inline);
+        code[..end.unwrap_or(code.len())].to_owned()
     }
 
     /// Where in this file, counted from 1, the byte at `offset` of its text or code lies.
