@@ -135,10 +135,12 @@ impl Member {
             }
             _ => !is_auth_change(request) || view.knows_users(),
         };
-        if is_supported {
-            return Ok(());
-        }
         let until = match waited_for {
+            // The member may have been isolated while the call waited.
+            Some(Reason::ClusterVersion { .. }) if is_supported => {
+                return self.check_member_change(request).map_err(Blocked::Fail);
+            }
+            _ if is_supported => return Ok(()),
             Some(Reason::ClusterVersion { until }) => until,
             _ => self.version_agreed_by(),
         };
