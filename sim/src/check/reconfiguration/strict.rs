@@ -100,7 +100,10 @@ impl Contacts<'_> {
 /// The members that were silent when a leader appended its entries. An entry shows that it is a change only when it is
 /// applied, so they are kept for all entries, as runs of entries with the same silent members.
 #[derive(Debug, Default)]
-pub(super) struct Silences(BTreeMap<Term, Vec<(RangeInclusive<LogIndex>, Vec<NodeId>)>>);
+pub(super) struct Silences(BTreeMap<Term, Vec<SilentDuring>>);
+
+/// Consecutive entries, and the members that were silent when they were appended.
+type SilentDuring = (RangeInclusive<LogIndex>, Vec<NodeId>);
 
 impl Silences {
     /// Records that the leader of `term` has appended an entry.

@@ -227,7 +227,8 @@ impl World<'_> {
         match kind {
             _ if kind.cuts_links() => self.cluster.network.set_cut(&strike.links, false),
             FaultKind::Pause => {
-                if host.faults.unpause() {
+                let was_last_pause = host.faults.unpause();
+                if was_last_pause {
                     self.cluster.resume(&mut self.run, machine);
                 }
             }
