@@ -45,7 +45,7 @@ impl ReadOnlyDir {
         let has_wal_dir = wal_dir.is_some() || fs().exists(&path.join(WAL_DIR));
         let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
         let locked = (locked, has_wal_dir.then(|| opened_and_locked(&wal_dir)).transpose()?);
-        // If the WAL is lost, a checkpoint can still be saved.
+        // Skip the check if the WAL is lost but a checkpoint remains, so that its data can still be salvaged.
         if holds_wal(&wal_dir) || !holds_checkpoint(path) {
             check_id(path, &wal_dir).map_err(|error| error.to_string())?;
         }

@@ -92,7 +92,8 @@ impl StreamStats {
             self.client = self.services.client(&self.metadata);
         }
         if let Some(load) = self.services.load.get().filter(|_| self.range.is_none()) {
-            // A watch stream counts its requests as they arrive.
+            // The first response counts the call as one request, and each keepalive response counts one. The requests
+            // of a watch stream are counted in `watch.rs`, as they arrive.
             let path = METHODS[self.method].path;
             let is_request = (self.sent_bytes == 0 && path != WATCH) || path == KEEPALIVE;
             self.add_to(load, Exchange { is_request, received_bytes: 0, sent_bytes: bytes });

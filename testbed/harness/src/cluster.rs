@@ -415,7 +415,7 @@ impl Cluster {
     /// Returns the highest cluster version that each member has logged since its latest start, or 1 if it logged none.
     pub fn versions(&self) -> impl Iterator<Item = u64> {
         let version = |line: &str| line.split_once("\"version\":")?.1.trim_end_matches('}').parse().ok();
-        // The second message is that of released versions.
+        // Earlier releases of detcd log "is listed in a cluster" instead of "updated cluster version".
         let is_about_version =
             |line: &&str| line.contains("updated cluster version") || line.contains("is listed in a cluster");
         self.members

@@ -42,7 +42,8 @@ impl Log {
     pub(crate) fn has_space_to_receive(&self, message: &[u8]) -> bool {
         match consensus::carried(message) {
             Carried::Nothing => true,
-            // Only its snapshot record goes into the WAL, and the older WAL is released. Its file allocates separately.
+            // A snapshot adds only one record to the WAL, and releases the older WAL. The space for the snapshot file
+            // is allocated separately.
             Carried::Snapshot => self.writer.has_space_for(SNAPSHOT_RECORD_BYTES_MAX, Claim::Relief),
             Carried::Entries(entries) => {
                 let bytes = entries.iter().map(|entry| wal_bytes_of(entry.data.len())).sum();
