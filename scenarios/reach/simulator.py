@@ -44,8 +44,10 @@ class Simulator:
             reached.touch()
             environment = {key: value for key, value in os.environ.items() if not key.startswith("DETCD_")}
             environment |= {"DETCD_REACHED": str(reached)} if mutant is None else {"DETCD_MUTANT": str(mutant)}
+            # Another level must not be delegated to an unmutated program.
+            environment["PATH"] = name
             limits = f'ulimit -c 0 && ulimit -v {MEMORY_KIB_MAX} && ulimit -S -t {cpu_seconds_max} && exec "$@"'
-            command = ["sh", "-c", limits, "sh", str(self.program), "run", self.scenario, "--seed", str(seed)]
+            command = ["/bin/sh", "-c", limits, "sh", str(self.program), "run", self.scenario, "--seed", str(seed)]
             with out.open("w") as stdout, errors.open("w") as stderr:
                 command += ["--jobs", "1", "--json", "--out", name]
                 process = subprocess.Popen(command, env=environment, stdout=stdout, stderr=stderr)

@@ -40,6 +40,8 @@ impl Interrupt {
 
 pub(super) fn start(command: &[OsString], variables: &[(&str, String)]) -> Result<Child, UsageError> {
     let mut process = Command::new(&command[0]);
+    // With this variable of `cargo sim`, each `detcd-sim fault` in the command would run cargo.
+    process.env_remove("CARGO_MANIFEST_DIR");
     // In its own process group, the command can be stopped with its children. But it could not read a terminal.
     if !std::io::stdin().is_terminal() {
         process.process_group(0);
