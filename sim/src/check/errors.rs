@@ -128,7 +128,7 @@ impl Errors {
             | Status::NotEnoughStarted
             | Status::Unhealthy => call.kind == CallKind::MembershipChange,
             Status::NotLeader | Status::BadLeaderTransferee => {
-                self.excuses.count(Excuse::MoveLeaderError);
+                self.excuses.count_if(call.kind == CallKind::MoveLeader, Excuse::MoveLeaderError);
                 call.kind == CallKind::MoveLeader
             }
             Status::Stopped => !matches!(member.status.phase, Phase::Serving | Phase::Repairing) || member.is_removed,

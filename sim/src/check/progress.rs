@@ -68,8 +68,6 @@ pub(super) struct Progress {
     stalls_since: Option<Nanos>,
     /// When the links will have transmitted the snapshot chunks that had to wait for bandwidth.
     snapshot_sent_at: Nanos,
-    /// The voters whose disks are full.
-    full_disks: Vec<MachineId>,
     /// The segment and the offset at which each member's last WAL write to a full disk ended.
     wal_ends: BTreeMap<MachineId, (FileName, u64)>,
     excuses: Excuses,
@@ -109,7 +107,7 @@ impl Progress {
         if waited_ns <= stall_timeout(&self.config) {
             return Ok(());
         }
-        if self.conditions.has_full_disks && !self.has_space_for_deletions(voters) {
+        if !self.conditions.full_disks.is_empty() && !self.has_space_for_deletions(voters) {
             self.excuses.count(Excuse::NoWalSpace);
             return Ok(());
         }
@@ -145,7 +143,6 @@ impl Checker for Progress {
                 self.excuses
                     .count_if(self.stalls_since.is_none() && !conditions.is_healed, Excuse::ProgressNotRequired);
                 self.conditions.clone_from(conditions);
-                self.full_disks = voters.iter().filter(|it| it.drive.no_space > 0).map(|it| it.machine).collect();
             }
             Observation::Kernel(KernelEvent::SnapshotQueued(until)) => {
                 self.excuses.count(Excuse::SnapshotWaitsForBandwidth);
@@ -154,7 +151,7 @@ impl Checker for Progress {
             Observation::Io {
                 machine,
                 event: IoEvent::DiskIssued { action: DiskAction::Append { file, offset, bytes }, .. },
-            } if self.full_disks.contains(&machine) && file.ends_with(".wal") => {
+            } if self.conditions.full_disks.contains(&machine) && file.ends_with(".wal") => {
                 self.wal_ends.insert(machine, (file.clone(), offset + bytes.len() as u64));
             }
             _ => {}

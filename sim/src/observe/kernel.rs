@@ -161,8 +161,8 @@ pub struct Conditions {
     pub is_healed: bool,
     /// Whether a partition is active.
     pub is_partitioned: bool,
-    /// Whether a disk is full.
-    pub has_full_disks: bool,
+    /// The machines whose disks are full.
+    pub full_disks: Vec<MachineId>,
     /// Whether there is no fault but partitions and members that are down.
     pub is_calm: bool,
     /// Whether there is no fault but full disks.

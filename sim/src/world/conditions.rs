@@ -58,7 +58,7 @@ impl World<'_> {
         Conditions {
             is_healed: now >= self.run.plan.heal_at,
             is_partitioned: faults().any(FaultKind::cuts_links),
-            has_full_disks: faults().any(is_full_disk),
+            full_disks: cluster.hosts.by_machine().filter(|(_, host)| host.drive.no_space > 0).map(|it| it.0).collect(),
             is_calm: faults().all(|kind| kind.cuts_links() || kind.stops_members())
                 && cluster.hosts.iter().all(is_calm),
             has_only_full_disks: faults().all(is_full_disk),
