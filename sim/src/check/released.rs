@@ -2,5 +2,5 @@
 
 #[doc(hidden)]
 pub mod lives {
-    pub use crate::check::monotonic_reads::MonotonicReads as Lives;
+    pub use crate::check::monotonic_reads::{MonotonicReads as Lives, NAME};
 }
