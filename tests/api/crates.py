@@ -87,7 +87,9 @@ class Crates:
     def _load(self, file: Path) -> Item:
         crate = json.loads(file.read_text())
         if crate["format_version"] != FORMAT_VERSION:
-            raise SystemExit(f"{file} has format {crate['format_version']}; update this file from format {FORMAT_VERSION}")
+            raise SystemExit(
+                f"{file} has format {crate['format_version']}; update this file from format {FORMAT_VERSION}"
+            )
         for number, entry in crate["index"].items():
             if entry["crate_id"] == 0 and (number in crate["paths"] or "module" in entry["inner"]):
                 item = Item(crate, entry)

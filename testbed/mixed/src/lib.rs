@@ -9,12 +9,7 @@ use detcd_sim::record::Sink;
 use detcd_sim::{RunOptions, RunReport, Scenario};
 
 /// Runs the scenarios with a `[releases]` section, for the tools of `detcd-scenarios` and `detcd-replay`.
-pub const EXTENSION: Extension = Extension {
-    section: "releases",
-    program_prefix: "detcd",
-    catalogue: &[],
-    run,
-};
+pub const EXTENSION: Extension = Extension { section: "releases", program_prefix: "detcd", catalogue: &[], run };
 
 fn run(scenario: &Scenario, seed: u64, options: &RunOptions, sink: Option<Sink<'_>>) -> RunReport {
     let options = RunOptions { previous_release: Some(node::open), ..options.clone() };
