@@ -270,6 +270,15 @@ section_fuzz() {
     done
 }
 
+# The rule for who may vote, checked exhaustively with spin, and once more without each of its clauses.
+section_model() {
+    local missing=()
+    command -v spin >/dev/null || missing+=(spin)
+    command -v gcc >/dev/null || missing+=(gcc libc6-dev)
+    apt_install "${missing[@]}"
+    tests/model/run
+}
+
 # What users get from the repository's URL alone, without a checkout.
 section_install() (
     needs_etcd
