@@ -43,6 +43,7 @@ section_catalogue() {
 section_servers() {
     programs
     target/debug/detcd-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
+    target/debug/detcd-sim run operator-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
 }
 
 # The previous release's core beside the current one, and the incompatibilities that are planted between them.

@@ -7,7 +7,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 49] = [
+const INVARIANTS: [(&str, &str); 52] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
@@ -37,6 +37,8 @@ const INVARIANTS: [(&str, &str); 49] = [
     ("no-halt", "A member recovers from any crash. It halts if its disk fails, and only then."),
     ("no-panic", "No input makes a member panic."),
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
+    ("procedures", "Each procedure of the manual completes, and leaves its cluster running and healthy."),
+    ("promised-data", "A member that is ready has every write that its cluster acknowledged or was recovered with."),
     ("program", "The program under test succeeds, whatever faults etcd's contract allows."),
     ("protocol", "Every response is well-formed, and its status code fits its message."),
     ("progress", "Writes are committed as long as a majority of the members is connected."),
@@ -50,6 +52,7 @@ const INVARIANTS: [(&str, &str); 49] = [
     ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),
     ("serializability", "Each operation takes effect once, atomically, between its request and its response."),
     ("shutdown", "After SIGTERM, a member whose disk works exits cleanly within seconds."),
+    ("split-brain", "Of two clusters that have met, only one takes writes, unless one was forced or restored."),
     ("storage", "A member keeps the files, the disk reserve and the in-memory log that it needs, and no more."),
     ("streams", "A response stream that ends with OK is complete."),
     ("timers", "A stopping leader transfers its leadership, election timeouts are random, and no member busy-loops."),

@@ -92,6 +92,7 @@ embedded! {
     "drills"
     "swarm"
     "server-swarm"
+    "operator-swarm"
     "mixed-swarm"
     "clients"
     "healthy"

@@ -6,8 +6,8 @@ use detcd_core::NodeConfig;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_sim::Scenario;
 use detcd_sim::scenario::{
-    ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, LockSpec, MemberSpec, Mix, NetworkSpec, Phases,
-    ProgramSpec, UserSpec, WorkloadSpec,
+    ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, LockSpec, MemberSpec, Mistake, Mix, NetworkSpec,
+    OperatorSpec, Phases, Procedure, ProgramSpec, UserSpec, WorkloadSpec,
 };
 
 use crate::doc_tables;
@@ -36,9 +36,13 @@ fn the_tables_are_those_of_the_code() {
         let strength = kind.strengths().as_ref().map(takes).unwrap_or_default();
         format!("| `{}` | {strength} | {} |\n", kind.name(), kind.means())
     };
+    let choice = |name: &str, means: &str| format!("| `{name}` | {means} |\n");
     for (heading, rows) in [
         ("## `[phases]`", rows(Phases::default().fields())),
         ("## `[server]`", rows(detcd_sim::scenario::ServerSpec::default().fields())),
+        ("### `[server.operator]`", rows(OperatorSpec::default().fields())),
+        ("#### Procedures", Procedure::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
+        ("#### Mistakes", Mistake::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("## `[program]`", rows(ProgramSpec::default().fields())),
         ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),

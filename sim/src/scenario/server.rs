@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{check, section};
-use super::{Field, Scenario, Span};
+use super::{Field, OperatorSpec, Scenario, Span};
 
 section! {
     /// The `[server]` section. With it, whole servers run instead of cores.
@@ -48,6 +48,8 @@ section! {
         /// Out of 1,000 runs, how many end with the loss of the cluster. It is then recovered from a backup, from
         /// `verify --save`, or with `--force-new-cluster`.
         disaster_permille: u32 = 500, 0..=1_000;
+        /// An operator who performs the procedures of the manual. There is none by default.
+        operator: Option<OperatorSpec> = None;
     }
 }
 
@@ -87,6 +89,7 @@ impl Scenario {
     pub(super) fn check_server(&self) -> Result<(), Broken> {
         let Some(server) = &self.server else { return Ok(()) };
         check(server.fields())?;
+        server.operator.iter().try_for_each(|operator| operator.check(self))?;
         let needed = self.memory_budget_bytes_min();
         if server.memory_budget_bytes.max < needed {
             let what = format!("`memory_budget_bytes` must be at least {needed} for this `value_bytes`");

@@ -43,30 +43,40 @@ pub(crate) enum Exit {
 }
 
 impl Cluster {
-    /// Provisions all machines, and starts a member on each as soon as the cluster lists it.
-    pub fn start(world: &Arc<World>) -> Rc<Cluster> {
+    /// Provisions all machines.
+    pub fn new(world: &Arc<World>) -> Rc<Cluster> {
         let cluster = Rc::new(Cluster {
             world: Arc::clone(world),
             ca: Authority::new(100, world.settings.ca_key, world.settings.has_intermediate_ca),
             is_supervised: true.into(),
         });
-        for machine in world.plan.nodes.machines() {
-            if world.settings.has_jwt {
-                for (name, pem) in flags::jwt(world).1 {
-                    world.lock().machines[machine].volume.provision(name, pem.as_bytes());
-                }
-            }
-            if world.plan.has_encryption() {
-                world.lock().machines[machine].provision_keys(nth(world.settings.draw, 500 + machine.word()));
-            }
-            if world.settings.has_tls {
-                world.lock().machines[machine].volume.provision("ca.crt", cluster.ca.pem().as_bytes());
-                world.lock().machines[machine].volume.provision("ca.crl", cluster.ca.crl_pem().as_bytes());
-                cluster.certify(machine, None);
-            }
-            spawn(Rc::clone(&cluster).supervise(machine));
-        }
+        world.plan.nodes.machines().for_each(|machine| cluster.provision(machine));
         cluster
+    }
+
+    /// Provisions all machines, and starts a member on each as soon as the cluster lists it.
+    pub fn start(world: &Arc<World>) -> Rc<Cluster> {
+        let cluster = Cluster::new(world);
+        world.plan.nodes.machines().for_each(|machine| spawn(Rc::clone(&cluster).supervise(machine)));
+        cluster
+    }
+
+    /// Writes the keys and certificates that the flags of a machine name.
+    pub fn provision(&self, machine: MachineId) {
+        let world = &self.world;
+        if world.settings.has_jwt {
+            for (name, pem) in flags::jwt(world).1 {
+                world.lock().machines[machine].volume.provision(name, pem.as_bytes());
+            }
+        }
+        if world.plan.has_encryption() {
+            world.lock().machines[machine].provision_keys(nth(world.settings.draw, 500 + machine.word()));
+        }
+        if world.settings.has_tls {
+            world.lock().machines[machine].volume.provision("ca.crt", self.ca.pem().as_bytes());
+            world.lock().machines[machine].volume.provision("ca.crl", self.ca.crl_pem().as_bytes());
+            self.certify(machine, None);
+        }
     }
 
     /// Gives a machine a certificate, which is valid unless it has a `defect`.

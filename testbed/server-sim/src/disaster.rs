@@ -28,8 +28,8 @@ use crate::host::tcp::CLIENT_PORT;
 use crate::host::volume::Volume;
 use crate::world::{World, host_name, machine_of, within};
 
-const RESTORED: &str = "restored";
-const BACKUP: &str = "backup.db";
+pub(crate) const RESTORED: &str = "restored";
+pub(crate) const BACKUP: &str = "backup.db";
 
 /// Runs an operator's command in place of one member, and cuts the power of all machines. Then restores the last backup
 /// of the run, restores what `verify --save` finds on that machine, or forces a new cluster there. The new cluster must

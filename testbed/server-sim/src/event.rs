@@ -12,6 +12,8 @@ use detcd_sim::faults::Episode;
 use detcd_sim::history::{HistoryEvent, Nanos, WatcherId};
 use detcd_sim::machine::MachineId;
 
+use crate::check::promises::Seen;
+
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A client sent or received something.
@@ -22,7 +24,7 @@ pub(crate) enum Event {
     Served(MachineId, HistoryEvent, Option<Status>),
     /// A fault has ended this watcher of a user's program.
     WatchBroken(WatcherId),
-    /// A line that a user's program logged, or a description of what happened to the program.
+    /// A line that a user's program logged, or a description of what happened to it or what the operator does.
     Noted(String),
     /// A service may execute these requests for a client, at most once each and at any later time.
     Delegated(Vec<Request>),
@@ -55,6 +57,8 @@ pub(crate) enum Event {
     BackedUp { file: Arc<[u8]>, not_before: Revision },
     /// A recovered cluster has these keys at this revision.
     Recovered { revision: Revision, keys: Vec<mvccpb::KeyValue> },
+    /// The operator of `[server.operator]`, or one of its clients, saw this.
+    Seen(Seen),
     /// The clients' history is complete. Later steps belong to a recovered cluster.
     HistoryEnded,
     /// The run reached this coverage mark.

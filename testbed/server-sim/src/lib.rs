@@ -23,6 +23,7 @@ mod logs;
 mod master_keys;
 mod nemesis;
 mod pki;
+mod procedures;
 mod program;
 mod run;
 #[doc(hidden)]

@@ -24,7 +24,7 @@ use crate::logs::Logs;
 use crate::nemesis::Nemesis;
 use crate::settings::Settings;
 use crate::world::World;
-use crate::{disaster, drills, ending};
+use crate::{disaster, drills, ending, procedures};
 
 /// More polls than this without the clock advancing are a busy loop.
 const POLLS_PER_INSTANT_MAX: u64 = 1_000_000;
@@ -123,6 +123,10 @@ impl<'a> Simulation<'a> {
 
 /// The phases of a run. A phase that fails reports a violation, which ends the run.
 async fn script(world: Arc<World>) {
+    if let Some(spec) = world.settings.spec.operator.clone() {
+        Box::pin(procedures::run(&world, spec)).await;
+        return world.finish();
+    }
     let cluster = Cluster::start(&world);
     let clients = Clients::new(&cluster);
     Nemesis::start(&clients);

@@ -59,9 +59,9 @@ impl Settings {
             // Only these key types have signatures of a fixed length, which determinism requires.
             leaf_key: if has(15, 100) { KeyKind::Rsa } else { KeyKind::Ed25519 },
             has_jwt: has(1, spec.jwt_permille),
-            has_discovery: has(2, spec.discovery_permille),
+            has_discovery: has(2, spec.discovery_permille) && spec.operator.is_none(),
             has_dead_addresses: has(3, spec.dead_address_permille),
-            has_firewall: has(4, spec.firewall_permille),
+            has_firewall: has(4, spec.firewall_permille) && spec.operator.is_none(),
             has_disaster: has(5, spec.disaster_permille),
             short_io_permille: pick(6, spec.short_io_permille),
             socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use detcd_core::config::AutoCompaction;
+use detcd_core::config::{AutoCompaction, CLUSTER_VERSION};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
@@ -74,6 +74,8 @@ pub(crate) struct State {
     pub tcp: Tcp,
     /// The newest member list that any node has applied, with its index.
     pub roster: (LogIndex, Vec<pb::Member>),
+    /// The members of the cluster that an operator tends. They replace the roster, which follows only one cluster.
+    pub tended: Vec<MachineId>,
     pub frames: FrameAudit,
 }
 
@@ -104,6 +106,8 @@ pub(crate) struct Machine {
     pub disk_audit: DiskAudit,
     /// The name of the cluster whose data directory the member uses.
     pub cluster: &'static str,
+    /// The newest cluster version that the installed release supports.
+    pub version: u64,
     pub peer_port: u16,
     /// The master keys, if the run has encryption.
     pub keys: Option<KeyFile>,
@@ -171,6 +175,7 @@ impl World {
             has_heard: false,
             disk_audit: DiskAudit::default(),
             cluster: ORIGINAL,
+            version: CLUSTER_VERSION,
             peer_port: PEER_PORT,
             keys: None,
             memory_faults: 0,
@@ -189,6 +194,7 @@ impl World {
             machines: PerMachine::new(plan.nodes.count(), machine),
             tcp: Tcp::new(&plan, &settings, prng),
             roster: Default::default(),
+            tended: Vec::new(),
             frames: FrameAudit::default(),
         };
         let (scheduler, began) = (Scheduler::default(), tokio::time::Instant::now());
@@ -255,9 +261,11 @@ impl World {
         self.emit(Event::Violation(kind, checker, detail));
     }
 
-    /// Returns the machines of the members in the roster, or of the initial members while there is none.
+    /// Returns the machines of the members that are tended or in the roster, or else of the initial members.
     pub fn members(&self) -> Vec<MachineId> {
-        let mut listed: Vec<MachineId> = self.lock().roster.1.iter().filter_map(machine_of).collect();
+        let State { roster, tended, .. } = &*self.lock();
+        let mut listed =
+            if tended.is_empty() { roster.1.iter().filter_map(machine_of).collect() } else { tended.clone() };
         listed.sort();
         if listed.is_empty() { MachineId::first(self.plan.founders).collect() } else { listed }
     }

@@ -2,9 +2,11 @@
 //!
 //! The clients' history goes to the checkers of `detcd-sim`. `readiness` is here, and `store` has what is checked
 //! against the history of the keys. The other checkers of this level are with their observers: `links`, `leaks` and
-//! `convergence` in `ending`, `no-halt` and `shutdown` in `cluster`, and the rest in `clients`.
+//! `convergence` in `ending`, `no-halt` and `shutdown` in `cluster`, and the rest in `clients`. In a run with an
+//! operator, `promises` replaces the checkers that assume one cluster.
 
 mod mistakes;
+pub(crate) mod promises;
 mod store;
 
 use std::collections::BTreeMap;
@@ -24,9 +26,11 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::members::Members;
 use detcd_sim::record::{Record, Sink};
 use detcd_sim::report::Costs;
+use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
 use self::mistakes::Mistakes;
+use self::promises::Promises;
 use self::store::Store;
 pub(crate) use self::store::{apply_events, restored_view};
 use crate::event::Event;
@@ -38,8 +42,10 @@ const FIRST_DELEGATED: u32 = 1 << 31;
 
 pub(crate) struct Checkers<'a> {
     record: Record<'a>,
-    /// Checks the clients' history. `None` once the history has ended, and if the client is a user's program.
+    /// Checks the clients' history. `None` once it has ended, with an operator, and for a user's program.
     history: Option<StreamingChecker>,
+    /// `None` unless the run has an operator.
+    promises: Option<Promises>,
     /// Finds typical mistakes of clients. `None` unless the client is a user's program.
     mistakes: Option<Mistakes>,
     /// The mistakes that the program has made.
@@ -95,9 +101,11 @@ impl<'a> Checkers<'a> {
             has_users: world.plan.users.is_some(),
             ..Header::of_real_cluster(members.iter().map(|member| member.alias).collect())
         };
+        let has_operator = world.settings.spec.operator.is_some();
         Checkers {
             record: Record::new(options, sink),
-            history: (!world.settings.is_for_program).then(|| StreamingChecker::new(&header)),
+            history: (!world.settings.is_for_program && !has_operator).then(|| StreamingChecker::new(&header)),
+            promises: has_operator.then(Promises::default),
             mistakes: world.settings.is_for_program.then(Mistakes::default),
             warnings: Vec::new(),
             denies_warnings: false,
@@ -196,11 +204,10 @@ impl<'a> Checkers<'a> {
                 self.append(now, What::Died(self.members[machine].alias))?;
             }
             Event::Logged(machine, line) => self.logged.push(format!("{machine} logs: {line}")),
+            Event::Seen(seen) => self.promises.as_mut().map_or(Ok(()), |promises| promises.observe(now, seen))?,
+            Event::Ready { .. } | Event::BackedUp { .. } if self.promises.is_some() => {}
             Event::Ready { machine, asked_at, claim } => {
-                let Member { started_at, heard_at, alone_until, .. } = self.members[machine];
-                if heard_at.max(alone_until) < Some(asked_at.unwrap_or(started_at)) {
-                    return Err(violation("readiness")(format!("{machine} {claim}, but no peer has heard from it")));
-                }
+                self.check_ready(machine, asked_at, claim).map_err(violation("readiness"))?
             }
             Event::Fault { index, fault, machine, is_active, cut } => {
                 self.begin(now, tag::FAULT_START, machine);
@@ -225,8 +232,17 @@ impl<'a> Checkers<'a> {
         Ok(())
     }
 
+    fn check_ready(&self, machine: MachineId, asked_at: Option<Nanos>, claim: &str) -> Result<(), String> {
+        let Member { started_at, heard_at, alone_until, .. } = self.members[machine];
+        if heard_at.max(alone_until) < Some(asked_at.unwrap_or(started_at)) {
+            return Err(format!("{machine} {claim}, but no peer has heard from it"));
+        }
+        Ok(())
+    }
+
     fn fault(&mut self, now: Nanos, index: usize, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
         let Episode { id, kind, .. } = *fault;
+        self.promises.iter_mut().filter(|_| kind != FaultKind::Delay).for_each(|it| it.disturbed_at = now);
         self.record.number(id);
         self.record.say(|| match is_active {
             true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {} (number {id})", kind.name()),
@@ -268,6 +284,9 @@ impl<'a> Checkers<'a> {
         }
         if status.role == Role::Leader && status.term > self.newest_term {
             self.leader_changes += u64::from(std::mem::replace(&mut self.newest_term, status.term).0 > 0);
+        }
+        if self.promises.is_some() {
+            return Ok(());
         }
         for (revision, events) in self.store.follow(view) {
             self.record.say(|| format!("makes revision {revision}: {}", describe::events(&events)));
@@ -329,7 +348,7 @@ impl<'a> Checkers<'a> {
 
     fn append(&mut self, at: Nanos, what: What) -> Result<(), Violation> {
         if let What::History(event) = &what
-            && (self.history.is_some() || self.mistakes.is_some())
+            && (self.history.is_some() || self.mistakes.is_some() || self.promises.is_some())
         {
             self.mistakes.iter_mut().for_each(|mistakes| mistakes.observe(at, event));
             self.record.history(at, event);

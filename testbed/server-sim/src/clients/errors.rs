@@ -17,7 +17,7 @@ pub(super) fn sent_by_server(error: &Error) -> Option<&tonic::Status> {
     }
 }
 
-pub(super) fn status_of(error: &Error) -> Option<Status> {
+pub(crate) fn status_of(error: &Error) -> Option<Status> {
     Status::of_message(sent_by_server(error)?.message())
 }
 

@@ -30,6 +30,7 @@ use detcd_sim::prng::{below, nth};
 use detcd_sim::workload::{OpKind, PlannedOp, Seen};
 
 pub(crate) use self::connection::{Connection, text_of};
+pub(crate) use self::errors::status_of;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::spawn;

@@ -196,6 +196,7 @@ impl Environment for Process {
         copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
         copy!(apply_slice_keys);
+        config.version = self.world.lock().machines[self.owner.machine].version;
     }
 
     fn limit(&self, limit: Limit) -> Option<usize> {

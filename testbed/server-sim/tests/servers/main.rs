@@ -1,5 +1,6 @@
 //! Tests of the server level, and of users' programs on it.
 
+mod operator;
 mod programs;
 mod runs;
 mod serve;

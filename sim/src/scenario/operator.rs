@@ -1,0 +1,124 @@
+//! The `[server.operator]` section: the procedures of the manual, and the mistakes that are made in them.
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::Broken;
+use super::section::{Value, check, section};
+use super::{FaultKind, Field, Scenario};
+
+/// Defines an enum from a table whose lines are `Variant = "name in scenarios",`.
+macro_rules! choices {
+    ($(#[$about:meta])* pub enum $Choice:ident { $($(#[doc = $means:literal])+ $Variant:ident = $name:literal,)+ }) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+        pub enum $Choice {
+            $($(#[doc = $means])+ #[serde(rename = $name)] $Variant,)+
+        }
+
+        impl $Choice {
+            /// All variants.
+            pub const ALL: &[$Choice] = &[$($Choice::$Variant),+];
+
+            /// Returns the name in scenarios.
+            pub fn name(self) -> &'static str {
+                match self { $($Choice::$Variant => $name,)+ }
+            }
+
+            /// Returns the coverage mark that counts how often it takes place.
+            pub fn mark(self) -> &'static str {
+                match self { $($Choice::$Variant => concat!("operator: ", $name),)+ }
+            }
+
+            /// Returns the description, which is the doc comment.
+            pub fn means(self) -> &'static str {
+                match self { $($Choice::$Variant => concat!($($means),+).trim_ascii(),)+ }
+            }
+        }
+
+        impl Value for Vec<$Choice> {}
+    };
+}
+
+choices! {
+    /// A procedure of `docs/server/operating.md`.
+    pub enum Procedure {
+        /// Add a voter, or add a learner and promote it.
+        Grow = "grow",
+        /// Remove a member, which then exits.
+        Shrink = "shrink",
+        /// Remove a member that has lost its volume, add it again, and start it with `existing`.
+        Replace = "replace",
+        /// The same, but the member keeps restarting with its `new` flags, as in a StatefulSet.
+        ReplacePod = "replace-pod",
+        /// Restart a member that has lost its volume. It must exit, and is then replaced.
+        LoseVolume = "lose-volume",
+        /// Restore a backup on all members.
+        Restore = "restore",
+        /// Restore a backup on one member, and start the others empty, with `existing`.
+        RestoreOne = "restore-one",
+        /// Force a new cluster on one survivor, and add members to it.
+        Force = "force",
+        /// Restart one member after the other.
+        Restart = "restart",
+        /// Upgrade a cluster that started on an older release under `--hold-cluster-version`, then roll back or
+        /// finalize.
+        Upgrade = "upgrade",
+    }
+}
+
+choices! {
+    /// A mistake in a [`Procedure`].
+    pub enum Mistake {
+        /// The first member of a grown cluster loses its volume, and restarts with flags that list only itself.
+        StaleFlags = "stale-flags",
+        /// A member starts before it is added, is promoted before it starts, or is added before its predecessor is
+        /// removed. An upgrade is finalized too early.
+        WrongOrder = "wrong-order",
+        /// An addition, promotion, removal or restore is repeated, or `--force-new-cluster` stays in the flags.
+        RepeatedStep = "repeated-step",
+        /// A restore or the first start of a member ends in a crash or a SIGTERM.
+        InterruptedStep = "interrupted-step",
+        /// A member is added with a peer URL at which nothing listens, and removed again.
+        MistypedUrl = "mistyped-url",
+        /// After a restore or a force, former members start with their old data. If they have a quorum, they remove
+        /// the others.
+        OldMembers = "old-members",
+        /// The survivor's volume is attached to the machine of another member before the force.
+        MovedVolume = "moved-volume",
+    }
+}
+
+section! {
+    /// The `[server.operator]` section. With it, an operator performs one procedure after the other until the fault
+    /// phase ends.
+    pub struct OperatorSpec {
+        /// The procedures that are drawn. The default is all.
+        procedures: Vec<Procedure> = Procedure::ALL.to_vec();
+        /// The mistakes that are drawn. The default is all.
+        mistakes: Vec<Mistake> = Mistake::ALL.to_vec();
+        /// Out of 1,000 opportunities for a mistake, in how many it is made.
+        mistakes_permille: u32 = 350, 0..=1_000;
+    }
+}
+
+impl Value for Option<OperatorSpec> {}
+
+/// The faults under which every procedure must still complete.
+const FAULTS: [FaultKind; 3] = [FaultKind::Restart, FaultKind::Crash, FaultKind::Delay];
+
+impl OperatorSpec {
+    /// Validates the section, and the parts of `scenario` that it excludes.
+    pub(super) fn check(&self, scenario: &Scenario) -> Result<(), Broken> {
+        check(self.fields())?;
+        if self.procedures.is_empty() {
+            return Err(("procedures", "`procedures` must name at least one procedure".into()));
+        }
+        if scenario.swarm || scenario.users.is_some() {
+            return Err(("operator", "`[server.operator]` excludes `swarm` and `[users]`".into()));
+        }
+        scenario.faults.iter().flatten().find(|fault| !FAULTS.contains(&fault.kind)).map_or(Ok(()), |fault| {
+            let (name, allowed) = (fault.kind.name(), FAULTS.map(FaultKind::name).join(", "));
+            Err(("kind", format!("fault `{name}` is not supported with `[server.operator]`; expected: {allowed}")))
+        })
+    }
+}

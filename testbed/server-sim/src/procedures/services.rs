@@ -1,0 +1,190 @@
+//! The operator's machines: their volumes, and a service manager that restarts a member after every exit.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use detcd_core::config::CLUSTER_VERSION;
+use detcd_sim::check::ViolationKind;
+use detcd_sim::disk::Disk;
+use detcd_sim::history::Nanos;
+use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::Mistake;
+
+use super::{Kept, Operator, Tended};
+use crate::check::promises::ClusterNumber;
+use crate::cluster::{Exit, maybe_interrupt_start, run_process};
+use crate::flags;
+use crate::host::executor::spawn;
+use crate::host::process::{Death, Process};
+use crate::world::{SECOND, sleep};
+
+/// The newest cluster version of the older release.
+pub(super) const OLD_VERSION: u64 = CLUSTER_VERSION - 1;
+
+/// The error of a member whose peers know it with another directory.
+pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
+/// The exit of a removed member.
+pub(super) const REMOVED: &str = "Success";
+/// The errors of a member that joins, while its peers are down or have not applied the changes.
+pub(super) const FAILED_JOINS: &[&str] = &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED];
+pub(super) const ANY_EXIT: &[&str] = &[""];
+
+/// How a member is started. A change takes effect at its next start.
+#[derive(Clone)]
+pub(super) struct Unit {
+    /// The cluster whose promises the member must keep.
+    pub cluster: ClusterNumber,
+    pub token: &'static str,
+    /// The machines in `--initial-cluster`.
+    pub listed: Vec<MachineId>,
+    /// Whether `--initial-cluster-state` is `existing`.
+    pub joins: bool,
+    pub forces: bool,
+    pub holds_version: bool,
+    /// The newest cluster version that its release supports.
+    pub version: u64,
+    /// It may only exit by itself with one of these texts.
+    pub exits: &'static [&'static str],
+}
+
+impl Unit {
+    pub fn new(Tended { number, token, is_old, .. }: Tended, listed: &[MachineId]) -> Unit {
+        Unit {
+            cluster: number,
+            token,
+            listed: listed.to_vec(),
+            joins: false,
+            forces: false,
+            holds_version: false,
+            version: if is_old { OLD_VERSION } else { CLUSTER_VERSION },
+            exits: &[],
+        }
+    }
+
+    /// Returns this unit for a member that joins.
+    pub fn joining(self) -> Unit {
+        Unit { joins: true, exits: FAILED_JOINS, ..self }
+    }
+}
+
+/// A unit, from its start until the operator stops it.
+pub(super) struct Service {
+    pub unit: RefCell<Unit>,
+    pub is_stopped: Cell<bool>,
+    /// How its processes have exited by themselves.
+    exits: RefCell<Vec<String>>,
+}
+
+impl Service {
+    pub fn describe_last_exit(&self) -> String {
+        self.exits.borrow().last().map(|exit| format!("; its last exit was {exit}")).unwrap_or_default()
+    }
+}
+
+impl Operator {
+    pub(super) fn service(&self, machine: MachineId) -> Rc<Service> {
+        Rc::clone(&self.services.borrow()[&machine])
+    }
+
+    pub(super) fn edit(&self, machine: MachineId, change: impl FnOnce(&mut Unit)) {
+        change(&mut self.service(machine).unit.borrow_mut());
+    }
+
+    pub(super) fn start(self: &Rc<Self>, machine: MachineId, unit: Unit) {
+        let service = Rc::new(Service { unit: unit.into(), is_stopped: false.into(), exits: RefCell::default() });
+        assert!(self.services.borrow_mut().insert(machine, Rc::clone(&service)).is_none(), "{machine} is in use");
+        spawn(Rc::clone(self).supervise(machine, Rc::clone(&service)));
+        spawn(Rc::clone(self).monitor(machine, service));
+    }
+
+    /// Draws whether the next process on `machine` is interrupted between two of its first disk changes.
+    pub(super) fn maybe_interrupt(&self, machine: MachineId) {
+        if self.makes(Mistake::InterruptedStep) {
+            maybe_interrupt_start(&self.world, machine, 1_000);
+        }
+    }
+
+    async fn supervise(self: Rc<Self>, machine: MachineId, service: Rc<Service>) {
+        let world = &self.world;
+        loop {
+            world.wait_until(Nanos::MAX, || world.lock().machines[machine].downs == 0).await;
+            if service.is_stopped.get() {
+                return;
+            }
+            let arguments = self.prepare(machine, &service.unit.borrow());
+            let exit = run_process(world, machine, arguments).await;
+            if !matches!(exit, Exit::Killed | Exit::Signalled) {
+                let exit = format!("{exit:?}");
+                if !service.unit.borrow().exits.iter().any(|text| exit.contains(text)) {
+                    return world.fail(ViolationKind::Crash, "procedures", format!("{machine} exited: {exit}"));
+                }
+                service.exits.borrow_mut().push(exit);
+            }
+            sleep(SECOND).await;
+        }
+    }
+
+    /// Installs the release of `unit`, and returns its arguments.
+    fn prepare(&self, machine: MachineId, unit: &Unit) -> Vec<String> {
+        let world = &self.world;
+        let mut flags =
+            [flags::identity(world, machine, unit.token, &unit.listed), flags::server(world, machine)].concat();
+        flags.push(format!("--initial-cluster-state={}", if unit.joins { "existing" } else { "new" }));
+        flags.extend(unit.forces.then(|| "--force-new-cluster".into()));
+        flags.extend(unit.holds_version.then(|| "--hold-cluster-version".into()));
+        let arguments = flags::in_any_form(world, machine, flags);
+        let host = &mut world.lock().machines[machine];
+        (host.cluster, host.version) = (unit.token, unit.version);
+        arguments
+    }
+
+    /// Stops a member with SIGTERM, and returns its unit.
+    pub(super) async fn stop(&self, machine: MachineId) -> Unit {
+        let (unit, world) = (self.disable(machine), &self.world);
+        world.lock().machines[machine].terminate(world.now());
+        world.wait_until(Nanos::MAX, || world.lock().machines[machine].process.is_none()).await;
+        unit
+    }
+
+    /// Cuts the power of a member, and returns its unit.
+    pub(super) fn power_off(&self, machine: MachineId) -> Unit {
+        Process::kill(&self.world, machine, Death::PowerLoss, "lost power");
+        self.disable(machine)
+    }
+
+    fn disable(&self, machine: MachineId) -> Unit {
+        let service = self.services.borrow_mut().remove(&machine).expect("the operator has started it");
+        service.is_stopped.set(true);
+        service.unit.borrow().clone()
+    }
+
+    /// Waits until the member on `machine` has exited `count` times with `text`.
+    pub(super) async fn wait_for_exits(&self, machine: MachineId, text: &str, count: usize) -> Kept {
+        let (service, world) = (self.service(machine), &self.world);
+        let seen = || service.exits.borrow().iter().filter(|exit| exit.contains(text)).count();
+        if world.wait_until(world.now() + world.plan.converge_within_ns, || seen() >= count).await {
+            return Ok(());
+        }
+        Err(format!("{machine} has made {} of {count} exits with \"{text}\"{}", seen(), service.describe_last_exit()))
+    }
+
+    /// Gives a stopped machine another volume, and returns the one that it had.
+    pub(super) fn swap_volume(&self, machine: MachineId, disk: Disk) -> Disk {
+        Process::kill(&self.world, machine, Death::PowerLoss, "lost power");
+        let former = std::mem::replace(&mut self.world.lock().machines[machine].volume.drive.disk, disk);
+        self.clients.cluster.provision(machine);
+        former
+    }
+
+    /// Gives a stopped machine an empty volume, and returns the one that it had.
+    pub(super) fn wipe(&self, machine: MachineId) -> Disk {
+        self.note(format!("gives {machine} an empty volume"));
+        self.swap_volume(machine, Disk::default())
+    }
+
+    /// Draws a machine on which nothing runs.
+    pub(super) fn pick_spare(&self) -> Option<MachineId> {
+        let machines = self.world.plan.nodes.machines();
+        self.pick(&machines.filter(|machine| !self.services.borrow().contains_key(machine)).collect::<Vec<_>>())
+    }
+}

@@ -1,0 +1,40 @@
+//! Runs the operator of `[server.operator]` on a few seeds.
+
+use detcd_sim::{RunOptions, Scenario, Verdict};
+
+fn scenario(rest: &str) -> Result<Scenario, String> {
+    let text = format!(
+        "name = 'operator'\nwhy = ''\nnodes = 3\nphases = {{ warmup_ms = 0, faults_ms = 1 }}\n\
+         workload = {{ clients = 1, ops_per_second = 4 }}\nknobs.wal_segment_bytes = 65536\n\
+         members = {{ joins = 1, healthy_after_ms = 0 }}\nserver.tls_permille = 0\n{rest}"
+    );
+    Scenario::parse("operator.toml", &text).map_err(|error| error.to_string())
+}
+
+/// The procedures are those of docs/server/operating.md.
+#[test]
+fn procedures_keep_their_promises_although_steps_are_repeated_and_interrupted() {
+    for (seed, procedure) in (0..).zip(["lose-volume", "restore", "force", "upgrade"]) {
+        let operator = format!(
+            "server.operator = {{ procedures = ['{procedure}'], mistakes = ['repeated-step', 'interrupted-step'], \
+             mistakes_permille = 1000 }}"
+        );
+        let scenario = scenario(&operator).expect("a valid scenario");
+        let report = detcd_server_sim::run(&scenario, seed, &RunOptions::default(), None);
+        assert_eq!(report.verdict, Verdict::Ok, "{procedure}");
+        let has_mark = |name: &str| report.marks.contains_key(format!("operator: {name}").as_str());
+        // An older release makes no promises about these mistakes.
+        let has_mistake = has_mark("interrupted-step") || procedure == "upgrade";
+        assert!(has_mark(procedure) && has_mistake, "{:?}", report.marks);
+    }
+}
+
+#[test]
+fn an_operator_needs_a_procedure_and_faults_under_which_it_can_complete() {
+    let error = |rest: &str| scenario(rest).expect_err(rest);
+    assert!(error("server.operator.procedures = []").contains("at least one procedure"));
+    assert!(error("server.operator.mistakes = ['typo']").contains("`mistyped-url`"));
+    assert!(error("server.operator = {}\nusers = {}").contains("excludes `swarm` and `[users]`"));
+    let isolation = "server.operator = {}\nfaults = [{ kind = 'isolate', at_ms = [0], duration_ms = 1 }]";
+    assert!(error(isolation).contains("expected: restart, crash, delay"));
+}
