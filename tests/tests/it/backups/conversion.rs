@@ -1,6 +1,7 @@
 //! Tests every crash point of the conversion of a directory that `etcdutl` restored, on a model of a file system.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
 
 use detcd_core::backup::etcdutl::{DATABASE, convert, may_be_restored};
@@ -33,6 +34,17 @@ fn after_power_failures(disk: &Disk) -> Vec<Disk> {
     let changes: u32 = crash(0, (false, false)).1;
     let writes = [(true, true), (false, false), (true, false)];
     (0..1 << changes).flat_map(|names| writes.map(|writes| crash(names, writes).0)).collect()
+}
+
+/// Identifies a disk by its files and by those that a power failure may leave. The disks themselves never repeat,
+/// because each has the history of its unsynced changes.
+fn fingerprint(disk: &Disk) -> (u64, BTreeSet<u64>) {
+    let hash = |disk: &Disk| {
+        let mut hasher = DefaultHasher::new();
+        disk.files().hash(&mut hasher);
+        hasher.finish()
+    };
+    (hash(disk), after_power_failures(disk).iter().map(hash).collect())
 }
 
 /// Returns the files that `etcdutl` writes for one of three members, from a backup with the key `key`.
@@ -68,7 +80,7 @@ fn a_conversion_gives_the_same_member_after_any_crashes_at_any_points() {
     let config = NodeConfig { wal_segment_bytes: 4 << 10, ..defaults };
     let restored = Disk::of(restored_files(&etcdutl));
     let crashes_max: u32 = std::env::var("DETCD_CONVERSION_CRASHES").map_or(1, |max| max.parse().expect("a number"));
-    let (mut seen, mut open) = (BTreeSet::from([restored.clone()]), VecDeque::from([(restored, 0u32)]));
+    let (mut seen, mut open) = (BTreeSet::from([fingerprint(&restored)]), VecDeque::from([(restored, 0u32)]));
     let mut expected: Option<Files> = None;
     while let Some((mut disk, crashes)) = open.pop_front() {
         let before = disk.listing();
@@ -79,7 +91,7 @@ fn a_conversion_gives_the_same_member_after_any_crashes_at_any_points() {
             let reply = disk.perform(&action)?;
             if crashes < crashes_max && matches!(reply, DiskReply::Done) {
                 let (crashed, killed) = (after_power_failures(&disk).into_iter(), disk.clone());
-                let new = crashed.chain([killed]).filter(|state| seen.insert(state.clone()));
+                let new = crashed.chain([killed]).filter(|state| seen.insert(fingerprint(state)));
                 open.extend(new.map(|state| (state, crashes + 1)));
             }
             Ok(reply)
