@@ -5,6 +5,7 @@
 use std::sync::OnceLock;
 
 use detcd_sim::record::Sink;
+use detcd_sim::scenario::levels;
 use detcd_sim::{RunOptions, RunReport, Scenario};
 
 use crate::sibling::Program;
@@ -83,12 +84,12 @@ const PROGRAM: Level = Level {
 impl Level {
     /// Returns the level of `scenario`, or `None` for the core level.
     pub fn of(scenario: &Scenario) -> Option<Level> {
-        let levels = [
-            (scenario.server.is_some(), SERVER),
-            (scenario.releases.is_some(), MIXED),
-            (scenario.program.is_some(), PROGRAM),
-        ];
-        levels.into_iter().find_map(|(is_set, level)| is_set.then_some(level))
+        match scenario.level() {
+            levels::Level::Server => Some(SERVER),
+            levels::Level::Mixed => Some(MIXED),
+            levels::Level::Program => Some(PROGRAM),
+            _ => None,
+        }
     }
 
     /// Returns the level of `scenario` if this process cannot run it.

@@ -24,7 +24,7 @@ pub struct LeftOut {
 
 impl Scenario {
     /// Returns the level that the scenario selects, and the section with which it does.
-    fn level(&self) -> (Level, &'static str) {
+    fn level_and_section(&self) -> (Level, &'static str) {
         match self.server_level_section() {
             Some(section) if self.server.is_some() => (Level::Server, section),
             Some(section) => (Level::Program, section),
@@ -33,9 +33,14 @@ impl Scenario {
         }
     }
 
+    /// Returns the level that the scenario's sections select.
+    pub fn level(&self) -> Level {
+        self.level_and_section().0
+    }
+
     /// Rejects what the scenario's level does not support.
     pub(in crate::scenario) fn check_level(&self) -> Result<(), Broken> {
-        let (level, section) = self.level();
+        let (level, section) = self.level_and_section();
         let unsupported =
             |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
         for fault in self.faults.iter().flatten() {
