@@ -55,7 +55,7 @@ pub const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 /// The newest cluster version that this build supports. A cluster runs at a version that all its members support, and
 /// does not propose, send or write anything from a later version.
-pub const CLUSTER_VERSION: u64 = 5;
+pub const CLUSTER_VERSION: u64 = 6;
 
 /// detcd's own version. It is spelled out because responses contain it, so it belongs to the digest of the sources.
 pub const RELEASE: &str = "0.2.0";
@@ -105,8 +105,13 @@ pub struct NodeConfig {
     #[doc(alias = "may_bootstrap")]
     pub may_found: bool,
     /// Whether the node joins an existing cluster if its data directory is empty. It then receives all state from the
-    /// leader, and `members` must list the cluster's current members, including this one.
+    /// leader, and `members` must list the cluster's current members, including this one. If the cluster has bound this
+    /// member to another directory, the node asks to replace that.
     pub joins: bool,
+    /// Whether the node joins in place of a lost data directory, so that its cluster is known to exist. It then helps
+    /// no member that starts a new one.
+    #[serde(default)]
+    pub replaces_directory: bool,
     /// Whether the node, if it is a learner, requests its own promotion as soon as it is eligible.
     #[doc(alias = "auto_promote")]
     pub seeks_promotion: bool,
@@ -261,6 +266,7 @@ impl NodeConfig {
             seed,
             may_found: true,
             joins: false,
+            replaces_directory: false,
             seeks_promotion: false,
             notes_entries: false,
             version: CLUSTER_VERSION,

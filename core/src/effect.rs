@@ -214,6 +214,12 @@ pub enum HaltReason {
         /// The peer that reported the mismatch.
         by: NodeId,
     },
+    /// The member bootstrapped a cluster of its own, but a peer has its ID bound to another data directory. Its disk
+    /// was probably wiped. It must not serve again unless an operator forces it to.
+    Displaced {
+        /// That peer.
+        by: NodeId,
+    },
     /// A log entry contains a request that this version does not support. The entry was not applied.
     Unknown {
         /// The index of the entry.
@@ -277,6 +283,12 @@ impl fmt::Display for HaltReason {
                      {by}: restore that directory, or remove the member and add it again"
                 )
             }
+            HaltReason::Displaced { by } => write!(
+                f,
+                "this member started a cluster of its own, but has already been bootstrapped with a different data \
+                 directory, according to member {by}. Its data is kept: move it away and add the member to that \
+                 cluster again, or keep the new cluster with --force-new-cluster"
+            ),
             HaltReason::Unknown { index } => {
                 write!(
                     f,
@@ -385,6 +397,11 @@ pub enum Note {
         term: Term,
         /// The state digest after the installation.
         state: Digest,
+    },
+    /// Precedes a [`Note::Configured`] in which some Raft learners are listed to clients as voters.
+    Unbound {
+        /// Those members. They become voters when the leader binds their data directories.
+        members: Vec<NodeId>,
     },
     /// The member's current Raft configuration (voters and learners). Emitted at startup and on every change.
     Configured {

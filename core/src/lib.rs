@@ -24,6 +24,7 @@ pub mod encryption;
 mod fields;
 #[doc(hidden)]
 pub mod in_order;
+mod incarnation;
 pub mod input;
 mod key_range;
 #[doc(hidden)]
@@ -44,6 +45,7 @@ pub mod state_machine;
 pub mod testing;
 pub mod time;
 pub mod types;
+pub mod voters;
 #[doc(hidden)]
 pub mod wal;
 pub mod watch;
@@ -57,7 +59,7 @@ pub use input::{DiskError, DiskReply, Input, Listing, MemoryUse, StreamOp};
 pub use key_range::KeyRange;
 pub use mark::Mark;
 pub use node::{Node, RecoveryOutcome};
-pub use node_status::{NodeStatus, PeerRejection, Phase, Readiness, Role, Wakeup};
+pub use node_status::{NodeStatus, PeerRejection, Phase, Readiness, Role, Standing, Wakeup};
 pub use released::*;
 pub use state_machine::StoreView;
 pub use time::Instant;

@@ -150,6 +150,16 @@ marks! {
         LeaderBlockedByFullDisks = "disk: a leader stepped down for a quorum of full disks",
         /// A candidate ignored the vote of an added member that had no data yet, because it may have been wiped.
         EmptyVoteIgnored = "election: the vote of an empty member was not counted",
+        /// A vote or an acknowledgement was ignored, because its sender's data directory is not bound.
+        UnboundResponse = "voters: the response of an unbound directory was not counted",
+        /// A Raft message was dropped, because it was meant for another data directory of this member.
+        MessageForOtherDirectory = "voters: a message for another directory was dropped",
+        /// The leader proposed to bind a member to its data directory.
+        DirectoryBound = "voters: a directory was bound",
+        /// The leader proposed to unbind a lost data directory, so that a new one can replace it.
+        LostDirectoryUnbound = "voters: a lost directory was unbound",
+        /// The leader proposed to unbind an initial member that was absent when the others were bound.
+        AbsentFounderUnbound = "voters: an absent initial member was unbound",
         /// An entry deleted or compared so many keys that it was applied over several steps.
         EntryInSlices = "apply: an entry was applied in slices",
         /// A snapshot arrived while an entry was being applied in slices.

@@ -61,6 +61,18 @@ pub enum Readiness {
     Ready,
 }
 
+/// Whether a member helps a quorum to accept writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// It does, or would once it is promoted.
+    #[default]
+    Counts,
+    /// The cluster has not bound it to its data directory ([`crate::voters`]).
+    Unbound,
+    /// Its disk is full, and a quorum of the others has space.
+    DiskFull,
+}
+
 /// The reason why a member rejects a peer's messages. Also exported as [`crate::PeerRejection`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRejection {
@@ -145,6 +157,8 @@ pub struct NodeStatus {
     pub is_disk_full: bool,
     /// The status of encryption at rest.
     pub encryption: EncryptionStatus,
+    /// Whether the member counts towards the quorum.
+    pub standing: Standing,
 }
 
 impl NodeStatus {
@@ -167,6 +181,7 @@ impl NodeStatus {
             members: Digest(0),
             is_disk_full: false,
             encryption: EncryptionStatus::default(),
+            standing: Standing::default(),
         }
     }
 }

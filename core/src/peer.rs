@@ -23,8 +23,10 @@ const FORWARD_TAG: Tag = 5;
 const VERSION_TAG: Tag = 10;
 const FOUNDING_TAG: Tag = 11;
 const DIRECTORY_TAG: Tag = 12;
-/// The encoded key of field 16, `hold`. Frames have it only during a held upgrade, and then take the slow decoder.
-const HOLD_KEY: [u8; 2] = [0x80, 0x01];
+/// Frames have this field only during a held upgrade, and then take the slow decoder.
+const HOLD_TAG: Tag = 16;
+const TO_DIRECTORY_TAG: Tag = 17;
+const TO_DIRECTORY_KEY: [u8; 2] = [0x88, 0x01];
 
 /// Whether a member lets the leader raise the cluster version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +63,7 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
         && let Some(What::Propose(asked)) = &request.what
     {
         let (head, list) = proposals::encode(request, &asked.proposals);
-        return encode_around(speaker, to, FORWARD_TAG, &[head.bytes(), &list]);
+        return encode_around(speaker, (to, 0), FORWARD_TAG, &[head.bytes(), &list]);
     }
     let Speaker { cluster, member, version, founding, directory, hold } = *speaker;
     let (cluster_id, from, to, hold) = (cluster.0, member.0, to.0, hold as u64);
@@ -70,42 +72,36 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
     Bytes::from(frame.encode_to_vec())
 }
 
-/// Adds the directory ID of its recipient to an encoded frame.
-pub(crate) fn with_recipient_directory(frame: &[u8], to_directory: u64) -> Bytes {
-    [frame, &pb::Frame { to_directory, ..pb::Frame::default() }.encode_to_vec()].concat().into()
+/// Encodes the frame with which a member tells `to` that it has been removed. The peer transport sends it in place of
+/// accepting a connection, and the recipient's node checks the sender like that of any frame.
+pub fn removal_notice(speaker: &Speaker, to: NodeId) -> Bytes {
+    encode(speaker, to, Body::Hello(pb::Hello { is_removed: true, ..pb::Hello::default() }))
 }
 
-/// Returns whether a frame is addressed to a data directory other than `directory`.
-pub(crate) fn is_for_other_directory(frame: &Bytes, directory: u64) -> bool {
-    decode_frame(frame.clone()).is_ok_and(|frame| ![0, directory].contains(&frame.to_directory))
-}
-
-/// Encodes a frame for a Raft message given in parts. Produces the bytes that [`encode`] would, but faster.
-pub(crate) fn encode_raft(speaker: &Speaker, to: NodeId, message: &[&[u8]]) -> Bytes {
+/// Encodes a frame for a Raft message given in parts. `to` is a member, and its directory ID or 0.
+pub(crate) fn encode_raft(speaker: &Speaker, to: (NodeId, u64), message: &[&[u8]]) -> Bytes {
     encode_around(speaker, to, RAFT_TAG, message)
 }
 
 /// Encodes a frame whose body, the field `tag`, is given in parts.
-fn encode_around(speaker: &Speaker, to: NodeId, tag: Tag, body: &[&[u8]]) -> Bytes {
+fn encode_around(speaker: &Speaker, (to, to_directory): (NodeId, u64), tag: Tag, body: &[&[u8]]) -> Bytes {
     let body_len = body.iter().map(|part| part.len()).sum();
     let mut head = Head::<{ 5 * 11 }>::new();
     head.number(CLUSTER_TAG, speaker.cluster.0);
     head.number(FROM_TAG, speaker.member.0);
     head.number(TO_TAG, to.0);
     head.length(tag, body_len);
-    let mut tail = Head::<{ 3 * 11 }>::new();
+    let mut tail = Head::<{ 5 * 12 }>::new();
     tail.number(VERSION_TAG, speaker.version);
     tail.number(FOUNDING_TAG, speaker.founding);
     tail.number(DIRECTORY_TAG, speaker.directory);
+    tail.number(HOLD_TAG, speaker.hold as u64);
+    tail.number(TO_DIRECTORY_TAG, to_directory);
     let (head, tail) = (head.bytes(), tail.bytes());
-    let [key_low, key_high] = HOLD_KEY;
-    let hold = [key_low, key_high, speaker.hold as u8];
-    let hold = if speaker.hold == Hold::None { &[][..] } else { &hold };
-    let mut frame = Vec::with_capacity(head.len() + body_len + tail.len() + hold.len());
+    let mut frame = Vec::with_capacity(head.len() + body_len + tail.len());
     frame.extend_from_slice(head);
     body.iter().for_each(|part| frame.extend_from_slice(part));
     frame.extend_from_slice(tail);
-    frame.extend_from_slice(hold);
     Bytes::from(frame)
 }
 
@@ -127,6 +123,10 @@ fn decode_around(frame: &[u8]) -> Option<(pb::Frame, Tag, Range<usize>)> {
     head.version = fields::number_if_next(VERSION_TAG, &mut rest).ok()?.unwrap_or(0);
     head.founding = fields::number_if_next(FOUNDING_TAG, &mut rest).ok()?.unwrap_or(0);
     head.directory = fields::number_if_next(DIRECTORY_TAG, &mut rest).ok()?.unwrap_or(0);
+    if let Some(value) = rest.strip_prefix(&TO_DIRECTORY_KEY) {
+        rest = value;
+        head.to_directory = fields::varint(&mut rest).ok()?;
+    }
     rest.is_empty().then_some((head, tag, end - body.len()..end))
 }
 
@@ -172,6 +172,16 @@ pub fn kind(body: &Body) -> &'static str {
 /// Returns a description if the frame is malformed or names another cluster, sender or recipient. The frame should then
 /// be dropped.
 pub fn decode(cluster: ClusterId, from: NodeId, to: NodeId, frame: Bytes) -> Result<(Speaker, Body), &'static str> {
+    decode_addressed(cluster, from, to, frame).map(|(speaker, _, body)| (speaker, body))
+}
+
+/// Like [`decode`], but also returns the ID of the data directory that the frame is for, or 0 if it is for any.
+pub(crate) fn decode_addressed(
+    cluster: ClusterId,
+    from: NodeId,
+    to: NodeId,
+    frame: Bytes,
+) -> Result<(Speaker, u64, Body), &'static str> {
     let frame = decode_frame(frame).map_err(|_| "malformed frame")?;
     if frame.cluster_id != cluster.0 {
         return Err("frame is from another cluster");
@@ -179,14 +189,14 @@ pub fn decode(cluster: ClusterId, from: NodeId, to: NodeId, frame: Bytes) -> Res
     if frame.from != from.0 || frame.to != to.0 {
         return Err("frame has the wrong sender or recipient");
     }
-    let pb::Frame { version, founding, directory, .. } = frame;
+    let pb::Frame { version, founding, directory, to_directory, .. } = frame;
     let hold = match frame.hold {
         0 => Hold::None,
         2 => Hold::Finalizing,
         _ => Hold::Held,
     };
     let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory, hold };
-    frame.body.map(|body| (speaker, body)).ok_or("frame has no body")
+    frame.body.map(|body| (speaker, to_directory, body)).ok_or("frame has no body")
 }
 
 #[cfg(test)]
@@ -212,11 +222,11 @@ mod tests {
                 founding: u64::MAX,
                 directory: 1 << 40,
                 hold: hold as u64,
-                to_directory: 0,
+                to_directory: len as u64,
             };
-            let in_place = encode_raft(&speaker, to, &[&message[..len / 2], &message[len / 2..]]);
+            let in_place = encode_raft(&speaker, (to, len as u64), &[&message[..len / 2], &message[len / 2..]]);
             assert_eq!(frame.encode_to_vec(), in_place);
-            assert_eq!(decode(cluster, from, to, in_place), Ok((speaker, body)));
+            assert_eq!(decode_addressed(cluster, from, to, in_place), Ok((speaker, len as u64, body)));
         }
     }
 

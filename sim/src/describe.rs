@@ -248,6 +248,7 @@ pub fn note(note: &Note, members: &Members) -> String {
         Note::Judged { entry: data, refusal: None, .. } => format!("does {}", entry(data)),
         Note::Judged { entry: data, refusal: Some(why), .. } => format!("refuses {}: \"{why}\"", entry(data)),
         Note::Phase(new) => format!("is {}", phase(*new)),
+        Note::Unbound { members: unbound } => format!("has not bound the directories of {}", names(unbound, members)),
         Note::Configured { index, conf } => {
             let [voters, learners] = [&conf.voters, &conf.learners].map(|all| names(all, members));
             format!("has voters {voters} and learners {learners} as of entry {index}").replace(" and learners []", "")

@@ -65,7 +65,7 @@ impl Source {
                 }
                 MemberAction::Promote => members.get_mut(&id).into_iter().for_each(|it| it.is_learner = false),
                 MemberAction::Remove => drop(members.remove(&id)),
-                MemberAction::Update { .. } => {}
+                MemberAction::Update { .. } | MemberAction::Bind { .. } | MemberAction::Unbind => {}
             }
         }
         Ok(Source { owner: log.owner, incarnation: 0, last: log.last, members: members.into_values().collect() })

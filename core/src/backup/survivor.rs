@@ -14,6 +14,7 @@ use super::write::{Perform, write_state};
 use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
 use crate::effect::HaltReason;
 use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
+use crate::incarnation;
 use crate::input::Listing;
 use crate::log::{ConfState, Entry, EntryKind, SnapshotMeta};
 use crate::proto::etcdserverpb as pb;
@@ -22,7 +23,8 @@ use crate::snapshot::checkpoint_name;
 use crate::state_machine::store::{Settled, Store};
 use crate::state_machine::{Command, MemberAction, MemberChange, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId};
-use crate::wal::{ReadFile, Recovered, Recovery, WalConfig};
+use crate::voters::BINDINGS_SINCE;
+use crate::wal::{ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
 
 /// The key that separates the random draw of the new cluster incarnation ID from other draws.
 const FOUNDING: u64 = 0xf1;
@@ -35,6 +37,8 @@ pub struct Survivor {
     this_member: pb::Member,
     /// The members that entries beyond the commit index add. A sole voter would commit those at its next start.
     pending: Vec<pb::Member>,
+    /// The IDs that the directory has stored.
+    directories: Vec<u64>,
 }
 
 impl Survivor {
@@ -66,7 +70,7 @@ impl Survivor {
         let this_member = this_member.ok_or(HaltReason::Removed)?;
         let uncommitted = log.entries.iter().filter(|entry| entry.index > log.hard_state.commit);
         let pending = uncommitted.filter_map(added_member).collect();
-        Ok(Survivor { log, state, this_member, pending })
+        Ok(Survivor { log, state, this_member, pending, directories: directory_ids(listing) })
     }
 
     /// Returns the cluster ID. The new cluster keeps it, because clients may know it.
@@ -79,8 +83,13 @@ impl Survivor {
         config.holds_version && self.state.as_view().version() < INCARNATION_ID_SINCE
     }
 
-    /// Returns the other members of the old cluster, including those that were being added. If there are none, forcing
-    /// a new cluster is unnecessary.
+    /// Returns whether forcing would change nothing: the member is alone, and no other cluster can displace it.
+    pub fn is_independent(&self) -> bool {
+        let view = self.state.as_view();
+        self.others().next().is_none() && !(view.is_from_flags() && view.has_never_had_peers())
+    }
+
+    /// Returns the other members of the old cluster, including those that were being added.
     pub fn others(&self) -> impl Iterator<Item = &pb::Member> {
         self.state.as_view().members().chain(&self.pending).filter(|member| member.id != self.this_member.id)
     }
@@ -98,12 +107,11 @@ impl Survivor {
         encryption: Option<Encryption>,
         perform: Perform<'_>,
     ) -> Result<StoreView, HaltReason> {
-        let Survivor { log, state, this_member, .. } = self;
+        let Survivor { log, state, this_member, directories, .. } = self;
         let id = NodeId(this_member.id);
         let mut store = Store::clone(&state.as_view().store);
         let before = std::mem::take(&mut store.members);
         store.members.set(pb::Member { is_learner: false, ..this_member });
-        store.members.set_directory(id, before.directory(id));
         before.removed().for_each(|gone| store.members.set_removed(gone));
         let drawn = seed::draw(config.seed, &[id.0, log.boot, FOUNDING]);
         // Even a held version has to rise far enough to store the new incarnation ID.
@@ -113,7 +121,13 @@ impl Survivor {
         if has_key && version < READABLE_SINCE && !log.is_encrypted() {
             return Err(HaltReason::EncryptionHeld { version });
         }
-        store.settled = Settled { version, founding: drawn >> 8 | 1 };
+        let binds = version >= BINDINGS_SINCE;
+        store.settled = Settled { version, founding: incarnation::new_id(drawn, binds, false) };
+        // The survivor may have been unbound, or replaced. A directory that has stored no ID takes it from the state.
+        let bound = state.as_view().directory_of(id);
+        let is_current = !binds || bound != 0 && (directories.is_empty() || directories.contains(&bound));
+        let stored = directories.first().copied().unwrap_or_else(|| draw_directory_id(config.seed, id, log.boot));
+        store.members.set_directory(id, if is_current { bound } else { stored });
         store.applied = store.applied.next();
         let conf_state = ConfState { voters: vec![id], ..ConfState::default() };
         let meta = SnapshotMeta { index: store.applied, term: log.hard_state.term.next(), conf_state };

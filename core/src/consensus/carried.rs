@@ -1,4 +1,4 @@
-//! Inspects an encoded Raft message before it is processed: what disk space it needs, and whether it grants a vote.
+//! Inspects an encoded Raft message before it is processed: what disk space it needs, and its part in an election.
 
 use raft::eraftpb::MessageType;
 
@@ -26,6 +26,12 @@ pub(crate) fn carried(message: &[u8]) -> Carried {
     } else {
         Carried::Entries(received.into_entries())
     }
+}
+
+/// Returns whether an encoded Raft message asks for a vote or a pre-vote, without processing it.
+pub(crate) fn requests_vote(message: &[u8]) -> bool {
+    let requests = [MessageType::MsgRequestVote as i32, MessageType::MsgRequestPreVote as i32];
+    wire::decode(message).is_ok_and(|received| requests.contains(&received.message.msg_type))
 }
 
 /// Returns whether an encoded Raft message grants a vote or a pre-vote, without processing it.

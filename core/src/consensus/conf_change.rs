@@ -8,10 +8,11 @@
 //! - A member does not campaign while it has a committed change that it has not applied (raft-rs enforces this).
 
 use bytes::Bytes;
-use raft::eraftpb::{self, EntryType, MessageType};
+use raft::eraftpb::{self, ConfChangeType, EntryType, MessageType};
 
 use super::{Consensus, convert};
-use crate::log::{Entry, EntryKind};
+use crate::log::ConfState;
+use crate::types::NodeId;
 
 impl Consensus {
     /// Returns whether a conf change may be proposed now. raft-rs would replace a premature one with an empty entry.
@@ -36,23 +37,29 @@ impl Consensus {
         self.fix_election_timeout();
     }
 
-    /// Applies a committed conf change that the state machine has accepted. A leader that is no longer a voter steps
-    /// down.
-    pub(crate) fn apply_conf_change(&mut self, entry: &Entry) {
-        let applied = match entry.kind {
-            EntryKind::Normal => return,
-            EntryKind::ConfChange => match convert::to_raft_conf_change(&entry.data) {
-                Some(change) => self.raw.apply_conf_change(&change),
-                None => return,
-            },
-            EntryKind::ConfChangeV2 => match convert::read::<eraftpb::ConfChangeV2>(&entry.data) {
-                Ok(change) => self.raw.apply_conf_change(&change),
-                Err(_) => return,
-            },
+    /// Adopts the configuration after a committed conf change, which concerns one member or leaves a joint
+    /// configuration. A leader that is no longer a voter steps down.
+    pub(crate) fn reconfigure(&mut self, conf: &ConfState) {
+        let before = &self.applied().conf_state;
+        assert!(!before.voters.is_empty(), "a member without voters applies no change");
+        let role = |conf: &ConfState, id: &NodeId| match (conf.voters.contains(id), conf.learners.contains(id)) {
+            (true, _) => ConfChangeType::AddNode,
+            (false, true) => ConfChangeType::AddLearnerNode,
+            (false, false) => ConfChangeType::RemoveNode,
         };
-        assert!(!self.applied().conf_state.voters.is_empty(), "a member without voters applies no change");
-        let Ok(conf_state) = applied else { return };
+        let members = [before, conf].into_iter().flat_map(|conf| conf.voters.iter().chain(&conf.learners));
+        let changed = members.copied().find(|id| role(before, id) != role(conf, id));
+        let applied = match changed {
+            Some(id) => {
+                let change_type = role(conf, &id) as i32;
+                self.raw.apply_conf_change(&eraftpb::ConfChange { change_type, node_id: id.0, ..Default::default() })
+            }
+            None if before.voters_outgoing.is_empty() => return,
+            None => self.raw.apply_conf_change(&eraftpb::ConfChangeV2::default()),
+        };
+        let conf_state = applied.expect("the state machine keeps a voter");
         let conf_state = convert::conf_state_from_raft(&conf_state);
+        assert_eq!(conf_state, *conf, "members change one at a time");
         let votes = conf_state.voters.contains(&self.node);
         self.raw.mut_store().reconfigured(conf_state);
         if self.is_leader() && !votes {

@@ -7,6 +7,7 @@
 mod carried;
 mod conf_change;
 mod convert;
+mod directories;
 mod election;
 mod log_cache;
 mod outbox;
@@ -22,8 +23,9 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
-pub(crate) use self::carried::{Carried, carried, grants_vote};
+pub(crate) use self::carried::{Carried, carried, grants_vote, requests_vote};
 pub(crate) use self::convert::entry_digest;
+use self::directories::Directories;
 use self::election::ElectionTimeouts;
 use self::log_cache::LogCache;
 use self::outbox::{InFlight, Outbox};
@@ -114,6 +116,8 @@ pub(crate) enum Rejected {
     /// The sender is a leader that lacks an entry which this member knows to be committed. raft-rs would acknowledge
     /// its own, different entry, or panic.
     LacksCommitted,
+    /// The message is a response from a data directory that does not count, and is dropped.
+    NotCounted,
 }
 
 /// The reason why a proposal was not accepted. Nothing was appended.
@@ -125,7 +129,7 @@ pub(crate) enum Refusal {
     Busy,
 }
 
-/// The state of a member whose data directory may have been emptied.
+/// The state of a member whose data directory may have been emptied, before cluster version 6.
 #[derive(Default)]
 struct Newcomer {
     /// The commit index in the first append message that it received.
@@ -148,6 +152,7 @@ pub(crate) struct Consensus {
     installing: Option<(raft::Ready, SnapshotMeta, Vec<Outgoing>)>,
     last_ready: u64,
     repair: Repair,
+    directories: Directories,
     /// Set if the data directory may have been emptied. The member then neither votes nor campaigns.
     newcomer: Option<Newcomer>,
     /// The batch of accepted proposals that are not in the log yet. They belong to the term in `uncommitted`.
@@ -187,6 +192,7 @@ impl Consensus {
             installing: None,
             last_ready: 0,
             repair: Repair::of(start.lost_until),
+            directories: Directories::default(),
             newcomer: None,
             proposed: Vec::new(),
             proposed_bytes: 0,
@@ -223,7 +229,7 @@ impl Consensus {
         self.is_leader() && self.term_of(self.commit()) == Some(Term(self.raw.raft.term))
     }
 
-    /// Returns whether this member is a learner in the applied configuration.
+    /// Returns whether this member is a learner in Raft: one that clients see as such, or an unbound member.
     pub(crate) fn is_learner(&self) -> bool {
         self.applied().conf_state.learners.contains(&self.node)
     }
@@ -344,7 +350,8 @@ impl Consensus {
     /// Starts an election immediately if this member is the only voter and is not repairing its log.
     pub(crate) fn campaign_if_alone(&mut self) {
         let conf = &self.applied().conf_state;
-        if conf.is_alone() && conf.voters[0] == self.node && !self.is_repairing() && self.raw.campaign().is_ok() {
+        let may_campaign = self.counts(self.node) && !self.is_repairing();
+        if conf.is_alone() && conf.voters[0] == self.node && may_campaign && self.raw.campaign().is_ok() {
             self.timeouts.campaigned();
             self.fix_election_timeout();
         }
@@ -354,6 +361,11 @@ impl Consensus {
     /// election timer is paused for a slow disk.
     pub(crate) fn tick(&mut self) {
         if self.installing.is_some() || self.could_win_unsynced() || self.is_repairing() || self.newcomer.is_some() {
+            return;
+        }
+        if !self.counts(self.node) {
+            // It may be bound without knowing it. Its vote is then needed, so the old leader's lease must still expire.
+            self.raw.raft.election_elapsed += 1;
             return;
         }
         let leads = self.is_leader();
@@ -373,7 +385,10 @@ impl Consensus {
         if self.installing.is_some() {
             return Err(Rejected::Busy);
         }
-        let received = wire::decode(bytes).map_err(|_| Rejected::Malformed("not a raft message"))?;
+        let mut received = wire::decode(bytes).map_err(|_| Rejected::Malformed("not a raft message"))?;
+        if !self.directories.admit(&mut received.message) {
+            return Err(Rejected::NotCounted);
+        }
         let message = &received.message;
         let SoftState { term, leader, .. } = self.soft_state();
         let here = validate::LocalState { node: self.node, term, leader, last: self.last() };
@@ -387,7 +402,8 @@ impl Consensus {
         if self.contradicts_committed(message) {
             return Err(Rejected::LacksCommitted);
         }
-        if message.msg_type == MessageType::MsgTimeoutNow as i32 && !self.outbox.is_empty() {
+        if message.msg_type == MessageType::MsgTimeoutNow as i32 && !(self.outbox.is_empty() && self.counts(self.node))
+        {
             return Err(Rejected::Busy);
         }
         let restriction = if self.newcomer.is_some() { Repair::ALL_AT_STAKE } else { self.repair };
@@ -601,7 +617,7 @@ impl Consensus {
     }
 
     /// Reports that entries up to `index` are applied. Conf changes among them must have been passed to
-    /// [`Consensus::apply_conf_change`] first.
+    /// [`Consensus::reconfigure`] first.
     pub(crate) fn applied_to(&mut self, index: LogIndex, term: Term) {
         assert!(index <= self.commit(), "only committed entries are applied");
         self.raw.mut_store().applied_to(index, term);

@@ -49,9 +49,8 @@ impl Consensus {
         LogIndex(self.raw.raft.raft_log.last_index() + self.proposed.len() as u64)
     }
 
-    /// Ends this member's leadership without naming a successor. The next batch is dropped.
+    /// Ends this member's leadership or campaign without naming a successor. The next batch is dropped.
     pub(crate) fn step_down(&mut self) {
-        assert!(self.is_leader(), "only a leader steps down");
         self.take_proposed();
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, 0);

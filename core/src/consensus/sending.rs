@@ -112,10 +112,11 @@ impl Consensus {
         let entries = self.encode_entries(&message.entries, encoded)?;
         let to = NodeId(message.to);
         let (head, tail) = wire::encode_around(message);
+        let recipient = (to, self.directories.recipient(message));
         Some(Outgoing {
             to,
             kind: convert::kind_name(message.msg_type),
-            frame: peer::encode_raft(&self.speaker, to, &[head.bytes(), &encoded.bytes[entries], &tail]),
+            frame: peer::encode_raft(&self.speaker, recipient, &[head.bytes(), &encoded.bytes[entries], &tail]),
             snapshot: (message.msg_type == MessageType::MsgSnapshot as i32)
                 .then(|| Box::new(convert::meta_from_raft(message.get_snapshot().get_metadata()))),
         })

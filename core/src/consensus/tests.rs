@@ -58,7 +58,13 @@ impl Bench {
             let committed = std::mem::take(&mut batch.committed);
             self.consensus.submitted_to_wal(&mut batch, write);
             for entry in &committed {
-                self.consensus.apply_conf_change(entry);
+                // These tests only remove members, and leave joint configurations.
+                if entry.kind != crate::log::EntryKind::Normal {
+                    let removed = NodeId(eraftpb::ConfChange::decode(&entry.data[..]).unwrap().node_id);
+                    let mut voters = self.consensus.applied().conf_state.voters.clone();
+                    voters.retain(|voter| *voter != removed);
+                    self.consensus.reconfigure(&ConfState { voters, ..ConfState::default() });
+                }
                 self.consensus.applied_to(entry.index, entry.term);
             }
             self.committed.extend(committed);
@@ -318,11 +324,7 @@ fn a_new_leader_leaves_the_joint_configuration_that_it_finds() {
 #[test]
 #[should_panic(expected = "without voters")]
 fn a_member_without_voters_applies_no_conf_change() {
-    let mut joiner = member(4, &[], &[]);
-    let change = eraftpb::ConfChange { change_type: 0, node_id: 4, ..Default::default() };
-    let raft_entry =
-        eraftpb::Entry { entry_type: 1, index: 4, term: 2, data: change.encode_to_vec(), ..Default::default() };
-    joiner.apply_conf_change(&convert::entry_from_raft(raft_entry));
+    member(4, &[], &[]).reconfigure(&conf(&[4], &[]));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::seed;
 use crate::state_machine::{Command, encode_request};
 use crate::time::Instant;
 use crate::types::{NodeId, Term};
+use crate::voters::BINDINGS_SINCE;
 
 /// The number of low bits of a request ID that hold the sequence number. The boot number is above them.
 const SEQUENCE_BITS: u32 = 40;
@@ -30,11 +31,11 @@ pub(crate) fn request_id(boot: u64, sequence: u64) -> u64 {
 
 /// Returns the sequence number after which those of this incarnation begin.
 ///
-/// An added member that is wiped before its directory ID is published joins again, and counts its boots from 1 again.
-/// It must not take its predecessor's entries and replies for its own, so it begins at a random number.
+/// A new directory of a member counts its boots from 1 again. It must not take its predecessor's entries and replies
+/// for its own, so it begins at a random number.
 pub(super) fn initial_sequence(config: &NodeConfig) -> u64 {
     let drawn = seed::draw(config.seed, &[config.node_id.0, SEQUENCE]) >> (u64::BITS - SEQUENCE_BITS + 1);
-    if config.joins { drawn } else { 0 }
+    if config.joins || config.version >= BINDINGS_SINCE { drawn } else { 0 }
 }
 
 /// A request that a follower forwarded to this member, and that has no reply yet.
@@ -67,6 +68,8 @@ pub(super) struct NodeContext {
     pub(super) is_stopping: bool,
     /// Whether this is an initial member that had never served before this start. It has no release to go back to.
     pub(super) is_founding: bool,
+    /// Whether it has also bootstrapped from its flags, and was not restored.
+    pub(super) is_from_flags: bool,
 }
 
 impl NodeContext {

@@ -1,37 +1,51 @@
-//! The ID of a data directory, which lets peers detect that a member's directory was emptied or replaced.
-//!
-//! The ID is chosen at random, once. It is stored in the name of an empty file beside the WAL, where a damaged sector
-//! cannot change it. Older versions of detcd ignore that file.
+//! Stores the ID of the data directory at startup (`wal/directory_id.rs`).
 
 use crate::disk_queue::DiskQueue;
-use crate::effect::{DiskAction, FileName, HaltReason};
-use crate::input::{DiskError, DiskReply, Listing};
+use crate::effect::{DiskAction, HaltReason};
+use crate::input::{DiskError, DiskReply};
 use crate::node::marker_file::{MarkerChange, MarkerProgress};
 use crate::types::DiskOp;
-use crate::wal::WAL_DIR;
-
-/// The extension of the ID file.
-const EXTENSION: &str = ".directory";
+use crate::wal::directory_id_file as file_of;
 
 /// Ensures that the data directory contains exactly one ID file, with the right ID.
 pub(super) struct DirectoryId {
     number: u64,
     /// Whether the ID is in the replicated state or the log, so that a restart can recover it without the file.
     is_known: bool,
+    /// Whether the member must not start without an ID.
+    is_required: bool,
+    /// Whether the file is required, and the disk had no space for it.
+    lacks_space: bool,
     file: MarkerChange,
 }
 
 impl DirectoryId {
     /// Starts creating the file for the ID `number`, unless it exists or `number` is 0, and removes the other ID files
     /// in `found`. Such a file remains if the member was started on an empty directory before its data was restored.
-    pub(super) fn begin(found: &[u64], number: u64, is_known: bool, disk: &mut DiskQueue) -> DirectoryId {
+    pub(super) fn begin(
+        found: &[u64],
+        number: u64,
+        (is_known, is_required): (bool, bool),
+        disk: &mut DiskQueue,
+    ) -> DirectoryId {
         for other in found.iter().filter(|other| **other != number) {
             disk.issue(DiskAction::Remove { file: file_of(*other) });
         }
-        if number == 0 || found.contains(&number) {
-            return DirectoryId { number, is_known, file: MarkerChange::Idle };
+        let is_stored = number == 0 || found.contains(&number);
+        let file = if is_stored { MarkerChange::Idle } else { MarkerChange::create(file_of(number), disk) };
+        DirectoryId { number, is_known, is_required, lacks_space: false, file }
+    }
+
+    /// Returns whether the member cannot start until [`DirectoryId::retry`] finds space for the file.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space
+    }
+
+    /// Tries again to create the file, if the disk had no space for it.
+    pub(super) fn retry(&mut self, disk: &mut DiskQueue) {
+        if std::mem::take(&mut self.lacks_space) {
+            self.file = MarkerChange::create(file_of(self.number), disk);
         }
-        DirectoryId { number, is_known, file: MarkerChange::create(file_of(number), disk) }
     }
 
     /// Returns the ID, or 0 if the disk had no space for the file and a restart could not recover the ID.
@@ -46,7 +60,7 @@ impl DirectoryId {
 
     /// Returns whether no disk operation is outstanding: the ID file is durable, or none will be written.
     pub(super) fn is_done(&self) -> bool {
-        self.file == MarkerChange::Idle
+        self.file == MarkerChange::Idle && !self.lacks_space
     }
 
     /// Handles a completed disk operation. Returns false if the operation belongs to another component.
@@ -63,21 +77,9 @@ impl DirectoryId {
         let progress =
             progress.map_err(|error| HaltReason::of_disk("create the ID file of the data directory".into(), error))?;
         if progress == MarkerProgress::NoSpace && !self.is_known {
-            self.number = 0;
+            self.lacks_space = self.is_required;
+            self.number = if self.is_required { self.number } else { 0 };
         }
         Ok(progress != MarkerProgress::NotOurs)
     }
-}
-
-fn file_of(number: u64) -> FileName {
-    format!("{WAL_DIR}/{number:016x}{EXTENSION}").into()
-}
-
-/// Returns the IDs of all ID files in a directory listing. There is normally one.
-pub(super) fn numbers_of(listing: &Listing) -> Vec<u64> {
-    let number = |(file, _): &(String, u64)| {
-        let name = file.strip_prefix(WAL_DIR)?.strip_prefix('/')?.strip_suffix(EXTENSION)?;
-        u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16)
-    };
-    listing.files.iter().filter_map(number).collect()
 }

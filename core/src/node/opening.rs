@@ -13,20 +13,23 @@ use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{ConfState, Entry, EntryKind, HardState, SnapshotMeta};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb as pb;
-use crate::seed;
 use crate::snapshot::{
     CHECKPOINT_DIR, CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, checkpoint_name,
     parse_checkpoint_name,
 };
 use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine, bootstrap_entries};
 use crate::types::{DiskOp, LogIndex, NodeId, Term};
-use crate::wal::{CutTail, Membership, Rebuild, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, read_failed};
+use crate::voters::BINDINGS_SINCE;
+use crate::wal::{
+    CutTail, Membership, Rebuild, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, directory_ids,
+    draw_directory_id, read_failed,
+};
 
 use crate::node::clients::deferred::ReadBarrier;
-use crate::node::directory_id::{self, DirectoryId};
+use crate::node::directory_id::DirectoryId;
 use crate::node::directory_owner;
 use crate::node::member::MemberStart;
-use crate::node::member::abstention::AbstentionMarker;
+use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::{Rekeying, check_hold};
 use crate::node::replay::{Loaded, Replay};
 use crate::node::snapshots::checkpoint::Checkpoints;
@@ -99,6 +102,7 @@ struct OpeningWriter {
     state: StateMachine,
     read_barrier: ReadBarrier,
     is_founding: bool,
+    is_from_flags: bool,
     checkpoints: Checkpoints,
     /// Older checkpoints, which can be removed once the WAL is durable.
     superseded: Vec<FileName>,
@@ -111,9 +115,6 @@ pub(super) enum Opened {
     /// Recovery is complete, and the member can start.
     Ready(Box<MemberStart>),
 }
-
-/// The PRNG stream for directory IDs.
-const DIRECTORY: u64 = 0xd1;
 
 /// The size of each read from a checkpoint file.
 const READ_BYTES: u64 = 256 << 10;
@@ -152,7 +153,7 @@ impl Opening {
             entropy,
             rekeying,
             rebuild_name_check: None,
-            directories: directory_id::numbers_of(listing),
+            directories: directory_ids(listing),
         };
         let opening = Box::new(Opening { reading, stage: Stage::Log(Box::new(recovery)) });
         out.notes.push(Note::Phase(opening.phase()));
@@ -202,7 +203,7 @@ impl Opening {
 
     /// Returns how long to wait before retrying a WAL allocation that found the disk full, or `None` if none did.
     pub(super) fn space_retry_interval(&self) -> Option<Duration> {
-        let lacks_space = matches!(&self.stage, Stage::Writer(opening) if opening.writer.lacks_space());
+        let lacks_space = matches!(&self.stage, Stage::Writer(opening) if opening.lacks_space());
         lacks_space.then_some(self.reading.config.heartbeat_interval)
     }
 
@@ -210,6 +211,7 @@ impl Opening {
     pub(super) fn retry(mut self: Box<Self>, out: &mut Outputs) -> Result<Opened, HaltReason> {
         if let Stage::Writer(opening) = &mut self.stage {
             opening.writer.retry_allocate(&mut self.reading.disk);
+            opening.directory_id.retry(&mut self.reading.disk);
         }
         self.advance(out)
     }
@@ -258,6 +260,7 @@ impl Opening {
             is_directory_published: opening.directory_id.is_known(),
             read_barrier: opening.read_barrier,
             is_founding: opening.is_founding,
+            is_from_flags: opening.is_from_flags,
             writer: opening.writer,
             disk: self.reading.disk,
             damaged_files: self.reading.damaged_files,
@@ -283,6 +286,10 @@ impl LoadingCheckpoint {
 }
 
 impl OpeningWriter {
+    fn lacks_space(&self) -> bool {
+        self.writer.lacks_space() || self.directory_id.lacks_space()
+    }
+
     fn is_ready(&self) -> bool {
         self.writer.is_open() && self.writer.durable() >= self.wait_for && self.directory_id.is_done()
     }
@@ -559,15 +566,8 @@ impl Reading {
         } else {
             writer.durable()
         };
-        let NodeConfig { seed, node_id: own, version, .. } = self.config;
-        let known = published_directory(&start.entries, own)
-            .or(Some(state.as_view().directory_of(own)))
-            // A wiped member can receive the ID of its former directory from the leader.
-            .filter(|known| self.directories.is_empty() || self.directories.contains(known))
-            .filter(|known| *known != 0);
-        let drawn = if version > 1 { seed::draw(seed, &[own.0, start.boot, DIRECTORY]) >> 8 | 1 } else { 0 };
-        let number = known.or(self.directories.first().copied()).unwrap_or(drawn);
-        let directory_id = DirectoryId::begin(&self.directories, number, known.is_some(), &mut self.disk);
+        // A member without data of its own could never be bound without an ID.
+        let directory_id = self.open_directory_id(&start, &state, is_founding || begins_with_nothing);
         Stage::Writer(Box::new(OpeningWriter {
             writer,
             directory_id,
@@ -576,9 +576,25 @@ impl Reading {
             state,
             read_barrier,
             is_founding,
+            is_from_flags: is_founding && checkpoint.is_none(),
             checkpoints,
             superseded,
         }))
+    }
+
+    /// Recovers or draws the directory ID, and starts to store it. If it `is_required`, startup waits for disk space.
+    fn open_directory_id(&mut self, start: &Start, state: &StateMachine, is_required: bool) -> DirectoryId {
+        let NodeConfig { seed, node_id: own, version, .. } = self.config;
+        let logged = start.entries.iter().rev().find_map(|entry| Command::directory_bound_by(entry, own));
+        let known = logged
+            .or(Some(state.as_view().directory_of(own)))
+            // A new directory receives the ID of its predecessor from the leader.
+            .filter(|known| self.directories.is_empty() || self.directories.contains(known))
+            .filter(|known| *known != 0);
+        let drawn = if version > 1 { draw_directory_id(seed, own, start.boot) } else { 0 };
+        let number = known.or(self.directories.first().copied()).unwrap_or(drawn);
+        let is_required = is_required && version >= BINDINGS_SINCE;
+        DirectoryId::begin(&self.directories, number, (known.is_some(), is_required), &mut self.disk)
     }
 
     /// Returns whether this is an initial member that has not published its client URLs yet, as after a restore.
@@ -663,13 +679,6 @@ fn founders(entries: &[Entry]) -> Vec<Member> {
         _ => None,
     };
     bootstrap.filter_map(member).collect()
-}
-
-/// Returns the directory ID that the member `own` last published in these entries, if any.
-fn published_directory(entries: &[Entry], own: NodeId) -> Option<u64> {
-    let published =
-        entries.iter().rev().filter_map(Command::publication).filter(|published| published.member_id == own.0);
-    published.map(|published| published.directory).find(|directory| *directory != 0)
 }
 
 fn starts_with(entries: &[Entry], bootstrap: &[Entry]) -> bool {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use crate::activity::Event;
 use crate::config::NodeConfig;
 use crate::effect::{DiskAction, HaltReason, Outputs};
-use crate::log::{ConfState, SnapshotMeta};
+use crate::log::SnapshotMeta;
 use crate::mark::Mark;
 use crate::node::store::compression::backlog_bytes;
 use crate::state_machine::{Asker, Command, Compressor, StateMachine};
-use crate::types::{LogIndex, NodeId};
+use crate::types::LogIndex;
 use crate::wal::{Recovered, Recovery, WAL_DIR};
 
 use crate::node::snapshots::checkpoint::Checkpoints;
@@ -91,11 +91,7 @@ impl Replay {
             let what = format!("entry {} is missing on the second read", index.next());
             return Err(HaltReason::Damaged { file: WAL_DIR.into(), offset: 0, what });
         }
-        let ids = |are_learners: bool| -> Vec<NodeId> {
-            let members = loaded.state.as_view().members().filter(|member| member.is_learner == are_learners);
-            members.map(|member| NodeId(member.id)).collect()
-        };
-        let conf_state = ConfState { voters: ids(false), learners: ids(true), ..ConfState::default() };
+        let conf_state = loaded.state.as_view().conf_state();
         let term = recovered.term_of(index).expect("this entry was replayed");
         loaded.applied = Some(SnapshotMeta { index, term, conf_state });
         let entries = index.0 - after.0;

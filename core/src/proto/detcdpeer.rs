@@ -25,7 +25,7 @@ pub struct Frame {
     /// 1 if the sender holds the cluster version, and 2 if it asks to finalize it. Older versions ignore this.
     #[prost(uint64, tag = "16")]
     pub hold: u64,
-    /// In a vote request, the directory ID that the recipient has published, if any. Older versions ignore this.
+    /// In a Raft message, the ID of the recipient's data directory, if it is known. Any other directory drops it.
     #[prost(uint64, tag = "17")]
     pub to_directory: u64,
 }
@@ -75,6 +75,12 @@ pub struct Hello {
     /// The cluster version, if the recipient is rejected for not supporting it. Older versions ignore this.
     #[prost(uint64, tag = "6")]
     pub cluster_version: u64,
+    /// The sender joins, and asks to replace the data directory that is bound to its member ID.
+    #[prost(bool, tag = "7")]
+    pub replaces_directory: bool,
+    /// The sender has applied the recipient's removal.
+    #[prost(bool, tag = "8")]
+    pub is_removed: bool,
 }
 
 /// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.
@@ -96,12 +102,15 @@ pub struct HashReply {
     pub hash: u32,
 }
 
-/// The sender rejects the recipient, because it has a different data directory on record for it.
+/// The sender has the recipient bound to a different data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct UnknownDirectory {
     /// The data directory ID that the recipient sent.
     #[prost(uint64, tag = "1")]
     pub directory: u64,
+    /// The sender's applied index if its cluster can replace a directory, which is since version 6. Otherwise 0.
+    #[prost(uint64, tag = "2")]
+    pub applied: u64,
 }
 
 /// A client request that a follower forwards to the leader of a specific term. Field 4 once held a single proposal.

@@ -85,6 +85,13 @@ pub enum MemberAction {
         /// The new peer URLs.
         peer_urls: Vec<String>,
     },
+    /// Bind an unbound member to a data directory, which makes it a voter unless clients see it as a learner.
+    Bind {
+        /// The directory ID.
+        directory: u64,
+    },
+    /// Make the member a learner in Raft until it is bound again. Clients see no change.
+    Unbind,
 }
 
 /// The attributes of a member that is being added.
@@ -138,6 +145,19 @@ impl<'a> Command<'a> {
         pb::Publication::decode(entry.data.clone()).ok()?.cluster_member_attr_set
     }
 
+    /// Returns the data directory to which an entry binds `member`, if any. This is cheaper than decoding all of it.
+    pub(crate) fn directory_bound_by(entry: &Entry, member: NodeId) -> Option<u64> {
+        if entry.kind == EntryKind::ConfChange {
+            let change = MemberChange::decode(&entry.data).ok().filter(|change| change.node_id == member)?;
+            let MemberAction::Bind { directory } = change.action else { return None };
+            return Some(directory);
+        }
+        let entry = pb::BindingEntry::decode(entry.data.clone()).ok()?;
+        let published = entry.cluster_member_attr_set.map(|it| (it.member_id, it.directory));
+        let mut pairs = entry.bindings.iter().map(|it| (it.member_id, it.directory)).chain(published);
+        pairs.find_map(|(id, directory)| (id == member.0 && directory != 0).then_some(directory))
+    }
+
     /// Returns whether an entry raises NOMEMORY. This is cheaper than decoding the whole entry.
     pub(crate) fn raises_memory_alarm(entry: &Entry) -> bool {
         let alarm = || pb::AlarmEntry::decode(&entry.data[..]).ok()?.alarm;
@@ -164,6 +184,7 @@ impl<'a> Command<'a> {
                 quota_reached,
                 cluster_version,
                 member_update,
+                bindings: _,
                 auth,
             } = request;
             put.is_some()
@@ -221,6 +242,11 @@ impl<'a> Command<'a> {
     /// Returns the lease that the command revokes, if any.
     pub(crate) fn revoked_lease(&self) -> Option<LeaseId> {
         Some(LeaseId(self.request()?.lease_revoke.as_ref()?.id))
+    }
+
+    /// Returns whether the command binds the directories of members that have counted by their ID.
+    pub(crate) fn binds_directories(&self) -> bool {
+        self.request().is_some_and(|request| !request.bindings.is_empty())
     }
 
     /// Returns the transaction, if the command is one.
@@ -303,6 +329,9 @@ struct MemberJson {
     /// request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     caller: Option<(String, u64)>,
+    /// detcd extension, since cluster version 6: the data directory to bind, or 0 to unbind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directory: Option<u64>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks with a reference")]
@@ -321,6 +350,7 @@ impl MemberJson {
             is_promote: Some(false),
             proposer: None,
             caller: None,
+            directory: None,
         }
     }
 
@@ -362,6 +392,8 @@ impl MemberChange {
             MemberAction::Remove
         } else {
             match change.r#type() {
+                CHANGE_ADD_VOTER if let Some(directory @ 1..) = member.directory => MemberAction::Bind { directory },
+                CHANGE_ADD_LEARNER if member.directory == Some(0) => MemberAction::Unbind,
                 CHANGE_ADD_VOTER if member.is_promote == Some(true) => MemberAction::Promote,
                 CHANGE_ADD_VOTER => MemberAction::AddVoter(member.into_attributes()),
                 CHANGE_ADD_LEARNER => MemberAction::AddLearner(member.into_attributes()),
@@ -375,7 +407,10 @@ impl MemberChange {
     /// Encodes the change as etcd's `ConfChange` with its context.
     pub fn encode(&self) -> Bytes {
         let none = MemberAttributes::default();
+        let bound = |directory| MemberJson { id: self.node_id.0, directory: Some(directory), ..MemberJson::default() };
         let (kind, member) = match &self.action {
+            MemberAction::Bind { directory } => (CHANGE_ADD_VOTER, Some(bound(*directory))),
+            MemberAction::Unbind => (CHANGE_ADD_LEARNER, Some(bound(0))),
             MemberAction::AddVoter(attributes) => {
                 (CHANGE_ADD_VOTER, Some(MemberJson::of(self.node_id, attributes, false)))
             }

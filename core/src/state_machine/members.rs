@@ -8,13 +8,17 @@ use crate::contract::Status;
 use crate::digest::Digest;
 use crate::proto::etcdserverpb as pb;
 use crate::types::NodeId;
+use crate::voters::Binding;
+
+/// What `directories` has for [`Binding::Unbound`]. Directory IDs have 56 bits.
+const UNBOUND: u64 = u64::MAX;
 
 /// The current members, and the IDs of removed members, which can never be used again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
     members: OrdMap<NodeId, pb::Member>,
     removed: OrdSet<NodeId>,
-    /// The data directory ID of each member that has published one.
+    /// The data directory ID of each member whose binding is not [`Binding::Open`].
     directories: OrdMap<NodeId, u64>,
     contents: Digest,
 }
@@ -34,8 +38,8 @@ impl Members {
     }
 
     /// Validates and applies a membership change. On an error nothing changes, and the caller must not change the Raft
-    /// configuration either.
-    pub(crate) fn apply(&mut self, change: &MemberChange) -> Result<(), Status> {
+    /// configuration either. `binds` says whether the cluster has version 6 or later.
+    pub(crate) fn apply(&mut self, change: &MemberChange, binds: bool) -> Result<(), Status> {
         let id = change.node_id;
         if self.removed.contains(&id) {
             return Err(Status::MemberNotFound);
@@ -62,19 +66,37 @@ impl Members {
                 self.set(pb::Member { is_learner: false, ..member.clone() });
             }
             MemberAction::Remove => {
-                let voters = || self.members.values().filter(|member| !member.is_learner);
-                if self.members.contains_key(&id) && voters().all(|voter| voter.id == id.0) {
-                    // The last voter cannot be removed: nothing could be committed afterwards.
-                    return Err(Status::NotEnoughStarted);
-                }
+                self.check_other_voter(id, binds)?;
                 let member = self.members.remove(&id).ok_or(Status::MemberNotFound)?;
                 self.contents = self.contents.without(member_digest(&member)).with(removed_digest(id));
                 self.removed.insert(id);
                 self.set_directory(id, 0);
             }
             MemberAction::Update { peer_urls } => self.update(id, peer_urls)?,
+            MemberAction::Bind { directory } => {
+                if self.binding(id) != Binding::Unbound {
+                    return Err(Status::MemberExists);
+                }
+                self.set_directory(id, *directory);
+            }
+            MemberAction::Unbind => {
+                self.members.get(&id).ok_or(Status::MemberNotFound)?;
+                self.check_other_voter(id, binds)?;
+                self.set_directory(id, UNBOUND);
+            }
+        }
+        // An added or promoted member must not enlarge the quorum before a directory counts for it.
+        if binds && self.has(id) && self.binding(id) == Binding::Open {
+            self.set_directory(id, UNBOUND);
         }
         Ok(())
+    }
+
+    /// Checks that a voter remains without the member `leaving`. Nothing could be committed otherwise.
+    fn check_other_voter(&self, leaving: NodeId, binds: bool) -> Result<(), Status> {
+        let can_vote = |id| !binds || matches!(self.binding(id), Binding::Bound(_));
+        let remains = |it: &pb::Member| it.id != leaving.0 && !it.is_learner && can_vote(NodeId(it.id));
+        if self.has(leaving) && !self.members.values().any(remains) { Err(Status::NotEnoughStarted) } else { Ok(()) }
     }
 
     /// Changes a member's peer URLs. On an error nothing changes.
@@ -107,12 +129,16 @@ impl Members {
         }
     }
 
-    /// Returns the ID of a member's data directory, or 0 if it has not published one.
-    pub(crate) fn directory(&self, id: NodeId) -> u64 {
-        self.directories.get(&id).copied().unwrap_or(0)
+    /// Returns which data directory counts for a member.
+    pub(crate) fn binding(&self, id: NodeId) -> Binding {
+        match self.directories.get(&id) {
+            None => Binding::Open,
+            Some(&UNBOUND) => Binding::Unbound,
+            Some(directory) => Binding::Bound(*directory),
+        }
     }
 
-    /// Returns all published data directory IDs, ordered by member.
+    /// Returns the bindings that are not [`Binding::Open`] as [`Members::set_directory`] takes them, ordered by member.
     pub(crate) fn directories(&self) -> impl ExactSizeIterator<Item = (NodeId, u64)> + '_ {
         self.directories.iter().map(|(id, directory)| (*id, *directory))
     }

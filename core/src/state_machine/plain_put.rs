@@ -30,6 +30,7 @@ fn is_plain(request: &pb::InternalRaftRequest) -> bool {
         sweep: None,
         quota_reached: None,
         cluster_version: None,
+        bindings: _,
         member_update: None,
         auth: None,
     } = request

@@ -17,6 +17,7 @@ use crate::digest::Digest;
 use crate::key_range::KeyRange;
 use crate::proto::etcdserverpb as pb;
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision};
+use crate::voters::{BINDINGS_SINCE, Binding};
 
 /// Returns a response header with only the revision set. The node adds the cluster ID, member ID and term.
 pub(crate) fn header(revision: Revision) -> Option<pb::ResponseHeader> {
@@ -124,16 +125,32 @@ impl Store {
                 && let Some(attributes) = &publish.member_attributes
             {
                 self.members.publish(NodeId(publish.member_id), attributes);
-                if publish.directory != 0 && self.members.has(NodeId(publish.member_id)) {
+                if publish.directory != 0 && self.members.has(NodeId(publish.member_id)) && !self.binds() {
                     self.members.set_directory(NodeId(publish.member_id), publish.directory);
                 }
             }
             if let Some(pb::ClusterVersion { version, founding }) = request.cluster_version {
+                self.bind_open_members(&request.bindings);
                 let Settled { version: before, founding: first } = self.settled;
                 self.settled =
                     Settled { version: before.max(version), founding: if first == 0 { founding } else { first } };
             }
             Ok(self.member_list())
+        }
+    }
+
+    /// Returns whether only bound directories count ([`crate::voters`]).
+    pub(crate) fn binds(&self) -> bool {
+        self.settled.version >= BINDINGS_SINCE
+    }
+
+    /// Binds the members that have counted by their ID so far. Does nothing once the cluster has version 6.
+    fn bind_open_members(&mut self, bindings: &[pb::DirectoryBinding]) {
+        for binding in bindings {
+            let id = NodeId(binding.member_id);
+            if !self.binds() && self.members.has(id) && self.members.binding(id) == Binding::Open {
+                self.members.set_directory(id, binding.directory);
+            }
         }
     }
 
@@ -232,7 +249,7 @@ impl Store {
     }
 
     fn change_member(&mut self, change: &MemberChange) -> Result<Response, Status> {
-        self.members.apply(change)?;
+        self.members.apply(change, self.binds())?;
         let (header, members) = (header(0), self.member_vec());
         Ok(match change.action {
             MemberAction::AddVoter(_) | MemberAction::AddLearner(_) => {
@@ -242,6 +259,7 @@ impl Store {
             MemberAction::Promote => Response::MemberPromote(pb::MemberPromoteResponse { header, members }),
             MemberAction::Remove => Response::MemberRemove(pb::MemberRemoveResponse { header, members }),
             MemberAction::Update { .. } => Response::MemberUpdate(pb::MemberUpdateResponse { header, members }),
+            MemberAction::Bind { .. } | MemberAction::Unbind => self.member_list(),
         })
     }
 

@@ -12,8 +12,11 @@ use super::store::Store;
 use crate::config::USERS_SINCE;
 use crate::contract::Caller;
 use crate::digest::Digest;
+use crate::incarnation;
+use crate::log::ConfState;
 use crate::proto::{etcdserverpb as pb, mvccpb};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision};
+use crate::voters::Binding;
 
 /// The store at one applied index: immutable, O(1) to clone, readable from any thread.
 #[derive(Clone, Debug, Default)]
@@ -44,9 +47,51 @@ impl StoreView {
         self.store.settled.founding
     }
 
-    /// Returns the ID of a member's data directory, or 0 if it has not published one.
+    /// Returns the ID of the data directory to which a member is bound, or 0 if there is none.
     pub fn directory_of(&self, member: NodeId) -> u64 {
-        self.store.members.directory(member)
+        match self.binding_of(member) {
+            Binding::Bound(directory) => directory,
+            Binding::Open | Binding::Unbound => 0,
+        }
+    }
+
+    /// Returns which data directory counts for a member.
+    pub fn binding_of(&self, member: NodeId) -> Binding {
+        self.store.members.binding(member)
+    }
+
+    /// Returns whether the cluster has version 6 or later, so that only bound directories count.
+    pub fn binds(&self) -> bool {
+        self.store.binds()
+    }
+
+    /// Returns whether clients see `member` as a learner.
+    pub fn is_learner(&self, member: NodeId) -> bool {
+        self.members().any(|listed| listed.id == member.0 && listed.is_learner)
+    }
+
+    /// Returns the members that clients see as voters, but that are learners in Raft until they are bound.
+    pub fn unbound(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let listed = self.members().filter(|member| !member.is_learner).map(|member| NodeId(member.id));
+        listed.filter(|id| self.binding_of(*id) == Binding::Unbound)
+    }
+
+    /// Returns the Raft configuration of this state.
+    pub fn conf_state(&self) -> ConfState {
+        let is_voter = |id: &NodeId| !self.is_learner(*id) && self.binding_of(*id) != Binding::Unbound;
+        let (voters, learners) = self.members().map(|member| NodeId(member.id)).partition(is_voter);
+        ConfState { voters, learners, ..ConfState::default() }
+    }
+
+    /// Returns whether the cluster was bootstrapped from its flags. Restored and forced clusters were not, and those
+    /// that began before cluster version 6 count as such.
+    pub fn is_from_flags(&self) -> bool {
+        incarnation::is_from_flags(self.founding())
+    }
+
+    /// Returns whether the cluster has one member, and has never removed one.
+    pub(crate) fn has_never_had_peers(&self) -> bool {
+        self.members().count() == 1 && self.store.members.removed().next().is_none()
     }
 
     /// Returns the applied index.

@@ -77,6 +77,7 @@
 //!    checkpoint is the oldest one kept, call [`Writer::release_before`].
 //! 6. To shut down, call [`Writer::stop`] and wait for [`Writer::is_stopped`].
 
+mod directory_id;
 pub(crate) mod etcds_log;
 mod payload;
 mod record;
@@ -94,10 +95,11 @@ use crate::encryption::Keyring;
 use crate::types::{ClusterId, NodeId};
 
 pub use crate::types::WriteId;
+pub(crate) use directory_id::{directory_id_file, directory_ids, draw_directory_id};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub(crate) use recover::{Rebuild, read_failed};
 pub(crate) use watermark::Membership;
-pub use watermark::{is_marks_link, is_plaintext, marks_link};
+pub use watermark::{is_marks_link, is_plaintext, marks_link, recorded_incarnation_id};
 pub use writer::{Claim, Progress, Writer, WriterStart};
 
 /// The WAL directory, relative to the data directory.

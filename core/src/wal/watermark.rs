@@ -224,6 +224,11 @@ pub(super) fn read_watermarks(bytes: &[u8]) -> Option<WatermarksRead> {
     Some(WatermarksRead { newest, next_boot: newest.boot + 1 + u64::from(lost), is_one_lost: lost, is_rewound: false })
 }
 
+/// Returns the cluster incarnation ID that the contents of [`MARKS_FILE`] record, if they are valid and have one.
+pub fn recorded_incarnation_id(bytes: &[u8]) -> Option<u64> {
+    Some(read_watermarks(bytes)?.newest.membership?.founding).filter(|id| *id != 0)
+}
+
 /// Returns whether the contents of [`MARKS_FILE`] are valid, and those of a member that does not encrypt its files.
 pub fn is_plaintext(marks: &[u8]) -> bool {
     read_watermarks(marks).is_some_and(|read| read.newest.key.is_none())

@@ -118,12 +118,12 @@ fn expect_two_histories(mut cluster: Cluster) {
     assert_eq!([0, 1, 2].map(|at| value(&mut cluster, at)), ["new", "former", "former"]);
     assert_eq!(cluster.node(0).status().role, Role::Leader);
     assert!(cluster.halted.iter().all(Option::is_none));
-    let rejection = |at: usize| cluster.node(at).status().unheard;
-    assert!(matches!(rejection(0), Some((_, PeerRejection::OtherFounding))), "{:?}", rejection(0));
+    assert!(cluster.marked(0, detcd_core::Mark::OtherFounding));
+    assert_eq!(cluster.node(0).status().unheard, None, "former members are of no concern to it");
 }
 
 #[test]
-fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
+fn former_members_that_come_back_keep_their_history_and_say_so() {
     let mut cluster = used(|_| {});
     put_off_alarm(&mut cluster);
     expect_two_histories(cluster);
@@ -134,9 +134,9 @@ fn former_members_that_come_back_keep_their_history_and_both_sides_say_so() {
     (0..2).for_each(|at| cluster.open(at));
     cluster.run_ms(5_000);
     assert_eq!(cluster.node(1).status().unheard, Some((NodeId(1), PeerRejection::OtherFounding)));
-    cluster.kill(1);
+    cluster.kill(0);
     cluster.run_ms(11_000);
-    assert_eq!(cluster.node(0).status().unheard, None, "the rejection of a stopped peer expires");
+    assert_eq!(cluster.node(1).status().unheard, None, "the rejection of a stopped peer expires");
 }
 
 #[test]

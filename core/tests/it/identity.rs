@@ -6,6 +6,8 @@ use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::{HaltReason, Mark, NodeConfig, PeerRejection, Phase};
 
+/// The last cluster version in which a member can count without a bound directory.
+const UNBOUND_VERSION: u64 = detcd_core::voters::BINDINGS_SINCE - 1;
 const ABSTENTION_MARKER: &str = "member/wal/abstains";
 
 fn put(value: &str) -> Request {
@@ -128,7 +130,7 @@ fn two_histories_of_one_name_stay_apart_and_both_sides_say_so() {
 #[test]
 fn members_that_reject_each_others_directory_do_not_answer_the_rejections() {
     // The third member never starts, so neither history has an incarnation ID.
-    let mut cluster = Cluster::new(3, |_| {});
+    let mut cluster = Cluster::new(3, |config| config.version = UNBOUND_VERSION);
     cluster.kill(2);
     cluster.run_ms(9_000);
     let first_history = cluster.disks[0].clone();
@@ -174,7 +176,9 @@ fn a_member_that_was_emptied_has_no_vote_where_nobody_knows_its_directory() {
 #[test]
 fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_a_part_of_the_log() {
     for restarts in [false, true] {
-        let mut cluster = Cluster::new(3, |config| (config.append_bytes_max, config.appends_in_flight_max) = (200, 1));
+        let mut cluster = Cluster::new(3, |config| {
+            (config.append_bytes_max, config.appends_in_flight_max, config.version) = (200, 1, UNBOUND_VERSION);
+        });
         // The followers never publish their directory IDs.
         cluster.filter(|kind| usize::from(kind != "forward-propose"));
         let leader = cluster.leader();
@@ -217,7 +221,7 @@ fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_a_part_of_the_log(
 
 #[test]
 fn a_member_that_was_emptied_has_no_vote_after_a_restart_with_an_empty_log() {
-    let mut cluster = Cluster::new(3, |_| {});
+    let mut cluster = Cluster::new(3, |config| config.version = UNBOUND_VERSION);
     // The followers never publish their directory IDs. At first, nothing commits.
     cluster.filter(|kind| usize::from(kind != "forward-propose" && kind != "append-reply"));
     while (0..3).any(|at| cluster.node(at).status().last.0 <= 3) {

@@ -14,3 +14,4 @@ mod repair;
 mod store_model;
 mod transcripts;
 mod upgrades;
+mod voters;

@@ -15,7 +15,16 @@ fn id(at: usize) -> u64 {
 
 /// Returns a cluster whose members have been connected for long enough to pass the strict checks, and its leader.
 fn healthy(size: usize) -> (Cluster, usize) {
-    let mut cluster = Cluster::new(size, |_| {});
+    healthy_at(detcd_core::config::CLUSTER_VERSION, size)
+}
+
+/// Like [`healthy`], at the last cluster version in which a member publishes its directory ID itself.
+fn healthy_before_bindings(size: usize) -> (Cluster, usize) {
+    healthy_at(detcd_core::voters::BINDINGS_SINCE - 1, size)
+}
+
+fn healthy_at(version: u64, size: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(size, |config| config.version = version);
     cluster.run_ms(9_000);
     let leader = cluster.leader();
     (cluster, leader)
@@ -187,7 +196,7 @@ fn a_member_under_a_reused_name_is_rebuilt() {
 
 #[test]
 fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
-    let (mut cluster, leader) = healthy(2);
+    let (mut cluster, leader) = healthy_before_bindings(2);
     let behind = 1 - leader;
     announce(&mut cluster, leader, false);
     cluster.run_ms(200);
@@ -208,7 +217,7 @@ fn a_wiped_member_that_had_joined_does_not_elect_a_leader_that_lacks_a_write() {
 
 #[test]
 fn a_wiped_member_that_had_joined_does_not_vote_while_its_rejection_is_delayed() {
-    let (mut cluster, leader) = healthy(4);
+    let (mut cluster, leader) = healthy_before_bindings(4);
     announce(&mut cluster, leader, false);
     let new = start(&mut cluster, leader, |_| {});
     put(&mut cluster, new, "k");
@@ -221,12 +230,14 @@ fn a_wiped_member_that_had_joined_does_not_vote_while_its_rejection_is_delayed()
     cluster.open(new);
     cluster.run_ms(5_000);
     assert!(!cluster.notes[new].iter().any(|note| matches!(note, Note::Voted { .. })));
+    cluster.filter(|_| 1);
+    cluster.run_ms(5_000);
     assert!(matches!(cluster.halted[new], Some(HaltReason::Bootstrapped { .. })), "{:?}", cluster.halted[new]);
 }
 
 #[test]
 fn a_wiped_member_does_not_adopt_the_directory_id_that_it_receives_in_the_log() {
-    let (mut cluster, leader) = healthy(3);
+    let (mut cluster, leader) = healthy_before_bindings(3);
     announce(&mut cluster, leader, false);
     cluster.filter(|kind| usize::from(kind != "forward-propose"));
     let new = start(&mut cluster, leader, |_| {});
@@ -250,7 +261,7 @@ fn a_wiped_member_does_not_adopt_the_directory_id_that_it_receives_in_the_log() 
 
 #[test]
 fn an_added_member_serves_no_read_before_it_has_published_its_directory() {
-    let (mut cluster, leader) = healthy(3);
+    let (mut cluster, leader) = healthy_before_bindings(3);
     announce(&mut cluster, leader, false);
     put(&mut cluster, leader, "k");
     cluster.filter(|kind| usize::from(kind != "forward-propose"));
@@ -449,7 +460,7 @@ fn a_member_whose_checkpoint_was_corrupt_keeps_its_name() {
 /// Without an incarnation ID, an added member looks empty to every peer that has not applied its name.
 #[test]
 fn a_candidate_votes_for_an_added_member_whose_name_it_has_missed() {
-    let mut cluster = Cluster::new(4, |_| {});
+    let mut cluster = Cluster::new(4, |config| config.version = detcd_core::voters::BINDINGS_SINCE - 1);
     cluster.kill(3);
     cluster.run_ms(9_000);
     let leader = cluster.leader();

@@ -104,9 +104,9 @@ fn a_new_cluster_has_no_version_to_hold() {
 }
 
 #[test]
-fn a_founding_quorum_agrees_on_a_version_and_the_late_member_still_votes() {
-    let mut cluster = started(CLUSTER_VERSION, true);
-    assert_eq!(versions(&cluster), [CLUSTER_VERSION; 2]);
+fn a_founding_quorum_agrees_on_a_version_and_before_version_6_the_late_member_still_votes() {
+    let mut cluster = started(5, true);
+    assert_eq!(versions(&cluster), [5; 2]);
     cluster.ask(0, Request::RoleAdd(pb::AuthRoleAddRequest { name: "root".into() })).unwrap();
     cluster.kill(0);
     cluster.open(2);
@@ -162,7 +162,7 @@ fn a_late_member_that_is_too_old_learns_it_from_its_peers_and_halts() {
     let mut cluster = started(CLUSTER_VERSION, true);
     restart(&mut cluster, 2, 4, false);
     let reason = cluster.halted[2].as_ref().map(HaltReason::to_string).unwrap_or_default();
-    assert!(reason.contains("the cluster version is 5, and this binary supports up to 4"), "{reason}");
+    assert!(reason.contains("the cluster version is 6, and this binary supports up to 4"), "{reason}");
     assert!((0..2).any(|at| cluster.marked(at, Mark::OlderMember)));
     restart(&mut cluster, 2, CLUSTER_VERSION, false);
     assert_eq!(versions(&cluster), [CLUSTER_VERSION; 3]);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
-use detcd_core::{NodeConfig, NodeStatus, Note, Phase};
+use detcd_core::{NodeConfig, NodeStatus, Note, Phase, StoreView};
 
 use super::configurations::Configurations;
 use crate::machine::{MachineId, PerMachine};
@@ -22,11 +22,18 @@ pub struct ClusterModel {
     pub(super) ids: Members,
     members: PerMachine<MemberModel>,
     pub(super) configurations: Configurations,
+    /// The configurations as clients see them, in which an unbound member is a voter.
+    pub(super) lists: Configurations,
     /// The indexes of the membership changes that the last step was the first to apply.
     changed_at: Vec<LogIndex>,
+    /// Whether any member has applied cluster version 6, from which on voters are bound to their directories.
+    pub(super) binds: bool,
     /// How a configuration of the last step contradicts that of another member, if it does.
     pub(super) conflict: Option<String>,
 }
+
+/// The members and the directories to which an applied state binds them, or `None` before cluster version 6.
+type Bindings = Option<Vec<(NodeId, u64)>>;
 
 /// The member on one machine.
 #[derive(Clone, Debug)]
@@ -55,6 +62,10 @@ pub struct MemberModel {
     pub is_removed: bool,
     /// Its configuration before its last step, followed by those that the step applied.
     confs: Vec<ConfState>,
+    /// The same configurations as clients see them.
+    lists: Vec<ConfState>,
+    /// The bound directories before and after its last step that changed them.
+    bindings: [Bindings; 2],
     /// Whether the first of `confs` is from an earlier incarnation, or is the assumed initial one.
     is_first_conf_stale: bool,
 }
@@ -66,7 +77,9 @@ impl ClusterModel {
         ClusterModel {
             ids: ids.clone(),
             members: ids.ids().map(|id| MemberModel::new(id, initial.clone())).collect(),
-            configurations: Configurations::new(initial),
+            configurations: Configurations::new(initial.clone()),
+            lists: Configurations::new(initial),
+            binds: false,
             changed_at: Vec::new(),
             conflict: None,
         }
@@ -74,7 +87,11 @@ impl ClusterModel {
 
     pub(super) fn update(&mut self, what: &Observation<'_>) {
         match *what {
-            Observation::Stepped { machine, notes, status, .. } => self.record_step(machine, notes, status),
+            Observation::Stepped { machine, notes, status, view } => {
+                self.record_step(machine, notes, status);
+                self.members[machine].record_bindings(view);
+                self.binds |= view.binds();
+            }
             Observation::Opened { machine } => {
                 self.members[machine].end_incarnation();
                 self.members[machine].has_started = true;
@@ -107,6 +124,14 @@ impl ClusterModel {
         })
     }
 
+    /// Like [`ClusterModel::changes`], for the changes that clients can see.
+    pub(super) fn list_changes(&self) -> impl Iterator<Item = (LogIndex, &ConfState, &ConfState)> {
+        self.changed_at.iter().filter_map(|index| {
+            let (before, after) = self.lists.change_at(*index)?;
+            Some((*index, before, after))
+        })
+    }
+
     fn record_step(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus) {
         self.changed_at.clear();
         self.conflict = None;
@@ -114,33 +139,46 @@ impl ClusterModel {
         member.keep_only_last_conf();
         member.status_before = std::mem::replace(&mut member.status, *status);
         member.has_rejected_peer |= status.unheard.is_some();
+        let mut unbound: &[NodeId] = &[];
         for note in notes.all() {
             let member = &mut self.members[machine];
             match note {
                 Note::Applied { term, .. } => member.applied_term = *term,
                 Note::Installing { .. } => member.is_installing = true,
                 Note::Installed { term, .. } => (member.is_installing, member.applied_term) = (false, *term),
+                Note::Unbound { members } => unbound = members,
                 Note::Configured { index, conf } => {
+                    let list = as_listed(conf, std::mem::take(&mut unbound));
                     member.confs.push(conf.clone());
-                    self.record_configuration(*index, conf);
+                    member.lists.push(list.clone());
+                    self.record_configuration(*index, conf, &list);
                 }
                 _ => {}
             }
         }
     }
 
-    fn record_configuration(&mut self, index: LogIndex, conf: &ConfState) {
-        match self.configurations.learn(index, conf) {
-            Ok(false) => {}
-            Ok(true) => {
+    fn record_configuration(&mut self, index: LogIndex, conf: &ConfState, list: &ConfState) {
+        match (self.configurations.learn(index, conf), self.lists.learn(index, list)) {
+            (Err(conflict), _) | (_, Err(conflict)) => _ = self.conflict.get_or_insert(conflict),
+            (Ok(false), Ok(false)) => {}
+            (Ok(_), Ok(_)) => {
                 self.changed_at.push(index);
                 for member in self.members.iter_mut() {
                     member.is_removed |= self.configurations.was_removed(member.id, index);
                 }
             }
-            Err(conflict) => _ = self.conflict.get_or_insert(conflict),
         }
     }
+}
+
+/// Returns `conf` as clients see it: with the `unbound` learners as voters.
+fn as_listed(conf: &ConfState, unbound: &[NodeId]) -> ConfState {
+    let mut list = conf.clone();
+    list.learners.retain(|id| !unbound.contains(id));
+    list.voters.extend(unbound);
+    list.voters.sort_unstable();
+    list
 }
 
 impl Index<MachineId> for ClusterModel {
@@ -165,7 +203,9 @@ impl MemberModel {
             has_started: false,
             is_damaged: false,
             is_removed: false,
-            confs: vec![conf],
+            confs: vec![conf.clone()],
+            lists: vec![conf],
+            bindings: [None, None],
             is_first_conf_stale: true,
         }
     }
@@ -185,6 +225,36 @@ impl MemberModel {
         &self.confs[1..]
     }
 
+    /// Like [`MemberModel::confs_of_step`], as clients see them.
+    pub(super) fn lists_of_step(&self) -> &[ConfState] {
+        &self.lists[usize::from(self.is_first_conf_stale)..]
+    }
+
+    /// Like [`MemberModel::applied_confs`], as clients see them.
+    pub(super) fn applied_lists(&self) -> &[ConfState] {
+        &self.lists[1..]
+    }
+
+    /// Returns whether it may count a response that `directory` sends for `member`.
+    pub(super) fn counts(&self, member: NodeId, directory: u64) -> bool {
+        self.bindings[1].as_ref().is_none_or(|bound| bound.contains(&(member, directory)))
+    }
+
+    /// Returns the directories that were bound to `member` during its last step, or `None` if any directory counted.
+    pub(super) fn directories_of_step(&self, member: NodeId) -> Option<[u64; 2]> {
+        let of = |bindings: &Bindings| Some(bindings.as_ref()?.iter().find(|it| it.0 == member).map_or(0, |it| it.1));
+        let has_changed = self.status.members != self.status_before.members;
+        Some([of(&self.bindings[usize::from(!has_changed)])?, of(&self.bindings[1])?])
+    }
+
+    fn record_bindings(&mut self, view: &StoreView) {
+        if self.status.members != self.status_before.members || view.binds() != self.bindings[1].is_some() {
+            let bound = view.members().map(|it| (NodeId(it.id), view.directory_of(NodeId(it.id))));
+            self.bindings.swap(0, 1);
+            self.bindings[1] = view.binds().then(|| bound.filter(|(_, directory)| *directory != 0).collect());
+        }
+    }
+
     /// Pairs the notes of its last step with the configuration that it had at each.
     pub fn confs_at<'a>(&'a self, notes: &'a [Note]) -> impl Iterator<Item = (&'a Note, &'a ConfState)> {
         let mut applied = 0;
@@ -194,14 +264,15 @@ impl MemberModel {
         })
     }
 
-    /// Returns whether it is a learner, or `None` during recovery and while a snapshot replaces its configuration.
+    /// Returns whether it is listed as a learner, or `None` during recovery and while a snapshot is installed.
     pub fn is_learner(&self) -> Option<bool> {
-        self.confs_of_step().last().filter(|_| !self.is_installing).map(|conf| conf.learners.contains(&self.id))
+        self.lists_of_step().last().filter(|_| !self.is_installing).map(|conf| conf.learners.contains(&self.id))
     }
 
     fn keep_only_last_conf(&mut self) {
         if self.confs.len() > 1 {
             self.confs.drain(..self.confs.len() - 1);
+            self.lists.drain(..self.lists.len() - 1);
             self.is_first_conf_stale = false;
         }
     }

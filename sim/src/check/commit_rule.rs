@@ -3,14 +3,15 @@
 //! Whenever a leader's commit index advances, two rules are checked against the simulated disks:
 //! * The entry at the new commit index is of the leader's term (Raft, section 5.4.2 and figure 8).
 //! * A majority of the voters have fsynced that entry (Raft thesis, section 3.8; contract, section 7). A copy that was
-//!   corrupted or wiped after its fsync still counts, because the leader cannot know of the loss.
+//!   corrupted or wiped after its fsync still counts, because the leader cannot know of the loss. From cluster version
+//!   6 on, the copy must be in the data directory to which the leader has that voter bound.
 //!
 //! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
 
+use detcd_core::Role;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{NodeStatus, Role};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::fsynced_terms::FsyncedTerms;
@@ -26,6 +27,10 @@ pub const NAME: &str = "commit-rule";
 pub struct CommitRule {
     own_model: OwnModel,
     fsynced: PerMachine<FsyncedTerms>,
+    /// The ID of each machine's directory when it last went down.
+    directories: PerMachine<u64>,
+    /// The directories of each machine that were wiped, with what they had fsynced.
+    wiped: PerMachine<Vec<(u64, FsyncedTerms)>>,
     excuses: Excuses,
 }
 
@@ -33,7 +38,15 @@ impl CommitRule {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> CommitRule {
         let fsynced = PerMachine::new(config.members.count(), |_| FsyncedTerms::default());
-        CommitRule { own_model: OwnModel::new(&config.members), fsynced, excuses: Excuses::default() }
+        let count = config.members.count();
+        let (directories, wiped) = (PerMachine::new(count, |_| 0), PerMachine::new(count, |_| Vec::new()));
+        CommitRule {
+            own_model: OwnModel::new(&config.members),
+            fsynced,
+            directories,
+            wiped,
+            excuses: Excuses::default(),
+        }
     }
 
     fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
@@ -48,7 +61,7 @@ impl CommitRule {
         self.check_term(machine, status.commit, status.term)?;
         let confs = member.confs_of_step();
         let has_quorum = |counts_damaged| {
-            confs.iter().any(|conf| self.holders(cluster, conf, status, counts_damaged) > conf.voters.len() / 2)
+            confs.iter().any(|conf| self.holders(cluster, conf, member, counts_damaged) > conf.voters.len() / 2)
         };
         if has_quorum(false) {
             return Ok(());
@@ -56,7 +69,7 @@ impl CommitRule {
             self.excuses.count(Excuse::LostCopyCommits);
             return Ok(());
         }
-        let count = |conf: &ConfState| (self.holders(cluster, conf, status, true), conf.voters.len());
+        let count = |conf: &ConfState| (self.holders(cluster, conf, member, true), conf.voters.len());
         let (holders, voters) = confs.first().map(count).unwrap_or_default();
         Err(format!(
             "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
@@ -65,18 +78,27 @@ impl CommitRule {
     }
 
     fn check_term(&self, leader: MachineId, index: LogIndex, term: Term) -> Result<(), String> {
-        let starts = self.fsynced.iter().filter_map(|disk| disk.span(term)).map(|span| *span.start());
+        let wiped = self.wiped.iter().flatten().map(|(_, disk)| disk);
+        let starts = self.fsynced.iter().chain(wiped).filter_map(|disk| disk.span(term)).map(|span| *span.start());
         if starts.min().is_some_and(|first| first <= index) {
             return Ok(());
         }
         Err(format!("{leader} commits index {index} in term {term}, but no disk has an entry of that term up to there"))
     }
 
-    /// Returns how many voters of `conf` have fsynced the entry at the commit index of the leader with this status.
-    fn holders(&self, cluster: &ClusterModel, conf: &ConfState, leader: &NodeStatus, counts_damaged: bool) -> usize {
+    /// Returns how many voters of `conf` have fsynced the entry at the commit index of `leader`.
+    fn holders(&self, cluster: &ClusterModel, conf: &ConfState, leader: &MemberModel, counts_damaged: bool) -> usize {
+        let has_entry = |disk: &FsyncedTerms| disk.reaches(leader.status.commit, Some(leader.status.term));
+        let holds = |machine: &MachineId| {
+            let (current, wiped) = (&self.fsynced[*machine], &self.wiped[*machine]);
+            let of = |bound: u64| wiped.iter().find(|(id, _)| *id == bound).map_or(current, |(_, disk)| disk);
+            match leader.directories_of_step(cluster[*machine].id) {
+                Some(bound) => bound.into_iter().any(|bound| bound != 0 && has_entry(of(bound))),
+                None => has_entry(current) || wiped.iter().any(|(_, disk)| has_entry(disk)),
+            }
+        };
         let machines = conf.voters.iter().filter_map(|voter| cluster.ids.machine_of(*voter));
-        let machines = machines.filter(|machine| counts_damaged || !cluster[*machine].is_damaged);
-        machines.filter(|machine| self.fsynced[*machine].reaches(leader.commit, Some(leader.term))).count()
+        machines.filter(|machine| counts_damaged || !cluster[*machine].is_damaged).filter(holds).count()
     }
 }
 
@@ -100,6 +122,13 @@ impl Checker for CommitRule {
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
+            Observation::Io { machine, event: IoEvent::Down { disk, .. } } => {
+                self.directories[machine] = disk.directory_id();
+            }
+            Observation::Damaged { machine, is_emptied: true, .. } => {
+                let directory = std::mem::take(&mut self.directories[machine]);
+                self.wiped[machine].push((directory, std::mem::take(&mut self.fsynced[machine])));
+            }
             Observation::Stepped { machine, .. } => {
                 return self.stepped(cluster, machine).map_err(|detail| Violation::safety(NAME, seen.at, detail));
             }

@@ -154,15 +154,23 @@ impl Convergence {
     }
 
     /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
-    /// to start or is in repair. That happens if only a lost disk knew that the last membership change was committed.
+    /// to start, is in repair or lacks its bound directory. That happens if only a lost disk knew that the last
+    /// membership change was committed.
     fn has_lost_applied_quorums(&self, survey: &Survey<'_>) -> bool {
         let is_damaged = |host: &HostState<'_>| host.has_started && host.is_lost();
-        let mut views = survey.hosts.iter().filter(|host| !is_damaged(host)).flat_map(|host| &host.view).peekable();
+        let views = survey.hosts.iter().filter(|host| !is_damaged(host)).flat_map(|host| &host.view);
+        // A joiner without data has no configuration, and does not campaign.
+        let mut views = views.filter(|view| view.applied() > LogIndex(0)).peekable();
         views.peek().is_some()
             && views.all(|view| {
-                let voters = || view.members().filter(|member| !member.is_learner);
-                let lost = voters().filter(|voter| is_damaged(self.host_of(survey, voter))).count();
-                lost > 0 && 2 * lost >= voters().count()
+                let voters = view.conf_state().voters;
+                let is_lost = |voter: &&pb::Member| {
+                    let host = self.host_of(survey, voter);
+                    is_damaged(host)
+                        || view.binds() && view.directory_of(NodeId(voter.id)) != host.drive.disk.directory_id()
+                };
+                let lost = view.members().filter(|it| voters.contains(&NodeId(it.id))).filter(is_lost).count();
+                lost > 0 && 2 * lost >= voters.len()
             })
     }
 

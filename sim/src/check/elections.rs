@@ -10,9 +10,10 @@
 //!   candidate's own vote is durable before it requests votes. Only a single-member cluster may lead earlier, and it
 //!   sends nothing until then. A member whose durable term is already newer may have synced its vote together with that
 //!   term, so it counts as a vote unless it is known to have voted for another candidate.
-//! * In the simulator, the grants of that majority must also have been delivered to the leader.
-//! * A member whose disk was wiped does not know how it voted. It must neither vote nor lead again, and the terms that
-//!   it reports are ignored.
+//! * In the simulator, the grants of that majority must also have been delivered to the leader, from the data
+//!   directories to which it has the voters bound. Its own directory must be bound, too.
+//! * A member whose disk was wiped does not know how it voted. Before cluster version 6, it must neither vote nor lead
+//!   again, and the terms that it reports are ignored.
 //! * The majority is taken in the configuration that the leader has applied by then (thesis 4.1, in the variant where a
 //!   change takes effect when it is applied).
 //! * It is legal for a candidate to learn of its victory late, after a newer term has begun elsewhere.
@@ -45,7 +46,9 @@ struct Member {
     fsynced_vote: Option<(Term, NodeId)>,
     /// Its newest term in this incarnation, or `None` until it has recovered.
     term: Option<Term>,
-    /// Whether its disk was wiped.
+    /// The newest vote of a directory that was wiped since. It may still have been in flight.
+    lost_vote: Option<(Term, NodeId)>,
+    /// Whether its disk was wiped, and the cluster cannot bind it again.
     is_emptied: bool,
 }
 
@@ -55,6 +58,7 @@ impl Member {
         let votes = [self.vote, self.vote_before, self.fsynced_vote];
         let known = votes.into_iter().flatten().find(|(voted, _)| *voted == term);
         match known {
+            _ if self.lost_vote == Some((term, candidate)) => true,
             Some((_, other)) => other == candidate,
             None => self.durable > term,
         }
@@ -157,7 +161,7 @@ impl Elections {
         Err(format!("{machine} leads term {term}, but only {votes} of {} votes have reached it", voters.len()))
     }
 
-    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) {
+    fn io(&mut self, machine: MachineId, member: &MemberModel, event: IoEvent<'_>) -> Result<(), String> {
         match (event, &mut self.grants[machine]) {
             (IoEvent::Recovered(_), grants) => *grants = Some(Vec::new()),
             (IoEvent::Fsynced(records), _) => {
@@ -170,13 +174,23 @@ impl Elections {
                 }
             }
             (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(grants))
-                if message.kind == MessageType::MsgRequestVoteResponse && !message.reject =>
+                if message.kind == MessageType::MsgRequestVoteResponse
+                    && !message.reject
+                    && member.counts(from, message.directory) =>
             {
                 grants.retain(|(term, _)| *term >= message.term);
                 grants.push((message.term, from));
             }
+            (IoEvent::Sent { frame: PeerFrame::Raft(message), .. }, _)
+                if message.kind == MessageType::MsgRequestPreVote
+                    && member.status.role == Role::PreCandidate
+                    && !member.counts(member.id, message.directory) =>
+            {
+                return Err(format!("{machine} campaigns, although its data directory is not bound"));
+            }
             _ => {}
         }
+        Ok(())
     }
 
     fn voted(&mut self, machine: MachineId, term: Term, candidate: NodeId) -> Result<(), String> {
@@ -245,6 +259,7 @@ impl Checker for Elections {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Stepped { machine, notes, .. } => {
+                self.members[machine].is_emptied &= !cluster.binds;
                 let checked = self.stepped(machine, notes.all(), &cluster[machine]);
                 checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
@@ -253,17 +268,14 @@ impl Checker for Elections {
                 Ok(())
             }
             Observation::Io { machine, event } => {
-                self.io(machine, event);
-                Ok(())
+                self.io(machine, &cluster[machine], event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
-            Observation::Damaged { machine, is_emptied: true, is_known: false } => {
-                self.excuses.count(Excuse::UndetectedWipe);
-                // Nobody can tell it from a member that joins for the first time, so it has the same rights.
-                self.members[machine] = Member { is_emptied: self.members[machine].is_emptied, ..Member::default() };
-                Ok(())
-            }
-            Observation::Damaged { machine, is_emptied: true, .. } => {
-                self.members[machine].is_emptied = true;
+            Observation::Damaged { machine, is_emptied: true, is_known } => {
+                self.excuses.count_if(!is_known && !cluster.binds, Excuse::UndetectedWipe);
+                // Unless its directory is known, nobody can tell it from a member that joins for the first time.
+                let Member { vote, fsynced_vote, lost_vote, is_emptied, .. } = self.members[machine];
+                let (lost_vote, is_emptied) = (vote.max(fsynced_vote).or(lost_vote), is_emptied || is_known);
+                self.members[machine] = Member { lost_vote, is_emptied, ..Member::default() };
                 Ok(())
             }
             _ => Ok(()),

@@ -87,7 +87,7 @@ impl Errors {
     fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note]) {
         let installs = notes.iter().any(|note| matches!(note, Note::Installing { .. }));
         if installs || !member.applied_confs().is_empty() {
-            let mut roles = member.applied_confs().iter().map(|conf| conf.learners.contains(&member.id));
+            let mut roles = member.applied_lists().iter().map(|conf| conf.learners.contains(&member.id));
             let role = roles.next().filter(|first| !installs && roles.all(|role| role == *first));
             self.calls[machine]
                 .values_mut()

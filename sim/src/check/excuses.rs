@@ -65,7 +65,7 @@ excuses! {
     Trusts ReportedConvergence = "convergence: reported state",
     /// Directory IDs need not be published in a run with a full disk.
     Skips DirectoryIdOnFullDisk = "convergence: full disk",
-    /// An initial member that starts late does not count towards a quorum until it has published its attributes.
+    /// An initial member that starts late does not count towards a quorum until it is bound or has published itself.
     Excuses LateStarter = "convergence: late starter",
 
     /// A copy still counts after its disk was corrupted.
@@ -75,9 +75,9 @@ excuses! {
     /// Durable indexes are those that members report. `acknowledgements` compares them with the disks.
     Trusts ReportedDurableIndexes = "durability: reported indexes",
 
-    /// The terms of a member whose disk was wiped are ignored for the rest of the run.
+    /// The terms of a member whose disk was wiped are ignored until the cluster has version 6.
     Skips WipedMembersTerm = "elections: term after a wipe",
-    /// An added member that is wiped before all peers know its data directory may vote again.
+    /// Before version 6, an added member that is wiped before all peers know its data directory may vote again.
     Excuses UndetectedWipe = "elections: undetected wipe",
     /// Roles, terms and voters are those that members report.
     Trusts ReportedRoles = "elections: reported roles",

@@ -6,7 +6,9 @@
 //! * It changes by one member at a time, so the quorums of consecutive configurations overlap (section 4.1; contract,
 //!   section 1.4). It always has at least one voter.
 //! * A removed member never returns (contract, section 1.4: IDs are not reused).
-//! * The member list that clients see consists of exactly the voters and learners.
+//! * The member list that clients see consists of exactly the voters and learners. An unbound member is a learner in
+//!   Raft, but is listed as a voter.
+//! * A directory that was once bound is unbound only if its disk was wiped: nothing displaces a running member.
 //! * A removed member does not exit before one of the remaining voters has applied its removal. Until then, they may
 //!   need its vote.
 //!
@@ -36,6 +38,8 @@ pub struct MembersAgree {
     own_model: OwnModel,
     /// The members whose removal a remaining voter has applied.
     released: BTreeSet<NodeId>,
+    /// The members that any applied state has bound to a directory.
+    bound: BTreeSet<NodeId>,
 }
 
 impl Default for MembersAgree {
@@ -47,7 +51,7 @@ impl Default for MembersAgree {
 impl MembersAgree {
     /// Creates the checker.
     pub fn new(config: &CheckConfig) -> MembersAgree {
-        MembersAgree { own_model: OwnModel::new(&config.members), released: BTreeSet::new() }
+        MembersAgree { own_model: OwnModel::new(&config.members), released: BTreeSet::new(), bound: BTreeSet::new() }
     }
 
     fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
@@ -56,10 +60,23 @@ impl MembersAgree {
         if confs.iter().any(|conf| conf.voters.contains(&own)) {
             self.released.extend(cluster.ids.ids().filter(|other| *other != own && view.has_removed(*other)));
         }
-        let Some(conf) = confs.last().filter(|conf| !conf.voters.is_empty()) else { return Ok(()) };
+        self.check_unbinding(cluster)?;
+        let Some(conf) = cluster[machine].applied_lists().last().filter(|conf| !conf.voters.is_empty()) else {
+            return Ok(());
+        };
         let listed = |learn| view.members().filter(move |member| member.is_learner == learn).map(|m| NodeId(m.id));
         if listed(false).ne(conf.voters.iter().copied()) || listed(true).ne(conf.learners.iter().copied()) {
             return Err(format!("{machine} tells clients of other members than {}", show(conf)));
+        }
+        Ok(())
+    }
+
+    fn check_unbinding(&self, cluster: &ClusterModel) -> Result<(), String> {
+        for (index, before, after) in cluster.changes() {
+            let demoted = before.voters.iter().filter(|id| after.learners.contains(id) && self.bound.contains(id));
+            if let Some(intact) = demoted.filter_map(|id| cluster.member(*id)).find(|member| !member.is_damaged) {
+                return Err(format!("index {index} unbinds m{}, whose disk is intact", intact.id.0));
+            }
         }
         Ok(())
     }
@@ -111,6 +128,12 @@ impl Checker for MembersAgree {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        if let Observation::Stepped { machine, status, view, .. } = seen.what
+            && status.members != cluster[machine].status_before.members
+            && cluster.changes().next().is_none()
+        {
+            self.bound.extend(view.members().map(|it| NodeId(it.id)).filter(|id| view.directory_of(*id) != 0));
+        }
         let checked = match seen.what {
             Observation::Stepped { machine, view, .. } if !cluster[machine].applied_confs().is_empty() => {
                 self.stepped(cluster, machine, view)

@@ -9,7 +9,7 @@
 //!   data, so that violation has the name of [`super::durability`].
 
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_core::types::LogIndex;
+use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{HaltReason, Phase};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
@@ -78,8 +78,9 @@ impl NoHalt {
         let is_settled = member.quiet_since + self.records_within < now && !member.may_lack_data && !has_fault;
         let view = host.view.as_ref().filter(|view| is_settled && view.applied() > LogIndex(0));
         member.is_repairable = view.map(|view| {
-            let voters: Vec<u64> = view.members().filter(|it| !it.is_learner).map(|it| it.id).collect();
-            voters.len() > 2 || !voters.contains(&host.config.node_id.0)
+            let (own, voters) = (host.config.node_id, view.conf_state().voters);
+            let can_vote = |id: &&NodeId| **id != own && (!view.binds() || view.directory_of(**id) != 0);
+            voters.iter().filter(can_vote).count() > voters.len() / 2
         });
     }
 

@@ -7,7 +7,7 @@
 //! * A heartbeat response proves that its sender followed the leader after the leader *first* sent that heartbeat's
 //!   context. It proves no more, because it may be the response to any heartbeat with that context.
 //! * A leader is confirmed up to the latest moment for which it has such proof from a majority of the voters. It counts
-//!   itself, so the only voter is always confirmed.
+//!   itself, so the only voter is always confirmed. Only the data directory to which it has a voter bound gives proof.
 //! * A leader replies to a forwarded read only if it is confirmed since that request first arrived.
 //! * That reply confirms the follower up to the moment when it first sent the request.
 //!
@@ -229,6 +229,11 @@ impl Checker for ReadQuorum {
             Observation::Io { machine, event } => {
                 if let IoEvent::Answered { call, error: Some(_) } = event {
                     self.excuses.count_if(self.members[machine].reads.contains_key(&call), Excuse::FailedRead);
+                }
+                if let IoEvent::Received { from, frame: PeerFrame::Raft(message) } = event
+                    && !cluster[machine].counts(from, message.directory)
+                {
+                    return Ok(());
                 }
                 return self.members[machine].io(event, &cluster[machine].conf().voters).map_err(|request| {
                     let request = request.replace('_', " ");

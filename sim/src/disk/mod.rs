@@ -145,6 +145,12 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Returns the ID of the data directory, which is the name of a file in it, or 0 if there is none.
+    pub(crate) fn directory_id(&self) -> u64 {
+        let id = |name: &str| u64::from_str_radix(name.strip_suffix(".directory")?.rsplit('/').next()?, 16).ok();
+        self.files().find_map(id).unwrap_or(0)
+    }
+
     /// Simulates other programs filling the disk. If `reuses` is true, the member can allocate again the space that it
     /// frees. Otherwise that space is taken, too. The limit applies to actions that are issued with `has_space` false.
     pub fn fill(&mut self, reuses: bool) {

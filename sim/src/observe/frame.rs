@@ -45,6 +45,8 @@ pub struct RaftHeader<'a> {
     pub reject: bool,
     /// In a heartbeat and its response, the ID of a ReadIndex round.
     pub context: &'a [u8],
+    /// The ID of the sender's data directory, or 0 if the frame has none.
+    pub directory: u64,
 }
 
 /// The value of a protobuf field. Peer frames use no other wire types.
@@ -87,7 +89,10 @@ impl<'a> PeerFrame<'a> {
     /// Decodes a `detcdpeer.Frame`. Returns `None` for other bodies, such as snapshot chunks.
     pub fn decode(frame: &'a [u8]) -> Option<PeerFrame<'a>> {
         fields(frame).find_map(|field| match field {
-            (4, Value::Bytes(body)) => RaftHeader::decode(body).map(PeerFrame::Raft),
+            (4, Value::Bytes(body)) => {
+                let ((directory, _), _) = summarize(frame, (12, 0), &[]);
+                Some(PeerFrame::Raft(RaftHeader { directory, ..RaftHeader::decode(body)? }))
+            }
             (5, Value::Bytes(body)) => {
                 let (id, read) = summarize(body, (2, 3), &[5, 6, 7]);
                 Some(PeerFrame::Forward { id, is_read: read.is_some() })
@@ -105,7 +110,8 @@ impl<'a> PeerFrame<'a> {
 impl<'a> RaftHeader<'a> {
     /// Returns a message of this type and term whose other fields are empty.
     pub fn new(kind: MessageType, term: Term) -> RaftHeader<'a> {
-        RaftHeader { kind, term, index: LogIndex(0), log_term: Term(0), last_entry: None, reject: false, context: &[] }
+        let (index, log_term) = (LogIndex(0), Term(0));
+        RaftHeader { kind, term, index, log_term, last_entry: None, reject: false, context: &[], directory: 0 }
     }
 
     fn decode(message: &'a [u8]) -> Option<RaftHeader<'a>> {

@@ -96,9 +96,10 @@ kinds! {
     Rot = "rot";
     /// Like `rot-tail`, but moves sectors of the WAL or of a checkpoint to the wrong location.
     MisdirectedWrite = "misdirected-write";
-    /// The member loses power, and its disk comes back empty. It restarts when the fault ends, and must halt if its
-    /// peers know it with a different data directory. At most a minority is wiped. An initial member is wiped only once
-    /// all other members know its data directory, and not if it was the only one.
+    /// The member loses power, and its disk comes back empty. It restarts when the fault ends, and its responses must
+    /// not count until it is bound again. An initial member halts; most then rejoin, as by `--auto-replace`. At most a
+    /// minority is wiped. An initial member is wiped only once all other members know its data directory, and not if it
+    /// was the only one.
     Wipe = "wipe";
     /// The member's clock runs `strength` permille fast or slow.
     ClockSkew = "clock-skew", strength 1..=500;

@@ -156,7 +156,7 @@ section! {
         /// How many of the initial members, counted from the last, emulate an older release until they are upgraded.
         old_members: Span = Span::fixed(0), 0..=NODES_MAX;
         /// The newest cluster version that the older release supports.
-        old_version: Span = Span::new(2, 4), 2..=4;
+        old_version: Span = Span::new(2, 5), 2..=5;
         /// The time from which a member of the older release is upgraded when it restarts. One that halts because it is
         /// too old is upgraded at once.
         upgrade_after_ms: Span = Span::fixed(0), 0..=DAY_MS;

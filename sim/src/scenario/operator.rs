@@ -52,6 +52,8 @@ choices! {
         ReplacePod = "replace-pod",
         /// Restart a member that has lost its volume. It must exit, and is then replaced.
         LoseVolume = "lose-volume",
+        /// Restart a member that has lost its volume, with `--auto-replace`. It must rejoin under its member ID.
+        AutoReplace = "auto-replace",
         /// Restore a backup on all members.
         Restore = "restore",
         /// Restore a backup on one member, and start the others empty, with `existing`.

@@ -11,7 +11,7 @@ fn scenario(text: &str) -> Scenario {
 }
 
 fn swarm() -> Scenario {
-    scenario("nodes = { min = 1, max = 5 }\nswarm = true\n[phases]\nfaults_ms = 15_000")
+    scenario("nodes = { min = 1, max = 5 }\nswarm = true\n[phases]\nfaults_ms = 18_000")
 }
 
 fn plain(scenario: &Scenario, seed: u64) -> RunReport {

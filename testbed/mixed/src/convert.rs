@@ -152,7 +152,7 @@ convert_fields!(previous -> today, log::ConfState { voters, learners, voters_out
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
     is_disk_full, encryption
-});
+} and default standing);
 convert!(previous -> today, encryption::EncryptionStatus, |status| {
     assert_eq!(status, From::default(), "members have no keys with mixed versions");
     To::default()

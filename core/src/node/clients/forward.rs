@@ -12,10 +12,11 @@ use crate::node::context::{NodeContext, PeerCall};
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
+use crate::peer::Speaker;
 use crate::proto::detcdpeer as pb;
 use crate::proto::detcdpeer::refused::Reason;
 use crate::proto::etcdserverpb as etcd;
-use crate::types::{LeaseId, LogIndex, NodeId, Term};
+use crate::types::{LeaseId, LogIndex, Term};
 
 impl Clients {
     /// Forwards the queued proposals, lease operations and reads to the leader, if another member is the leader.
@@ -42,21 +43,23 @@ impl Clients {
         }
     }
 
-    /// Handles a request that `peer` forwarded to this member as the leader of the request's term.
+    /// Handles a request that `sender` forwarded to this member as the leader of the request's term.
     pub(crate) fn on_forward_request(
         &mut self,
         ctx: &mut NodeContext,
         log: &mut Log,
         store: &Store,
         peers: &Peers,
-        (peer, request): (NodeId, &pb::ForwardRequest),
+        (sender, request): (&Speaker, &pb::ForwardRequest),
         out: &mut Outputs,
     ) {
         use pb::forward_request::What;
-        let (boot, sequence) = (request.boot, request.sequence);
+        let (peer, boot, sequence) = (sender.member, request.boot, request.sequence);
         let lease = match &request.what {
             None => return,
-            Some(What::Propose(_)) => return self.on_forwarded_proposals(ctx, log, store, peers, (peer, request), out),
+            Some(What::Propose(_)) => {
+                return self.on_forwarded_proposals(ctx, log, store, peers, (sender, request), out);
+            }
             Some(What::ReadIndex(_)) => None,
             Some(What::LeaseKeepAlive(keep_alive)) => {
                 Some(LeaseOp::KeepAlive { lease: LeaseId(keep_alive.id), revision: 0 })

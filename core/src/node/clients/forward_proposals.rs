@@ -18,6 +18,7 @@ use crate::node::log::admission::Delay;
 use crate::node::log::{Log, ProposeError};
 use crate::node::peers::Peers;
 use crate::node::store::Store;
+use crate::peer::Speaker;
 use crate::proto::detcdpeer as pb;
 use crate::proto::detcdpeer::forward_request::What;
 use crate::proto::detcdpeer::refused::Reason;
@@ -166,7 +167,7 @@ impl Clients {
         ctx.forward_request(leader, term, 0, What::Propose(pb::Proposals { proposals }), out);
     }
 
-    /// Handles proposals that `peer` forwarded. Drops duplicates, holds the others during a leadership transfer, and
+    /// Handles proposals that `sender` forwarded. Drops duplicates, holds the others during a leadership transfer, and
     /// otherwise proposes or rejects them.
     pub(crate) fn on_forwarded_proposals(
         &mut self,
@@ -174,13 +175,13 @@ impl Clients {
         log: &mut Log,
         store: &Store,
         peers: &Peers,
-        (peer, asked): (NodeId, &pb::ForwardRequest),
+        (sender, asked): (&Speaker, &pb::ForwardRequest),
         out: &mut Outputs,
     ) {
         let Some(What::Propose(pb::Proposals { proposals })) = &asked.what else { return };
-        let leads = log.leads_in(ctx, Term(asked.term));
+        let (peer, leads) = (sender.member, log.leads_in(ctx, Term(asked.term)));
         for proposal in proposals {
-            match self.dedup.record(Term(asked.term), peer, asked.boot, proposal.sequence) {
+            match self.dedup.record(Term(asked.term), (peer, sender.directory), asked.boot, proposal.sequence) {
                 DedupResult::New => {
                     let asked = pb::ForwardRequest { boot: asked.boot, term: asked.term, ..Default::default() };
                     let until = ctx.now + ctx.config.request_timeout();

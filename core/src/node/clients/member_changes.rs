@@ -25,13 +25,14 @@ use crate::contract::Status;
 use crate::node::clients::Clients;
 use crate::node::context::NodeContext;
 use crate::node::log::{Log, ProposeError};
-use crate::node::peers::{Peers, quorum};
+use crate::node::peers::Peers;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{MemberAction, MemberChange, StoreView};
 use crate::types::NodeId;
+use crate::voters::quorum;
 
-/// The percentage of the leader's log that a learner must have before it can be promoted.
+/// The percentage of the leader's log that a learner must have before it can enlarge the quorum.
 const LEARNER_READY_PERCENT: u128 = 90;
 
 impl Clients {
@@ -97,6 +98,7 @@ impl ChangeCheck<'_> {
 
     fn check_quorum_safety(&self, change: &MemberChange) -> Result<(), ProposeError> {
         let member = self.view.members().find(|member| member.id == change.node_id.0);
+        let raft_voters = &self.log.consensus.applied().conf_state.voters;
         match (&change.action, member) {
             (MemberAction::AddLearner(_), _) => {
                 self.may_grow()?;
@@ -112,19 +114,36 @@ impl ChangeCheck<'_> {
                 self.may_grow()
             }
             (MemberAction::Promote, Some(learner)) if learner.is_learner => {
-                let (matched, _) = self.log.consensus.matched(change.node_id).unwrap_or_default();
-                let is_behind =
-                    u128::from(matched.0) * 100 < u128::from(self.log.consensus.last().0) * LEARNER_READY_PERCENT;
-                reject_if(is_behind, Status::LearnerNotReady)?;
+                reject_if(self.is_behind(change.node_id), Status::LearnerNotReady)?;
                 let (started, voters) = self.started(None);
                 reject_if(self.is_strict && started + 1 < quorum(voters + 1), Status::NotEnoughStarted)?;
                 self.may_promote(change.node_id)
             }
-            (MemberAction::Remove, Some(member)) if !member.is_learner && self.is_strict => {
+            (MemberAction::Remove, _) if self.is_strict && raft_voters.contains(&change.node_id) => {
                 self.may_remove(change.node_id)
+            }
+            (MemberAction::Bind { .. }, Some(member)) if !member.is_learner => self.may_bind(change.node_id),
+            (MemberAction::Unbind, _) if raft_voters.contains(&change.node_id) => {
+                let remaining = raft_voters.iter().copied().filter(|id| *id != change.node_id);
+                reject_if(self.reachable(remaining) < quorum(raft_voters.len() - 1), Status::Unhealthy)
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks that the reachable voters are still a quorum once `member` is one of them. If that does not enlarge the
+    /// quorum, it need not have caught up: its vote can only help, and a repair of another voter may depend on it.
+    fn may_bind(&self, member: NodeId) -> Result<(), ProposeError> {
+        let voters = &self.log.consensus.applied().conf_state.voters;
+        let has_caught_up = self.has_caught_up(member) && !self.is_behind(member);
+        reject_if(!has_caught_up && quorum(voters.len() + 1) > quorum(voters.len()), Status::LearnerNotReady)?;
+        let reachable = self.reachable(voters.iter().copied()) + usize::from(has_caught_up);
+        reject_if(reachable < quorum(voters.len() + 1), Status::Unhealthy)
+    }
+
+    fn is_behind(&self, member: NodeId) -> bool {
+        let (matched, _) = self.log.consensus.matched(member).unwrap_or_default();
+        u128::from(matched.0) * 100 < u128::from(self.log.consensus.last().0) * LEARNER_READY_PERCENT
     }
 
     /// Checks that the connected voters remain a quorum even if the new member never starts.
@@ -170,6 +189,7 @@ impl ChangeCheck<'_> {
         reject_if(lacks_quorum, status)
     }
 
+    /// Returns the members that clients see as voters. etcd's errors depend on these, whether they are bound or not.
     fn voters(&self) -> impl Iterator<Item = &pb::Member> {
         self.view.members().filter(|member| !member.is_learner)
     }
@@ -191,9 +211,10 @@ impl ChangeCheck<'_> {
         self.peers.version_of(member, *now, config.election_timeout).is_some()
     }
 
-    /// Returns whether `member` was heard recently and can take part: a rejected peer neither votes nor acknowledges.
+    /// Returns whether `member` was heard recently from a directory that counts, and has caught up.
     fn is_active(&self, member: NodeId) -> bool {
-        self.peers.is_active(member, self.ctx.now, self.ctx.config.election_timeout) && self.has_caught_up(member)
+        let is_heard = self.peers.is_active(member, self.ctx.now, self.ctx.config.election_timeout);
+        is_heard && self.log.consensus.counts(member) && self.has_caught_up(member)
     }
 
     /// Returns whether `member` has acknowledged an entry of this term that is still in the leader's log. Otherwise

@@ -262,7 +262,8 @@ fn unlist(
 #[derive(Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
-    by_member: BTreeMap<NodeId, SeenSequences>,
+    /// By member and directory ID, because a new directory counts its boots from 1 again.
+    by_member: BTreeMap<(NodeId, u64), SeenSequences>,
 }
 
 /// The result of looking up a forwarded proposal in the deduplication table.
@@ -295,7 +296,7 @@ impl ForwardDedup {
     }
 
     /// Records a proposal that was forwarded to the leader of `term`, and returns whether it is new.
-    pub(crate) fn record(&mut self, term: Term, from: NodeId, boot: u64, sequence: u64) -> DedupResult {
+    pub(crate) fn record(&mut self, term: Term, from: (NodeId, u64), boot: u64, sequence: u64) -> DedupResult {
         if self.term != term || term == Term(0) {
             return DedupResult::OtherTerm;
         }
@@ -369,15 +370,20 @@ mod tests {
     #[test]
     fn a_forwarded_proposal_is_new_once_a_term() {
         let mut dedup = ForwardDedup::default();
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::OtherTerm, "a term from before the restart");
+        assert_eq!(
+            dedup.record(Term(3), (NodeId(2), 1), 1, 7),
+            DedupResult::OtherTerm,
+            "a term from before the restart"
+        );
         dedup.begin(Term(3));
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::New);
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 7), DedupResult::Duplicate, "a duplicate");
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 5), DedupResult::New, "an older one that was overtaken");
-        assert_eq!(dedup.record(Term(3), NodeId(3), 1, 7), DedupResult::New, "another member");
-        assert_eq!(dedup.record(Term(3), NodeId(2), 2, 7), DedupResult::New, "another incarnation");
-        assert_eq!(dedup.record(Term(3), NodeId(2), 1, 8), DedupResult::Duplicate, "from an earlier incarnation");
-        assert_eq!(dedup.record(Term(4), NodeId(2), 2, 9), DedupResult::OtherTerm);
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 7), DedupResult::New);
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 7), DedupResult::Duplicate, "a duplicate");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 5), DedupResult::New, "an older one that was overtaken");
+        assert_eq!(dedup.record(Term(3), (NodeId(3), 1), 1, 7), DedupResult::New, "another member");
+        assert_eq!(dedup.record(Term(3), (NodeId(3), 2), 1, 7), DedupResult::New, "another directory");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 2, 7), DedupResult::New, "another incarnation");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 8), DedupResult::Duplicate, "from an earlier incarnation");
+        assert_eq!(dedup.record(Term(4), (NodeId(2), 1), 2, 9), DedupResult::OtherTerm);
     }
 
     #[test]
@@ -385,9 +391,9 @@ mod tests {
         let mut dedup = ForwardDedup::default();
         dedup.begin(Term(1));
         for sequence in 10..10 + WINDOW as u64 + 1 {
-            assert_eq!(dedup.record(Term(1), NodeId(2), 1, sequence), DedupResult::New);
+            assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, sequence), DedupResult::New);
         }
-        assert_eq!(dedup.record(Term(1), NodeId(2), 1, 10), DedupResult::Duplicate);
-        assert_eq!(dedup.record(Term(1), NodeId(2), 1, 3), DedupResult::Duplicate);
+        assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, 10), DedupResult::Duplicate);
+        assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, 3), DedupResult::Duplicate);
     }
 }

@@ -10,9 +10,9 @@ use crate::node::clients::Clients;
 use crate::node::clients::calls::{CallState, Kind, Reason, needs_entry};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::peers::quorum;
 use crate::time::Instant;
 use crate::types::NodeId;
+use crate::voters::quorum;
 
 /// The recent leader changes and connection losses, which may explain why a write timed out.
 #[derive(Default)]

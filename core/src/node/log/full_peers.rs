@@ -11,11 +11,12 @@ use crate::effect::Outputs;
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::peers::{Peers, quorum};
+use crate::node::peers::Peers;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
 use crate::types::{LogIndex, NodeId};
+use crate::voters::quorum;
 
 /// After stepping down, a leader does not campaign for this many election timeouts, unless another leader appears. It
 /// has the longest log, so it would win.
@@ -79,6 +80,13 @@ impl Log {
         self.consensus.best_successor_among(is_preferred).or_else(|| self.consensus.best_successor())
     }
 
+    /// Returns whether the other voters that have not reported a full disk are a quorum.
+    pub(crate) fn have_others_space(&self, ctx: &NodeContext) -> bool {
+        let voters = &self.consensus.applied().conf_state.voters;
+        let has_space = |id: &&NodeId| **id != ctx.config.node_id && !self.full_peers.reported_at.contains_key(id);
+        voters.iter().filter(has_space).count() >= quorum(voters.len())
+    }
+
     /// Drops expired reports, and updates `blocks_quorum`.
     fn count_full_voters(&mut self, ctx: &NodeContext, peers: &Peers) {
         let (timeout, reports) = (ctx.config.election_timeout, &mut self.full_peers.reported_at);
@@ -89,7 +97,7 @@ impl Log {
         self.full_peers.leads_since = leads_since;
         // Followers do not hear each other, so only an established leader can tell that a voter is down.
         let knows_peers = leads_since.is_some_and(|since| ctx.now - since >= timeout);
-        let is_down = |id: NodeId| knows_peers && !peers.is_active(id, ctx.now, timeout);
+        let is_down = |id| knows_peers && !(peers.is_active(id, ctx.now, timeout) && self.consensus.counts(id));
         let has_space = |id: &&NodeId| **id == ctx.config.node_id || !reports.contains_key(id) && !is_down(**id);
         self.full_peers.blocks_quorum = full > 0 && voters.iter().filter(has_space).count() < quorum(voters.len());
     }

@@ -1,4 +1,5 @@
-//! Publishes a member's name and client URLs through the log, as etcd does, together with its data directory ID.
+//! Publishes a member's name and client URLs through the log, as etcd does. In cluster versions 2 to 5, the same entry
+//! binds its data directory.
 
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
@@ -39,7 +40,7 @@ impl Attributes {
         if ctx.is_stopping || store.applied() == LogIndex(0) {
             return;
         }
-        let directory = if version > 1 { ctx.speaker.directory } else { 0 };
+        let directory = if version > 1 && !store.state.as_view().binds() { ctx.speaker.directory } else { 0 };
         let name = ctx.config.name.as_deref().unwrap_or_default();
         let known = store.state.as_view().members().find(|member| member.id == ctx.config.node_id.0);
         let Some(known) = known else { return };
@@ -87,5 +88,5 @@ impl Attributes {
 /// Returns whether the applied state has this member's directory ID, or there is none to publish.
 pub(crate) fn has_published_directory(ctx: &NodeContext, store: &Store) -> bool {
     let (view, directory) = (store.state.as_view(), ctx.speaker.directory);
-    view.version() <= 1 || directory == 0 || view.directory_of(ctx.config.node_id) == directory
+    view.version() <= 1 || view.binds() || directory == 0 || view.directory_of(ctx.config.node_id) == directory
 }

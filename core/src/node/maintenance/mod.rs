@@ -1,10 +1,11 @@
 //! The proposals that a member makes without a client: alarms, compactions and their sweep, the expiry of leases and
-//! tokens, its own attributes and promotion, and the cluster version.
+//! tokens, its own attributes and promotion, the bindings of directories, and the cluster version.
 //!
 //! Each task reads the store and proposes through `clients`. Neither of those knows the tasks; `Member` drives them.
 
 pub(crate) mod attributes;
 pub(crate) mod auto_compaction;
+pub(crate) mod bindings;
 pub(crate) mod corruption_check;
 pub(crate) mod leases;
 pub(crate) mod memory;

@@ -19,8 +19,8 @@ impl Promotion {
     pub(crate) fn request(&mut self, ctx: &NodeContext, clients: &mut Clients, log: &Log, store: &Store) {
         let NodeContext { config, is_stopping, .. } = ctx;
         let leader = log.consensus.soft_state().leader;
-        let wants_promotion =
-            config.seeks_promotion && !is_stopping && log.consensus.is_learner() && leader != NodeId(0);
+        let is_learner = || store.state.as_view().is_learner(config.node_id);
+        let wants_promotion = config.seeks_promotion && !is_stopping && is_learner() && leader != NodeId(0);
         if !wants_promotion || clients.is_under_way(ctx, self.proposal) {
             return;
         }

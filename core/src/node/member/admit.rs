@@ -112,7 +112,7 @@ impl Member {
             Request::AuthStatus(_) => self.clients.calls.caller(call) == Caller::Member,
             _ => false,
         };
-        fail_if(self.log.consensus.is_learner() && !is_for_all, Status::NotForLearner)
+        fail_if(self.is_learner() && !is_for_all, Status::NotForLearner)
     }
 
     /// With a full disk, a member may be unable to catch up, so it does not try to confirm its NOSPACE alarm.

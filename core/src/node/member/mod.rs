@@ -1,13 +1,14 @@
 //! A serving member: its parts, and the order in which each step runs them.
 
-pub(super) mod abstention;
 mod admit;
 mod apply;
 mod authorization;
 mod dispatch;
 mod frames;
 mod hashes;
+mod identity;
 mod leadership_transfer;
+pub(super) mod older_versions;
 mod reconfiguration;
 pub(super) mod rekeying;
 mod removal;
@@ -24,7 +25,6 @@ use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Input};
-use crate::log::SnapshotMeta;
 use crate::mark::Mark;
 use crate::node::budget::StepBudget;
 use crate::node::clients::Clients;
@@ -32,8 +32,8 @@ use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
 use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::maintenance::Maintenance;
-use crate::node::member::abstention::AbstentionMarker;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
+use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::Rekeying;
 use crate::node::member::removal::Leaving;
 use crate::node::member::stopping::Stopping;
@@ -65,6 +65,8 @@ pub(super) struct MemberStart {
     pub(super) read_barrier: ReadBarrier,
     /// Whether this is an initial member that has never served.
     pub(super) is_founding: bool,
+    /// Whether it has also bootstrapped from its flags, and was not restored.
+    pub(super) is_from_flags: bool,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(super) damaged_files: Vec<FileName>,
     pub(super) rekeying: Rekeying,
@@ -129,6 +131,7 @@ impl Member {
                 speaker,
                 is_stopping: false,
                 is_founding: start.is_founding,
+                is_from_flags: start.is_from_flags,
             },
             peers: Peers::default(),
             transfers: Vec::new(),
@@ -139,12 +142,12 @@ impl Member {
         member.resume_abstention(start.is_directory_published, out);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
+        member.store.pass_bindings(&mut member.log);
         member.advance_upgrade(out);
         member.log.consensus.campaign_if_alone();
         member.refresh_incarnation_id();
         out.notes.push(Note::Phase(member.phase()));
-        let SnapshotMeta { index, conf_state: conf, .. } = member.log.consensus.applied().clone();
-        out.notes.push(Note::Configured { index, conf });
+        member.store.report_configuration(&member.log, out);
         member.settle(out);
         member
     }
@@ -170,7 +173,8 @@ impl Member {
             Input::Wakeup => {}
             Input::Peer { from, frame } => self.on_frame(from, frame, out),
             Input::Link { peer, up } => self.on_link(peer, up, out),
-            Input::Removed { by } => self.on_removal_reported(by, out),
+            Input::Removed { by } if self.trusts_removal_by(by) => self.on_removal_reported(by, out),
+            Input::Removed { .. } => {}
             Input::Call { call, deadline, request } => self.accept(call, Caller::Nobody, deadline, request, out),
             Input::CallBy { caller, call, deadline, request } => self.accept(call, caller, deadline, request, out),
             Input::Cancel { call } => {
@@ -230,6 +234,11 @@ impl Member {
         self.store.state.view()
     }
 
+    /// Returns whether clients see this member as a learner.
+    fn is_learner(&self) -> bool {
+        self.log.consensus.is_learner() && self.store.state.as_view().is_learner(self.ctx.config.node_id)
+    }
+
     /// Copies the cluster incarnation ID from the applied state into the identity that outgoing frames carry.
     fn refresh_incarnation_id(&mut self) {
         let founding = self.store.state.as_view().founding();
@@ -244,7 +253,7 @@ impl Member {
         let applied = self.log.consensus.applied();
         self.log.writer.record_membership(wal::Membership {
             index: applied.index,
-            is_repairable: applied.conf_state.elects_without(self.ctx.config.node_id),
+            is_repairable: self.log.consensus.elects_without_self(),
             founding: self.ctx.speaker.founding,
         });
     }
@@ -291,7 +300,11 @@ impl Member {
         self.log.on_durable(write);
         self.snapshots.on_snapshot_record_durable(&mut self.log, write, out);
         match self.snapshots.install_durable(&self.ctx, &mut self.log, &mut self.store, write, out) {
-            Some(before) => self.maintenance.quota.installed(before.as_view(), self.store.state.as_view()),
+            Some(before) => {
+                // The snapshot may be that of a restored member.
+                self.ctx.is_from_flags = false;
+                self.maintenance.quota.installed(before.as_view(), self.store.state.as_view());
+            }
             None => self.log.consensus.persisted(write),
         }
         let (index, durable_term, durable_vote) = self.log.consensus.durable();

@@ -6,11 +6,11 @@ use crate::contract::{Request, Status, validate};
 use crate::effect::Outputs;
 use crate::node::context::request_id;
 use crate::node::member::Member;
-use crate::node::peers::quorum;
 use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::state_machine::{MemberAction, MemberAttributes, MemberChange};
 use crate::types::{CallId, NodeId};
+use crate::voters::quorum;
 
 /// The PRNG stream for member IDs.
 const MEMBER: u64 = 0x3e;

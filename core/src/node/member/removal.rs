@@ -43,6 +43,9 @@ impl Member {
     pub(super) fn postpone_exit(&mut self, from: NodeId, body: &Body) {
         let (now, until) = (self.ctx.now, self.leaves_at());
         let Some(leaving) = &mut self.leaving else { return };
+        if matches!(body, Body::Hello(hello) if hello.is_removed) {
+            return;
+        }
         if matches!(body, Body::Hello(hello) if *hello == pb::Hello::default()) {
             leaving.polled_at.insert(from, now);
         }

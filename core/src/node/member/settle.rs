@@ -3,10 +3,9 @@
 use crate::consensus::{Outgoing, SoftState};
 use crate::effect::{Effect, Note, Outputs};
 use crate::mark::Mark;
-use crate::node::maintenance::attributes::has_published_directory;
 use crate::node::member::Member;
 use crate::node_status::Role;
-use crate::peer::{self, Body};
+use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 
 impl Member {
@@ -109,11 +108,8 @@ impl Member {
     fn update_readiness(&mut self, out: &mut Outputs) {
         self.maintenance.attributes.publish(&self.ctx, &mut self.clients, &self.log, &self.store, out);
         let is_listed = self.maintenance.attributes.listed_in() > 0;
-        // An added member may have served any revision from an earlier directory, until it has published this one.
-        let may_have_served_more =
-            self.ctx.config.joins && !is_listed && !has_published_directory(&self.ctx, &self.store);
         // Clients see a snapshot's state only after its installation.
-        if !self.log.consensus.is_installing() && !may_have_served_more {
+        if !self.log.consensus.is_installing() && !self.may_have_served_more() {
             self.clients.deferred.update_progress(self.log.consensus.applied(), is_listed);
         }
     }
@@ -202,10 +198,7 @@ impl Member {
         self.take_outgoing(out);
         let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
         let is_accepted = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
-        for Outgoing { to, kind, mut frame, .. } in self.log.outgoing.drain(..).filter(is_accepted) {
-            if matches!(kind, "vote" | "pre-vote") {
-                frame = peer::with_recipient_directory(&frame, self.store.state.as_view().directory_of(to));
-            }
+        for Outgoing { to, kind, frame, .. } in self.log.outgoing.drain(..).filter(is_accepted) {
             out.effects.push(Effect::Send { to, kind, frame });
         }
     }

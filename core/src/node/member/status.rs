@@ -4,7 +4,7 @@ use crate::consensus::SoftState;
 use crate::contract::Status;
 use crate::encryption::EncryptionState;
 use crate::node::member::Member;
-use crate::node_status::{NodeStatus, Phase};
+use crate::node_status::{NodeStatus, Phase, Standing};
 use crate::proto::etcdserverpb as etcd;
 use crate::types::NodeId;
 
@@ -23,12 +23,28 @@ impl Member {
             last: self.log.consensus.last(),
             durable: self.log.consensus.durable().0,
             state: self.store.state.digest(),
-            unheard: self.peers.rejected_peer(self.ctx.now, self.ctx.config.election_timeout),
+            unheard: self.peers.rejected_peer(
+                self.store.state.as_view(),
+                self.ctx.now,
+                self.ctx.config.election_timeout,
+            ),
             version: self.maintenance.attributes.listed_in(),
             readiness: self.clients.deferred.readiness(),
             members: self.store.state.as_view().members_digest(),
             is_disk_full: self.log.is_disk_full(),
             encryption: self.rekeying.status(),
+            standing: self.standing(),
+        }
+    }
+
+    /// A full disk counts only while the others can accept writes without it: someone must be able to delete keys.
+    fn standing(&self) -> Standing {
+        if !self.log.consensus.counts(self.ctx.config.node_id) {
+            Standing::Unbound
+        } else if self.log.is_disk_full() && self.log.have_others_space(&self.ctx) {
+            Standing::DiskFull
+        } else {
+            Standing::Counts
         }
     }
 
@@ -57,7 +73,6 @@ impl Member {
         errors.extend(self.store.state.as_view().alarms().iter().map(alarm_text));
         // etcdctl divides by the size, so it must not be 0. The store has no free pages, so all of it is in use.
         let size = self.store.state.as_view().logical_bytes().0.max(1);
-        let learners = &self.log.consensus.applied().conf_state.learners;
         let (version, is_held) = (self.store.state.as_view().version(), self.is_version_held());
         let encryption = Some(status.encryption).filter(|it| it.state != EncryptionState::Disabled);
         etcd::StatusResponse {
@@ -70,7 +85,7 @@ impl Member {
             raft_applied_index: status.applied.0,
             errors,
             db_size_in_use: size,
-            is_learner: learners.contains(&self.ctx.config.node_id),
+            is_learner: self.is_learner(),
             storage_version: crate::contract::STORAGE_VERSION.to_string(),
             db_size_quota: self.ctx.config.quota_bytes,
             downgrade_info: Some(Box::new(etcd::DowngradeInfo {

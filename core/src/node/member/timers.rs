@@ -2,6 +2,7 @@
 
 use crate::effect::Outputs;
 use crate::node::budget::Scan;
+use crate::node::maintenance::bindings;
 use crate::node::maintenance::leases::{checkpoint_leases, expire_leases};
 use crate::node::member::Member;
 use crate::node_status::Wakeup;
@@ -181,6 +182,7 @@ impl Member {
         maintenance.tokens.advance(ctx, clients, log, store, out);
         maintenance.memory.clear_abandoned(ctx, clients, log, store, peers, out);
         maintenance.promotion.request(ctx, clients, log, store);
+        bindings::propose_next(ctx, clients, log, store, peers, out);
         self.advance_upgrade(out);
         self.maintenance.version.advance(&mut self.ctx, &mut self.clients, &mut self.log, &self.store, &self.peers);
         self.compare_data(out);

@@ -35,7 +35,7 @@ impl Member {
     pub(super) fn stream_now(&mut self, stream: StreamId, op: StreamOp, out: &mut Outputs) {
         let header = self.store.header(&self.ctx, &self.log);
         match op {
-            StreamOp::Open if self.log.consensus.is_learner() => {
+            StreamOp::Open if self.is_learner() => {
                 out.effects.push(Effect::EndStream { stream, status: Status::NotForLearner });
             }
             StreamOp::Open if self.leaving.is_some() => {
@@ -51,7 +51,7 @@ impl Member {
             }
             // The stream was opened before the first snapshot showed that this member is a learner.
             StreamOp::Request(_) | StreamOp::RequestBy(..)
-                if self.log.consensus.is_learner() && self.store.watches.is_open(stream) =>
+                if self.is_learner() && self.store.watches.is_open(stream) =>
             {
                 self.store.watches.end(stream, Status::NotForLearner, out);
             }

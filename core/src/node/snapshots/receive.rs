@@ -522,8 +522,9 @@ impl Snapshots {
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
         store.divergence.applied(meta.index, state);
-        out.notes.push(Note::Configured { index: meta.index, conf: meta.conf_state });
+        store.report_configuration(log, out);
         log.consensus.installed(hard_state);
+        store.pass_bindings(log);
         let header = store.header(ctx, log);
         store.reauthorize_watchers(out);
         store.watches.applied(store.state.as_view(), &header, ctx.now, out);

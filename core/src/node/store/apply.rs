@@ -1,6 +1,7 @@
 //! Applies committed entries to the state machine, as far as the step's budget allows. `member/apply.rs` has the loop.
 
 use crate::contract::{ReadRequest, Response, Status};
+use crate::digest::Digest;
 use crate::effect::{Effect, Garbage, Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
@@ -83,7 +84,8 @@ impl Store {
         if batch.cost_bytes > APPLY_BYTES_PER_STEP && batch.last.is_some() || ctx.budget.is_spent(Scan::Apply) {
             return false;
         }
-        if entry.kind == EntryKind::ConfChange && !log.ensure_commit_durable(ctx, entry.index) {
+        let changes_voters = entry.kind == EntryKind::ConfChange || command.binds_directories();
+        if changes_voters && !log.ensure_commit_durable(ctx, entry.index) {
             return false;
         }
         if !self.prepare_slice(ctx, command, out) {
@@ -144,6 +146,7 @@ impl Store {
         let before = command.compaction().map(|_| self.state.view());
         let checked_at = self.is_noted(command).then(|| self.state.as_view().revision());
         let auth_before = self.state.as_view().auth().standing();
+        let bindings_before = self.bindings_digest();
         if is_sliced {
             // The old store holds the last references to the index nodes of all deleted keys.
             out.effects.push(Effect::Discard(Garbage(self.state.view())));
@@ -157,7 +160,7 @@ impl Store {
             let refusal = applied.result.as_ref().err().copied();
             out.notes.push(Note::Judged { index: entry.index, revision, entry: entry.data.clone(), refusal });
         }
-        if applied.result.is_ok() {
+        if bindings_before != self.bindings_digest() || entry.kind == EntryKind::ConfChangeV2 {
             self.reconfigure(log, entry, out);
         }
         let deleted_keys = keys_before.saturating_sub(self.state.as_view().key_count());
@@ -226,20 +229,35 @@ impl Store {
         request.auth.is_some() || (request.lease_revoke.is_some() && self.state.as_view().auth().is_enabled())
     }
 
-    /// Passes a membership change that the state machine has accepted on to Raft, so that both keep the same members.
+    /// Returns a value that changes whenever the members or their bindings do.
+    fn bindings_digest(&self) -> (Digest, u64) {
+        (self.state.as_view().members_digest(), self.state.as_view().version())
+    }
+
+    /// Passes the members and bindings after `entry` on to Raft, so that it has the same as the state machine.
     fn reconfigure(&self, log: &mut Log, entry: &Entry, out: &mut Outputs) {
-        if entry.kind == EntryKind::Normal {
-            return;
+        // First, because a new voter's match index counts at once, and may be that of another directory.
+        self.pass_bindings(log);
+        if entry.kind != EntryKind::Normal {
+            log.consensus.reconfigure(&self.state.as_view().conf_state());
+            self.report_configuration(log, out);
         }
-        log.consensus.apply_conf_change(entry);
-        let conf = &log.consensus.applied().conf_state;
-        let listed = |learn: bool| {
-            let members = self.state.as_view().members().filter(move |member| member.is_learner == learn);
-            members.map(|member| NodeId(member.id))
-        };
-        let agree = listed(false).eq(conf.voters.iter().copied()) && listed(true).eq(conf.learners.iter().copied());
-        assert!(agree, "the members of the list are those of Raft");
-        out.notes.push(Note::Configured { index: entry.index, conf: conf.clone() });
+    }
+
+    /// Passes the bindings of the applied state on to Raft.
+    pub(crate) fn pass_bindings(&self, log: &mut Log) {
+        let view = self.state.as_view();
+        let ids = view.members().map(|member| NodeId(member.id));
+        log.consensus.set_bindings(view.version(), ids.map(|id| (id, view.binding_of(id))));
+    }
+
+    /// Reports the Raft configuration of the applied state to observers.
+    pub(crate) fn report_configuration(&self, log: &Log, out: &mut Outputs) {
+        let members: Vec<NodeId> = self.state.as_view().unbound().collect();
+        if !members.is_empty() {
+            out.notes.push(Note::Unbound { members });
+        }
+        out.notes.push(Note::Configured { index: self.applied(), conf: log.consensus.applied().conf_state.clone() });
     }
 }
 

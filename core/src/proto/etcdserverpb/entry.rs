@@ -73,6 +73,9 @@ pub struct InternalRaftRequest {
     /// detcd extension. etcd uses a conf change, but changing a member's URLs does not affect the voters.
     #[prost(message, optional, tag = "10003")]
     pub member_update: Option<MemberUpdateRequest>,
+    /// detcd extension, beside a `cluster_version` that reaches 6: the directories of the members that have none yet.
+    #[prost(message, repeated, tag = "10006")]
+    pub bindings: Vec<DirectoryBinding>,
     #[prost(
         oneof = "AuthChange",
         tags = "1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204, 10004, 10005"
@@ -159,6 +162,24 @@ pub struct ClusterVersion {
     /// A proposed cluster incarnation ID. The first one applied is kept.
     #[prost(uint64, tag = "2")]
     pub founding: u64,
+}
+
+/// A member and its data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct DirectoryBinding {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub directory: u64,
+}
+
+/// The part of an [`InternalRaftRequest`] that can bind data directories.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct BindingEntry {
+    #[prost(message, optional, tag = "1301")]
+    pub(crate) cluster_member_attr_set: Option<ClusterMemberAttrSetRequest>,
+    #[prost(message, repeated, tag = "10006")]
+    pub(crate) bindings: Vec<DirectoryBinding>,
 }
 
 /// Records the remaining TTLs on the leader's clock, so that the next leader can resume from them.

@@ -79,6 +79,11 @@ fn members_that_begin_on_slow_disks_elect_a_leader_in_time() {
             cluster.run_ms(100);
             assert!(cluster.now_ms - begun_ms < 25_000, "a log takes ten seconds to begin, and a campaign five");
         }
+        // Like any change of the voters, the entry that binds the founders waits for an fsync of the commit index.
+        while cluster.nodes.iter().flatten().any(|node| !node.view().binds()) {
+            cluster.run_ms(100);
+            assert!(cluster.now_ms - begun_ms < 25_000 + 6 * SYNC_MS, "it takes at most six fsyncs");
+        }
         slowest_ms(&mut cluster, 10, 500, |_| put("k", "v"));
     }
 }

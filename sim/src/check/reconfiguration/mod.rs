@@ -10,8 +10,8 @@
 //! * Below cluster version 3, a change waits three election timeouts and then fails with "not capable". Only a silent
 //!   member can be removed.
 //! * A linearizable `MemberList` returns a configuration that was the newest at some time during the call.
-//! * Among an odd number of voters, no leader is elected by the vote of the only added member without data
-//!   (ARCHITECTURE.md, "Member identity").
+//! * Before cluster version 6 and among an odd number of voters, no leader is elected by the vote of the only added
+//!   member without data (`core/src/node/member/older_versions.rs`).
 //!
 //! The checker does nothing without [`IoEvent`]s. It assumes `--strict-reconfig-check`.
 
@@ -27,6 +27,7 @@ use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
+use detcd_core::voters::BINDINGS_SINCE;
 use detcd_core::{Note, Phase, Readiness, Role, StoreView};
 use raft::eraftpb::MessageType;
 
@@ -127,13 +128,15 @@ impl Reconfiguration {
         view: &StoreView,
     ) -> Result<(), String> {
         if let Some((index, before, after)) =
-            cluster.changes().find(|(_, old, new)| self.origins(cluster, old, new) == 0)
+            cluster.list_changes().find(|(_, old, new)| self.origins(cluster, old, new) == 0)
         {
             let (before, after) = (show(before), show(after));
             return Err(format!("index {index} changes the members from {before} to {after} without a request"));
         }
         let MemberModel { status, status_before: before, .. } = &cluster[machine];
-        let list = (status.members != before.members).then(|| list_of(machine, view)).transpose()?;
+        let list = (status.members != before.members || view.version() != self.members[machine].version)
+            .then(|| list_of(machine, view))
+            .transpose()?;
         if !self.calls.is_empty() {
             let mut calls = std::mem::take(&mut self.calls);
             let has_installed = notes.iter().any(|note| matches!(note, Note::Installed { .. }));
@@ -199,7 +202,7 @@ impl Reconfiguration {
         let is_own = |pair: &[ConfState]| {
             call.change.explains(&pair[0], &pair[1]) && self.origins(cluster, &pair[0], &pair[1]) == 1
         };
-        if !has_installed && model.confs_of_step().windows(2).any(is_own) {
+        if !has_installed && model.lists_of_step().windows(2).any(is_own) {
             call.due = Some("it has applied that");
         }
         let (elapsed, timeout) = (at - call.arrived_at, 3 * nanos(config.election_timeout));
@@ -256,7 +259,7 @@ impl Reconfiguration {
         call: &Call,
         error: Option<Status>,
     ) -> Result<(), String> {
-        let (change, confs) = (&call.change, cluster[machine].confs_of_step());
+        let (change, confs) = (&call.change, cluster[machine].lists_of_step());
         let Some(error) = error else {
             let is_applied = match change.action {
                 Action::Update => confs.iter().any(|conf| conf.has(change.id)),
@@ -309,7 +312,7 @@ impl Reconfiguration {
         if header.kind == MessageType::MsgAppendResponse && header.term == status.term {
             let peer = self.members[machine].peers.entry(from).or_default();
             peer.acknowledged = peer.acknowledged.max((header.term, header.index));
-        } else if header.kind == MessageType::MsgRequestVoteResponse {
+        } else if header.kind == MessageType::MsgRequestVoteResponse && self.members[machine].version < BINDINGS_SINCE {
             let is_empty = cluster.ids.machine_of(from).is_some_and(|voter| !self.has_had_data[voter]);
             let Member { list, ballot, .. } = &mut self.members[machine];
             if header.term > ballot.term {
@@ -367,7 +370,7 @@ impl Reconfiguration {
         let (Some((change, known)), Outcome::Ok(response)) = (self.open.remove(&op), outcome) else { return Ok(()) };
         let is_right = match (&change, response) {
             (Some(change), _) => change.is_shown_by(response),
-            (None, Response::MemberList(list)) => cluster.configurations.since(known).any(|conf| {
+            (None, Response::MemberList(list)) => cluster.lists.since(known).any(|conf| {
                 let ids = |role| list.members.iter().filter(move |it| it.is_learner == role).map(|it| NodeId(it.id));
                 ids(false).eq(conf.voters.iter().copied()) && ids(true).eq(conf.learners.iter().copied())
             }),
@@ -409,6 +412,7 @@ fn list_of(machine: MachineId, view: &StoreView) -> Result<Vec<Listed>, String> 
         id: NodeId(member.id),
         is_learner: member.is_learner,
         has_started: !member.name.is_empty(),
+        binding: view.binds().then(|| view.binding_of(NodeId(member.id))),
     });
     Ok(listed.collect())
 }
@@ -449,7 +453,7 @@ impl Checker for Reconfiguration {
                 let change = Change::of(request);
                 if (change.is_some() || matches!(request, Request::MemberList(list) if list.linearizable))
                     && cluster.members().any(|member| member.config.is_some())
-                    && let Some((newest, _)) = cluster.configurations.newest()
+                    && let Some((newest, _)) = cluster.lists.newest()
                 {
                     self.open.insert(*op, (change, newest));
                 }

@@ -11,6 +11,7 @@ use detcd_core::api::Status;
 use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::voters::Binding;
 use detcd_core::{NodeConfig, NodeStatus, Note};
 
 use super::change::{Action, Change};
@@ -24,6 +25,8 @@ pub(super) struct Listed {
     pub id: NodeId,
     pub is_learner: bool,
     pub has_started: bool,
+    /// Its binding, from cluster version 6 on.
+    pub binding: Option<Binding>,
 }
 
 /// What was delivered to a member from or about one peer.
@@ -197,7 +200,7 @@ impl LeaderStep<'_> {
                     (is_short(started + 1, count + 1), Status::NotEnoughStarted),
                 ]
             }
-            (Action::Remove, Some(false)) => {
+            (Action::Remove, Some(false)) if target.is_some_and(|it| it.binding != Some(Binding::Unbound)) => {
                 // The removal of an active member is the harder one, so here the cases are swapped.
                 let is_active = self.is_active(change.id, if case == Case::Worst { Case::Best } else { Case::Worst });
                 vec![
@@ -226,7 +229,11 @@ impl LeaderStep<'_> {
         // Entries before the commit index may have been evicted from the log, or be of an earlier term.
         let commit = self.statuses[0].commit.max(self.statuses[1].commit);
         let needed = if case == Case::Worst { commit.0.max(1) } else { 1 };
-        id == self.contacts.config.node_id || self.contacts.has_heard(id, case) && self.matched(id, case) >= needed
+        let is_bound = |it: &Listed| it.id == id && matches!(it.binding, None | Some(Binding::Bound(_)));
+        let [before, after] = self.lists.map(|list| list.iter().any(is_bound));
+        let counts = if case == Case::Worst { before && after } else { before || after };
+        id == self.contacts.config.node_id
+            || counts && self.contacts.has_heard(id, case) && self.matched(id, case) >= needed
     }
 
     fn is_behind(&self, id: NodeId, case: Case) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! * A call is answered once, by its deadline, and does not time out before it.
 //! * A timeout names a leader change or a lost connection if, and only if, the member has seen one.
-//! * A restarted member serves no read or watch before it has caught up, and is ready as soon as it has.
+//! * A restarted member serves no read or watch before it has caught up. It is ready as soon as it has, and is bound.
 //! * A ready member answers a local request in the step in which it arrives.
 //! * A stopping member rejects new calls, and gives the pending ones two election timeouts.
 
@@ -15,6 +15,7 @@ use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness
 
 use super::{Cause, Step};
 use crate::check::{Excuse, Excuses};
+use crate::observe::PeerFrame;
 
 /// The documented limit on the duration of a request is this plus two election timeouts.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
@@ -129,6 +130,10 @@ pub(super) struct Calls {
     links: BTreeMap<NodeId, Instant>,
     /// The term after recovery, and the last index if the log is known to be complete.
     recovered: (Term, Option<LogIndex>),
+    /// The ID of the member's data directory, once it has sent a Raft message.
+    directory: u64,
+    /// Whether a peer has shown a cluster incarnation ID, and the member has none. Its log may then predate a wipe.
+    pub awaits_incarnation: bool,
 }
 
 impl Calls {
@@ -262,7 +267,7 @@ impl Calls {
         if is_cut_off { Status::TimeoutConnectionLost } else { Status::Timeout }
     }
 
-    fn check_readiness(&self, step: &Step<'_>) -> Result<(), String> {
+    fn check_readiness(&mut self, step: &Step<'_>) -> Result<(), String> {
         let NodeStatus { readiness, applied, version, .. } = *step.status;
         let is_servable = |call: &&Call| readiness >= call.needs && step.wakeup > step.now;
         if let Some(call) = self.local.iter().map(|id| &self.pending[id]).find(is_servable) {
@@ -276,7 +281,14 @@ impl Calls {
                 let (term, last) = self.recovered;
                 let has_all = step.member.applied_term > term || last.is_some_and(|last| applied >= last);
                 // An added member first has to publish its data directory.
-                has_all && !step.config.compares_itself && (!step.config.joins || version > 0)
+                let is_published = !step.config.joins || version > 0;
+                for (.., frame) in step.sent() {
+                    if let Some(PeerFrame::Raft(message)) = PeerFrame::decode(frame) {
+                        self.directory = message.directory;
+                    }
+                }
+                let is_bound = !self.awaits_incarnation && step.member.counts(step.config.node_id, self.directory);
+                has_all && !step.config.compares_itself && is_published && is_bound
             }
             Readiness::CaughtUp => version > 0,
             Readiness::Ready => false,

@@ -175,7 +175,10 @@ impl Incarnation {
             Input::Peer { from, frame: bytes } => {
                 let is_snapshot = |frame| matches!(frame, PeerFrame::Raft(it) if it.kind == MessageType::MsgSnapshot);
                 self.was_offered_snapshot |= frame.is_some_and(is_snapshot);
-                self.cause = frame.and_then(|frame| cause_of(status, *from, frame, bytes)).unwrap_or_default();
+                self.cause = frame.and_then(|frame| cause_of(member, *from, frame, bytes)).unwrap_or_default();
+                let shows_incarnation = || pb::Frame::decode(bytes.clone()).is_ok_and(|frame| frame.founding != 0);
+                self.calls.awaits_incarnation =
+                    self.calls.awaits_incarnation || view.founding() == 0 && shows_incarnation();
             }
             _ => {}
         }
@@ -223,6 +226,7 @@ impl Incarnation {
             self.timers.record_token_use(hash, before.applied);
         }
         let unserved = |what: &str| Violation::safety(NAME, at, format!("{machine} {what}"));
+        self.calls.awaits_incarnation &= output.view.founding() == 0;
         self.calls.check(&step, excuses).map_err(|what| unserved(&what))?;
         self.reads.check(&step).map_err(unserved)?;
         self.forwards.check(&step).map_err(unserved)?;
@@ -231,9 +235,11 @@ impl Incarnation {
     }
 }
 
-/// Classifies a frame that arrives at a member with this status.
-fn cause_of(status: &NodeStatus, from: NodeId, frame: PeerFrame<'_>, bytes: &Bytes) -> Option<Cause> {
+/// Classifies a frame that arrives at a member.
+fn cause_of(member: &MemberModel, from: NodeId, frame: PeerFrame<'_>, bytes: &Bytes) -> Option<Cause> {
+    let status = &member.status;
     match frame {
+        PeerFrame::Raft(message) if !member.counts(from, message.directory) => None,
         PeerFrame::Raft(message) if status.role == Role::Leader && message.term == status.term => {
             let (acknowledged, round) = match message.kind {
                 MessageType::MsgAppendResponse if !message.reject => (message.index, None),

@@ -27,8 +27,13 @@ pub(in crate::world) enum MachineState {
 pub(in crate::world) struct Membership {
     pub machine_states: PerMachine<MachineState>,
     known_at: LogIndex,
+    /// The voters and learners in Raft.
     pub voters: Vec<MachineId>,
     pub learners: Vec<MachineId>,
+    /// Whether the cluster has version 6 or later.
+    pub binds: bool,
+    /// Whether each machine lacks the data directory that counts for its member.
+    pub is_excluded: PerMachine<bool>,
     removed: PerMachine<bool>,
 }
 
@@ -42,6 +47,8 @@ impl Membership {
             known_at: LogIndex(0),
             voters: MachineId::first(founders).collect(),
             learners: Vec::new(),
+            binds: false,
+            is_excluded: PerMachine::new(machines, |_| false),
             removed: PerMachine::new(machines, |_| false),
         }
     }
@@ -54,10 +61,11 @@ impl Membership {
     /// Takes the membership from `view`. Returns the machines of the members that it adds.
     pub fn learn(&mut self, members: &Members, view: &StoreView) -> Vec<MachineId> {
         self.known_at = view.applied();
-        let machine = |id: u64| members.machine_of(NodeId(id)).expect("members are added for machines that there are");
-        let listed = |learn| view.members().filter(move |member| member.is_learner == learn);
-        self.voters = listed(false).map(|member| machine(member.id)).collect();
-        self.learners = listed(true).map(|member| machine(member.id)).collect();
+        let machine = |id: NodeId| members.machine_of(id).expect("members are added for machines that there are");
+        let conf = view.conf_state();
+        self.voters = conf.voters.into_iter().map(machine).collect();
+        self.learners = conf.learners.into_iter().map(machine).collect();
+        self.binds = view.binds();
         for gone in self.removed.machines() {
             self.removed[gone] = view.has_removed(members.on(gone));
         }

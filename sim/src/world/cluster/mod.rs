@@ -129,9 +129,10 @@ impl Cluster {
         count > self.membership.voters.len() / 2
     }
 
-    /// Whether the voters that count are a quorum.
+    /// Whether the voters that count, and that have their bound directories, are a quorum.
     pub fn is_quorum(&self, counts: impl Fn(MachineId) -> bool) -> bool {
-        self.is_majority(self.membership.voters.iter().filter(|machine| counts(**machine)).count())
+        let counts = |machine: &&MachineId| !self.membership.is_excluded[**machine] && counts(**machine);
+        self.is_majority(self.membership.voters.iter().filter(counts).count())
     }
 
     /// Returns whether a member is running, but has not applied any entry.
@@ -139,10 +140,12 @@ impl Cluster {
         self.is_healthy(machine) && self[machine].process.status.applied.0 == 0
     }
 
-    /// Returns whether the voters that count can elect a leader. Among an odd number of voters, the vote of one
-    /// member that has joined and has no data yet is not counted (ARCHITECTURE.md, "Member identity"). An initial
-    /// member that starts late may abstain until it has caught up.
+    /// Returns whether the voters that count can elect a leader. Before cluster version 6, an odd number of voters does
+    /// not count one member that has joined and has no data yet, and an initial member that starts late may abstain.
     pub fn can_elect(&self, counts: impl Fn(MachineId) -> bool) -> bool {
+        if self.membership.binds {
+            return self.is_quorum(counts);
+        }
         let votes = |machine: MachineId| self.first_start_at(machine) == 0 || self[machine].process.status.version > 0;
         let voters = || self.membership.voters.iter().copied().filter(|machine| counts(*machine) && votes(*machine));
         let has_empty = voters().any(|machine| self.is_empty(machine));

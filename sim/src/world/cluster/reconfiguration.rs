@@ -108,6 +108,10 @@ impl World<'_> {
     pub(in crate::world) fn membership_changes(&mut self, machine: MachineId) {
         let view = self.cluster[machine].process.node.as_ref().expect("it has just stepped").view();
         let new = self.cluster.membership.learn(&self.cluster.members, &view);
+        for other in self.cluster.hosts.machines() {
+            let (id, directory) = (self.cluster.members.on(other), self.cluster[other].drive.disk.directory_id());
+            self.cluster.membership.is_excluded[other] = !view.binding_of(id).counts(directory, view.version());
+        }
         drop(view);
         for machine in new {
             let draw = self.run.prng.draw(Domain::Client, &[machine.word(), 7]);
@@ -123,12 +127,7 @@ impl World<'_> {
             return;
         }
         let own = self.cluster.members.on(machine);
-        let fetched = self.cluster.machines().find_map(|other| {
-            let view = self.cluster[other].process.node.as_ref()?.view();
-            let members: Vec<Member> = view.members().map(Member::from).collect();
-            members.iter().any(|member| member.id == own).then_some(members)
-        });
-        let Some(mut members) = fetched else {
+        let Some(mut members) = self.fetch_members(machine) else {
             self.run.after(STARTED_WITHIN_MS / 4 * MS, Event::Join { machine });
             return;
         };
@@ -141,6 +140,33 @@ impl World<'_> {
         self.run.mark(Mark::MemberJoined);
         self.start(machine, 0);
         self.aim_at(When::Join, machine);
+    }
+
+    /// Returns the member list of a running member that knows the one on `machine`.
+    fn fetch_members(&self, machine: MachineId) -> Option<Vec<Member>> {
+        let own = self.cluster.members.on(machine);
+        self.cluster.machines().filter(|other| *other != machine).find_map(|other| {
+            let view = self.cluster[other].process.node.as_ref()?.view();
+            let members: Vec<Member> = view.members().map(Member::from).collect();
+            members.iter().any(|member| member.id == own).then_some(members)
+        })
+    }
+
+    /// Restarts a wiped member as a joiner, as `--auto-replace` does for most machines. Returns whether it did.
+    pub(super) fn replace_directory(&mut self, machine: MachineId) -> bool {
+        let draw = self.run.prng.draw(Domain::Node, &[machine.word(), 0, 3]);
+        let has_flag = permille(draw, 700) && self.cluster.membership.binds && self.cluster.membership.lists(machine);
+        let Some(mut members) = self.fetch_members(machine).filter(|_| has_flag) else { return false };
+        self.run.record.say(|| format!("{machine} moves its data aside, and joins again"));
+        self.report_before_damage(machine);
+        self.take_down(machine, Death::Power);
+        self.wipe_again(machine);
+        let config = &mut self.run.plan.nodes[machine];
+        let own = config.members.iter().find(|member| member.id == config.node_id).expect("it is a member").clone();
+        members.iter_mut().filter(|member| member.id == own.id).for_each(|member| member.name.clone_from(&own.name));
+        (config.members, config.joins, config.may_found, config.replaces_directory) = (members, true, false, true);
+        self.bring_up(machine);
+        true
     }
 
     /// Schedules the notice of its removal with which `by` rejects a removed member. In the server, the peer transport

@@ -123,7 +123,9 @@ impl World<'_> {
             HaltReason::TooOld { .. } => self.replace_old_release(machine),
             HaltReason::Damaged { .. } => self.stays_down(machine, reason, "start", Mark::DamagedDiskRefused),
             HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. } => {
-                self.stays_down(machine, reason, "go on", Mark::EmptiedDiskRefused);
+                if !self.replace_directory(machine) {
+                    self.stays_down(machine, reason, "go on", Mark::EmptiedDiskRefused);
+                }
             }
             _ => {
                 self.run.record.say(|| format!("{machine} halts: {reason}"));

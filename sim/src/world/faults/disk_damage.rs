@@ -1,5 +1,7 @@
 //! Injects disk corruption.
 
+use detcd_core::StoreView;
+
 use crate::disk::Damage;
 use crate::faults::Strike;
 use crate::machine::MachineId;
@@ -34,21 +36,31 @@ impl World<'_> {
         }
         self.report_before_damage(machine);
         self.keep_down(strike, vec![machine], Death::Power);
-        let host = &mut self.cluster[machine];
-        if let Some(what) = host.drive.suffer(damage, nth(fault.draw, 3), host.process.boot) {
-            self.run.record.say(|| what);
-            self.run.observe(Observation::Damaged { machine, is_emptied, is_known });
-        } else {
-            self.run.record.say(|| "and its disk keeps everything".into());
-        }
+        self.inflict(machine, damage, nth(fault.draw, 3), is_known);
         true
     }
 
-    /// Returns whether all other members know the ID of the data directory on `machine`.
+    /// Empties the disk of a member that is down, and that was wiped before.
+    pub(in crate::world) fn wipe_again(&mut self, machine: MachineId) {
+        self.inflict(machine, Damage::Everything, 0, true);
+    }
+
+    fn inflict(&mut self, machine: MachineId, damage: Damage, draw: u64, is_known: bool) {
+        let (host, is_emptied) = (&mut self.cluster[machine], damage == Damage::Everything);
+        let Some(what) = host.drive.suffer(damage, draw, host.process.boot) else {
+            return self.run.record.say(|| "and its disk keeps everything".into());
+        };
+        self.run.record.say(|| what);
+        self.run.observe(Observation::Damaged { machine, is_emptied, is_known });
+        self.cluster.membership.is_excluded[machine] |= is_emptied && self.cluster.membership.binds;
+    }
+
+    /// Returns whether all other members would tell a new data directory on `machine` from the present one.
     fn is_directory_known(&self, machine: MachineId) -> bool {
         let own = self.cluster.members.on(machine);
         let mut others = self.cluster.machines().filter(|other| *other != machine).map(|other| &self.cluster[other]);
-        let knows = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().directory_of(own) != 0);
+        let knows = |view: StoreView| view.binds() || view.directory_of(own) != 0;
+        let knows = |host: &Host| host.process.node.as_ref().is_some_and(|node| knows(node.view()));
         others.all(|host| host.drive.damages.is_emptied || knows(host))
     }
 }

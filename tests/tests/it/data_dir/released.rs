@@ -105,3 +105,16 @@ fn the_data_of_c66c50c_opens_whole() {
         assert_eq!(client.user_list().await.expect("it answers").users(), ["first"]);
     });
 }
+
+/// Cluster version 5, the last without bindings: five puts.
+#[test]
+fn the_data_of_1d3b3d0_opens_whole_and_an_absent_member_then_costs_no_quorum() {
+    let cluster = on_the_data_of("1d3b3d0");
+    detcd_tests::calls::wait_for("cluster version 6", || cluster.versions().all(|version| version >= 6));
+    block_on(async {
+        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
+        assert_eq!(client.hash_kv(6).await.expect("it answers").hash(), 8_699_225);
+        client.member_add(["http://mistyped.invalid:2380"], None).await.expect("it is added");
+        client.put("k", "v", None).await.expect("it still has a quorum");
+    });
+}

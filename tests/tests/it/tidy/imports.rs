@@ -39,7 +39,7 @@ const WORLDLY: [&str; 10] =
 
 /// The layers of core's modules, from the bottom up. A module may use only those of lower layers.
 const FLOORS: [&[&str]; 10] = [
-    &["digest", "encryption", "fields", "proto", "seed", "time", "types"],
+    &["digest", "encryption", "fields", "incarnation", "proto", "seed", "time", "types", "voters"],
     &["config", "in_order", "key_range", "log", "mark", "node_status"],
     &["contract", "peer"],
     &["input", "state_machine"],

@@ -69,6 +69,8 @@ fn show_change(change: &MemberChange) -> String {
     match &change.action {
         MemberAction::AddVoter(_) => format!("voter {node}"),
         MemberAction::AddLearner(_) => format!("learner {node}"),
+        MemberAction::Bind { .. } => format!("bind {node}"),
+        MemberAction::Unbind => format!("unbind {node}"),
         MemberAction::Promote => format!("promote {node}"),
         MemberAction::Remove => format!("remove {node}"),
         MemberAction::Update { .. } => format!("update {node}"),
