@@ -90,6 +90,8 @@ spec:
         - "--initial-cluster=detcd-0=http://detcd-0.$(MEMBERS):2380,\
           detcd-1=http://detcd-1.$(MEMBERS):2380,\
           detcd-2=http://detcd-2.$(MEMBERS):2380"
+        # A pod that has lost its volume rejoins by itself.
+        - --auto-replace
         - --listen-metrics-urls=http://0.0.0.0:2381
         ports:
         - {name: client, containerPort: 2379}

@@ -18,8 +18,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::bootstrap::etcdutl::{self, RestoredDirError};
 use crate::bootstrap::force_new_cluster::{self, ForceError};
-use crate::bootstrap::initial_cluster;
 use crate::bootstrap::join::{JoinError, Joining};
+use crate::bootstrap::{initial_cluster, replace};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::marks_link::MarksLink;
@@ -122,7 +122,7 @@ impl Member {
     /// directory is opened only after the ports are bound and any join has succeeded.
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
         startup::log_start(&config);
-        let mut config = initial_cluster::resolve(config, &host).await?;
+        let config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
         let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
         let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
@@ -136,7 +136,7 @@ impl Member {
         crate::disk::wal_dir::attach_existing(&config.data_dir, config.wal_dir.as_deref())?;
         force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
-        let (dir, node) = prepare_directory(&mut config, &host, &keys, &dialer).await?;
+        let (dir, node) = prepare_directory(&config, &host, &keys, &dialer).await?;
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(&config);
@@ -289,21 +289,19 @@ async fn open(host: &Host, flag: &'static str, urls: &[Url], tls: &Arc<Tls>) -> 
 
 /// Opens the data directory, and joins, converts or forces a cluster as needed. Returns the node's configuration.
 async fn prepare_directory(
-    config: &mut Config,
+    config: &Config,
     host: &Host,
     keys: &Keys,
     dialer: &Dialer,
 ) -> Result<(Arc<DataDir>, NodeConfig), StartError> {
-    let joining = match Joining::begin(config, dialer).await {
-        // As with `--initial-cluster-state new`, which also guards against a wiped directory.
-        Err(JoinError::LateFounder(_)) => {
-            config.joins = false;
-            Joining::begin(config, dialer).await?
-        }
-        joining => joining?,
-    };
+    let replacement = replace::begin(config, dialer).await?;
+    let discards_data = replacement.is_some();
+    let joining = if discards_data { replacement } else { Joining::begin(config, dialer).await? };
     crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let dir = Arc::new(DataDir::open(&config.data_dir)?);
+    if discards_data {
+        replace::discard_data(config, &dir, host)?;
+    }
     let mut node = config.node_config(host.seed()?);
     fit_to_limit(&mut node, config.memory_limit_bytes, host);
     host.simulated().inspect(|environment| environment.tune(&mut node));
@@ -313,6 +311,7 @@ async fn prepare_directory(
         node = joining.configure(node);
     }
     force_new_cluster::begin(config, &node, keys.for_writing()?, &dir, dialer).await?;
+    replace::clear_markers(&config.data_dir)?;
     Ok((dir, node))
 }
 
@@ -446,7 +445,9 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version:
 fn log_rejection(published: &Published, peer: NodeId, why: PeerRejection) {
     let next_step = match why {
         PeerRejection::OlderVersion => "upgrade the peer",
-        PeerRejection::OtherDirectory => "restore the peer's data directory, or remove the peer and add it again",
+        PeerRejection::OtherDirectory => {
+            "restore the peer's data directory, remove the peer and add it again, or start it with --auto-replace"
+        }
         _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",
     };
     let view = published.view();

@@ -2,6 +2,7 @@
 
 use detcd_core::HaltReason;
 
+use crate::bootstrap::replace;
 use crate::config::Config;
 use crate::member::Member;
 use crate::observe::systemd;
@@ -36,6 +37,7 @@ pub async fn run(
 ) -> Result<Option<Signal>, Failure> {
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
     let advice = crate::restore::advice_for_damage(&config);
+    let (data_dir, replaces_itself) = (config.data_dir.clone(), config.replaces_itself);
     // A join can wait long for its peers.
     let member = tokio::select! {
         biased;
@@ -63,7 +65,12 @@ pub async fn run(
     };
     let signal = tokio::select! {
         biased;
-        end = running => return exit_result(end, &advice).map(|()| None),
+        end = running => {
+            if let Err(End::Halted(reason)) = &end {
+                replace::record_halt(&data_dir, replaces_itself, reason, &member.published().view());
+            }
+            return exit_result(end, &advice).map(|()| None);
+        }
         signal = next_signal() => signal,
     };
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };

@@ -11,9 +11,9 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
 use detcd_core::StoreView;
-use detcd_core::log::{ConfState, SnapshotMeta};
+use detcd_core::log::SnapshotMeta;
 use detcd_core::snapshot::SnapshotWriter;
-use detcd_core::types::{NodeId, Term};
+use detcd_core::types::Term;
 
 use crate::file::{self, Writer};
 use crate::keys::PublicKey;
@@ -109,8 +109,7 @@ impl Directory {
     }
 
     pub fn checkpoint(&mut self, view: StoreView, term: Term) -> io::Result<()> {
-        let ids = |learn: bool| view.members().filter(|it| it.is_learner == learn).map(|it| NodeId(it.id)).collect();
-        let conf_state = ConfState { voters: ids(false), learners: ids(true), ..ConfState::default() };
+        let conf_state = view.conf_state();
         let (meta, cluster) = (SnapshotMeta { index: view.applied(), term, conf_state }, view.cluster_id());
         let (mut writer, mut block) = (SnapshotWriter::new(view, meta, cluster), Vec::new());
         for chunk in std::iter::from_fn(|| writer.next_chunk(CHUNK_BYTES)).chain([Default::default()]) {

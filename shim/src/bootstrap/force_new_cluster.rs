@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::path::PathBuf;
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +17,10 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
 
+use super::initial_cluster::same_urls;
 use crate::config::Config;
 use crate::config::urls::Url;
-use crate::disk::{DataDir, DataDirError, performer};
+use crate::disk::{DataDir, DataDirError, Marker, performer};
 use crate::peers::{Dialer, Occupant, occupant};
 
 /// How long a listener may stay silent. A proxy needs several connect timeouts to find that its backend is gone.
@@ -87,9 +89,11 @@ pub async fn begin(
         );
         return Ok(());
     }
-    let others = force(node, encryption, dir, dialer).await?;
+    let others = force(config, node, encryption, dir, dialer).await?;
     dir.set_forced(true)?;
-    if others.is_empty() {
+    if others.is_empty() && Marker::Displaced.is_set(&config.data_dir) {
+        tracing::warn!(hint = "remove --force-new-cluster", "keeping this member's own cluster");
+    } else if others.is_empty() {
         tracing::warn!("--force-new-cluster has no effect: this member is already the only one; remove the flag");
     } else {
         tracing::warn!(
@@ -103,6 +107,7 @@ pub async fn begin(
 
 /// Makes the member the only one of its cluster, unless it already is. Returns the former other members.
 async fn force(
+    config: &Config,
     node: &NodeConfig,
     encryption: Option<Encryption>,
     dir: &Arc<DataDir>,
@@ -119,13 +124,14 @@ async fn force(
     let keyring = encryption.as_ref().map(|it| it.keyring.clone()).unwrap_or_default();
     let survivor = Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(ForceError::Halted)?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
-    if others.is_empty() {
+    if survivor.is_independent() {
         return Ok(Vec::new());
     }
     if survivor.breaks_hold(node) {
         return Err(ForceError::BreaksHold);
     }
-    let checks: Vec<_> = others.iter().map(|other| check_unreachable(survivor.cluster_id(), other, dialer)).collect();
+    let cluster = survivor.cluster_id();
+    let checks: Vec<_> = others.iter().map(|other| check_unreachable(config, cluster, other, dialer)).collect();
     futures_util::future::try_join_all(checks).await?;
     survivor.go_on_alone(node, encryption, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
     Ok(others
@@ -135,8 +141,16 @@ async fn force(
 }
 
 /// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data.
-async fn check_unreachable(cluster: ClusterId, other: &pb::Member, dialer: &Dialer) -> Result<(), ForceError> {
+async fn check_unreachable(
+    config: &Config,
+    cluster: ClusterId,
+    other: &pb::Member,
+    dialer: &Dialer,
+) -> Result<(), ForceError> {
     for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
+        if is_own(config, &url, dialer).await {
+            continue;
+        }
         tracing::info!("remote-peer-name" = other.name, %url, "checking that the other member is not running");
         match occupant(dialer, &url, ANSWER_TIME_MAX).await {
             Occupant::Nobody => {}
@@ -147,4 +161,14 @@ async fn check_unreachable(cluster: ClusterId, other: &pb::Member, dialer: &Dial
         }
     }
     Ok(())
+}
+
+/// Returns whether this process listens at `url`, as it does if the survivor's disk was moved to another's address.
+async fn is_own(config: &Config, url: &Url, dialer: &Dialer) -> bool {
+    for own in config.peer_urls_in_use().iter().chain(&config.listen_peer_urls) {
+        if own == url || same_urls(&dialer.host, from_ref(own), from_ref(url)).await.unwrap_or(false) {
+            return true;
+        }
+    }
+    false
 }

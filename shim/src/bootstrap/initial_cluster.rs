@@ -25,7 +25,10 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 /// Fails if discovery does not find this member, or if the two sets of URLs resolve to different addresses.
 pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinError> {
     // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
-    config.peering.discovery.take_if(|_| holds_checkpoint(&config.data_dir));
+    config
+        .peering
+        .discovery
+        .take_if(|_| holds_checkpoint(&config.data_dir) && !super::replace::is_pending(&config.data_dir));
     if let Some(discovery) = config.peering.discovery.clone() {
         match discover(&mut config, &discovery, host).await {
             Err(error) if DataDir::holds_member(&config.data_dir) => {

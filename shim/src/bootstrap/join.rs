@@ -2,10 +2,12 @@
 //! finds its own ID there by its peer URLs, and saves the list so that it can restart before it has received a
 //! snapshot.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{ClusterId, NodeId};
+use detcd_core::voters::BINDINGS_SINCE;
 use detcd_core::{Member, NodeConfig};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message;
@@ -14,7 +16,8 @@ use super::initial_cluster::{list, same_urls};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
-use crate::peers::{Dialer, introduction};
+use crate::observe::member_status::MemberStatus;
+use crate::peers::{Dialer, introduction, measure};
 use crate::runtime::host::Host;
 
 /// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
@@ -24,6 +27,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long a bootstrapping member waits to learn whether it has been started before. When all members start together,
 /// none answers this early.
 const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
+/// The same with `--auto-replace`. Flags that have changed since the bootstrap describe another cluster, whose member
+/// no peer would ever correct.
+const REPLACE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why a member cannot join or bootstrap, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -44,12 +50,23 @@ pub enum JoinError {
     /// The member has been started before, but its data directory is now empty.
     #[error(
         "member {0} has already been bootstrapped, but --data-dir is empty; restore its data, or remove the member \
-        and add it again"
+        and add it again, or start it with --auto-replace"
     )]
     Bootstrapped(NodeId),
-    /// The member is an initial member that has never started. It bootstraps instead of joining.
+    /// No longer returned: an initial member that has not started yet joins like any other.
+    #[doc(hidden)]
     #[error("member {0} is an initial member that has not started yet")]
     LateFounder(NodeId),
+    /// The member bootstrapped a cluster of its own, and then met the cluster that its ID belongs to.
+    #[error(
+        "this member started a cluster of its own, but has already been bootstrapped in another one ({}). Move its \
+        data away and add it to that cluster again, or keep the new cluster with --force-new-cluster",
+        .0.display()
+    )]
+    Displaced(PathBuf),
+    /// The member may replace itself, but its cluster cannot do that.
+    #[error("--auto-replace: no member in --initial-cluster {0}; restore this member's data, or replace it by hand")]
+    CannotReplace(&'static str),
     /// The SRV records do not list this member, or cannot be read.
     #[error("--discovery-srv: {0}")]
     Discovery(String),
@@ -81,35 +98,44 @@ pub struct Joining {
     members: Vec<Member>,
     /// The encoded `MemberListResponse`, for saving.
     member_list: Vec<u8>,
+    /// Whether the member had served before, from another data directory.
+    replaces_directory: bool,
+    /// Whether it is an initial member that starts for the first time, and so has no release to go back to.
+    is_founder: bool,
 }
 
 impl Joining {
-    /// Fetches the membership from the peers, or loads the copy saved by an earlier join. Returns `None` for one of the
-    /// cluster's initial members.
+    /// Fetches the membership from the peers, or loads the copy saved by an earlier join. Returns `None` if the member
+    /// bootstraps, or has done so. `--initial-cluster-state new` allows that only if no peer shows otherwise.
     ///
     /// # Errors
-    /// Fails if the member cannot join, or if it is about to bootstrap although its peers know that it has run before.
+    /// Fails if the member cannot join.
     pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Option<Joining>, JoinError> {
+        let saved = DataDir::introduction(&config.data_dir);
         if DataDir::holds_member(&config.data_dir) {
-            let member_list = DataDir::introduction(&config.data_dir)?;
-            return member_list.map(|member_list| Joining::from_saved(&member_list, config)).transpose();
+            return saved?.map(|member_list| Joining::from_saved(&member_list, config)).transpose();
         }
-        let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
-        let others: Vec<&Url> = others.flat_map(|(_, urls)| urls).collect();
-        if !config.joins {
+        if !config.joins && !saved.is_ok_and(|saved| saved.is_some()) {
             // This check is best effort. If no peer answers in time, the peers reject a wiped member later.
-            let met =
-                dialer.host.within(BOOTSTRAP_CHECK_TIMEOUT, check_not_bootstrapped(config, dialer, &others)).await;
-            return met.unwrap_or(Ok(())).map(|()| None);
+            let timeout = if config.replaces_itself { REPLACE_CHECK_TIMEOUT } else { BOOTSTRAP_CHECK_TIMEOUT };
+            let has_begun = dialer.host.within(timeout, has_cluster_begun(config, dialer)).await;
+            if has_begun != Some(true) {
+                return Ok(None);
+            }
         }
-        if others.is_empty() {
+        Joining::fetch(config, dialer).await.map(Some)
+    }
+
+    /// Asks the peers for the membership until one lists this member.
+    pub(crate) async fn fetch(config: &Config, dialer: &Dialer) -> Result<Joining, JoinError> {
+        if config.other_peer_urls().is_empty() {
             return Err(JoinError::NobodyToAsk);
         }
         let (begun, mut logged) = (dialer.host.now(), String::new());
         loop {
-            match fetch_member_list(config, dialer, &others).await {
-                Ok(joining) => return Ok(Some(joining)),
-                Err(error @ (JoinError::Bootstrapped(_) | JoinError::LateFounder(_))) => return Err(error),
+            match fetch_member_list(config, dialer).await {
+                Ok(joining) => return Ok(joining),
+                Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
                 Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT => return Err(error),
                 Err(error) => {
                     let error = error.to_string();
@@ -121,6 +147,11 @@ impl Joining {
                 }
             }
         }
+    }
+
+    /// Returns the ID under which the member joins.
+    pub(crate) fn member_id(&self) -> NodeId {
+        self.own
     }
 
     /// Loads the member list that was saved at the join. If no member has the advertised peer URLs any more, the saved
@@ -144,7 +175,8 @@ impl Joining {
         let cluster = ClusterId(header.cluster_id);
         let mut members: Vec<Member> = list.members.iter().map(Member::from).collect();
         members.iter_mut().filter(|member| member.id == own).for_each(|own| own.name = name.to_string());
-        Joining { cluster, own, members, member_list: list.encode_to_vec() }
+        let replaces_directory = list.members.iter().any(|member| member.id == own.0 && has_started(member));
+        Joining { cluster, own, members, member_list: list.encode_to_vec(), replaces_directory, is_founder: false }
     }
 
     /// Saves the member list in the data directory, in case the member is killed before it receives a snapshot.
@@ -157,8 +189,18 @@ impl Joining {
 
     /// Returns `node` with the IDs and members of the cluster being joined.
     pub fn configure(self, node: NodeConfig) -> NodeConfig {
-        let Joining { cluster: cluster_id, own: node_id, members, member_list: _ } = self;
-        NodeConfig { cluster_id, node_id, members, may_found: false, joins: true, ..node }
+        let Joining { cluster: cluster_id, own: node_id, members, replaces_directory, is_founder, .. } = self;
+        let holds_version = node.holds_version && !is_founder;
+        NodeConfig {
+            cluster_id,
+            node_id,
+            members,
+            may_found: false,
+            joins: true,
+            replaces_directory,
+            holds_version,
+            ..node
+        }
     }
 }
 
@@ -178,10 +220,18 @@ fn peer_urls(member: &pb::Member) -> Vec<Url> {
     urls
 }
 
-/// Finds the member with these URLs, or else one whose URLs resolve to the same addresses. One that has not started is
-/// preferred, because a new member may have got the address of one that is gone.
-async fn listed_at<'a>(host: &Host, members: &'a [pb::Member], own_urls: &[Url]) -> Option<&'a pb::Member> {
-    if let Some(own) = members.iter().find(|member| peer_urls(member) == own_urls) {
+/// Returns whether `member` of `list` is the initial member that the flags describe.
+fn is_own_founder(config: &Config, list: &pb::MemberListResponse, member: &pb::Member) -> bool {
+    let (cluster, founders) = config.members();
+    is_of_cluster(list, cluster) && founders.iter().any(|it| it.id.0 == member.id && it.name == config.name)
+}
+
+/// Finds this member by its URLs or its initial ID, or else one whose URLs resolve to the same addresses. One that has
+/// not started is preferred, because a new member may have got the address of one that is gone.
+async fn find_own<'a>(host: &Host, config: &Config, list: &'a pb::MemberListResponse) -> Option<&'a pb::Member> {
+    let (members, own_urls) = (&list.members, config.advertised_peer_urls());
+    let by_urls = members.iter().find(|member| peer_urls(member) == own_urls);
+    if let Some(own) = by_urls.or_else(|| members.iter().find(|member| is_own_founder(config, list, member))) {
         return Some(own);
     }
     let mut candidates: Vec<&pb::Member> = members.iter().collect();
@@ -196,12 +246,10 @@ async fn listed_at<'a>(host: &Host, members: &'a [pb::Member], own_urls: &[Url])
 
 /// Asks all peers at once, so that absent ones delay nothing, until one lists this member as added. Some may not have
 /// heard of it yet, or may list an earlier member with its URLs; their answers count only if there is no better one.
-async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<Joining, JoinError> {
-    let own_urls = config.advertised_peer_urls();
-    let (cluster, founders) = config.members();
-    let (mut unknown, mut bootstrapped, mut late, mut silent) = (None, None, None, Vec::new());
+async fn fetch_member_list(config: &Config, dialer: &Dialer) -> Result<Joining, JoinError> {
+    let (mut unknown, mut started, mut late, mut silent) = (None, None, None, Vec::new());
     let mut answers = FuturesUnordered::new();
-    for url in others {
+    for url in config.other_peer_urls() {
         answers.push(async move { introduction(dialer, url).await.map_err(|error| format!("{url}: {error}")) });
     }
     while let Some(answer) = answers.next().await {
@@ -212,39 +260,59 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer, others: &[&Url]) ->
                 continue;
             }
         };
-        let own = listed_at(&dialer.host, &answer.members, own_urls).await;
-        let is_ours = is_of_cluster(&answer, cluster);
-        let is_founder = |id| founders.iter().any(|founder| founder.id.0 == id && founder.name == config.name);
-        if let Some(own) = own.filter(|own| is_ours && is_founder(own.id) && !has_started(own)) {
-            late = Some(JoinError::LateFounder(NodeId(own.id)));
+        let Some(own) = find_own(&dialer.host, config, &answer).await.cloned() else {
+            unknown = Some(JoinError::NotAdded(list(config.advertised_peer_urls())));
             continue;
+        };
+        let is_late = is_own_founder(config, &answer, &own) && !has_started(&own);
+        let joining = Joining { is_founder: is_late, ..Joining::of(answer, NodeId(own.id), &config.name) };
+        if own.name.is_empty() {
+            return Ok(joining);
         }
-        match own.map(|own| (NodeId(own.id), own.name.is_empty())) {
-            Some((own, true)) => return Ok(Joining::of(answer, own, &config.name)),
-            Some((own, false)) => bootstrapped = Some(JoinError::Bootstrapped(own)),
-            None => unknown = Some(JoinError::NotAdded(list(own_urls))),
-        }
+        *(if is_late { &mut late } else { &mut started }) = Some(joining);
     }
     silent.sort();
-    Err(unknown.or(bootstrapped).or(late).unwrap_or(JoinError::NoAnswer(silent.join("; "))))
+    match (unknown, started) {
+        (Some(error), _) => Err(error),
+        (None, Some(joining)) if config.replaces_itself => {
+            if peer_statuses(config, dialer).await.iter().all(|peer| peer.cluster_version < BINDINGS_SINCE) {
+                return Err(JoinError::CannotReplace("has cluster version 6 or later"));
+            }
+            tracing::warn!("local-member-id" = %joining.own, "this member has lost its data; replacing it");
+            Ok(joining)
+        }
+        (None, Some(joining)) => Err(JoinError::Bootstrapped(joining.own)),
+        (None, None) => late.ok_or(JoinError::NoAnswer(silent.join("; "))),
+    }
 }
 
-/// Asks the other initial members whether this one, which has no data, has started before. If so, it has lost its data
-/// or is a duplicate of a running member. A duplicate would never receive the peers' rejection.
-async fn check_not_bootstrapped(config: &Config, dialer: &Dialer, others: &[&Url]) -> Result<(), JoinError> {
-    let (cluster, founders) = config.members();
-    let Some(own) = founders.iter().find(|founder| founder.name == config.name) else { return Ok(()) };
+/// Returns the status of each member in `--initial-cluster` that answers.
+pub(super) async fn peer_statuses(config: &Config, dialer: &Dialer) -> Vec<MemberStatus> {
+    let mut probes = Vec::new();
+    for url in config.other_peer_urls() {
+        probes.push(measure(dialer, std::slice::from_ref(url)));
+    }
+    futures_util::future::join_all(probes).await.into_iter().filter_map(|probe| probe.ok()?.status).collect()
+}
+
+/// Returns whether a peer shows that this member, which has no data, must not bootstrap: it has been added, removed or
+/// started before, or the peer has restored data and waits for a quorum.
+async fn has_cluster_begun(config: &Config, dialer: &Dialer) -> bool {
     let mut answers = FuturesUnordered::new();
-    for url in others {
+    for url in config.other_peer_urls() {
         answers.push(introduction(dialer, url));
     }
     while let Some(answer) = answers.next().await {
         let Ok(list) = answer else { continue };
-        if is_of_cluster(&list, cluster) && list.members.iter().any(|it| it.id == own.id.0 && has_started(it)) {
-            return Err(JoinError::Bootstrapped(own.id));
+        let is_ours = is_of_cluster(&list, config.members().0);
+        let has_data = list.header.as_ref().is_some_and(|header| header.revision > 1);
+        let is_restored = is_ours && has_data && !list.members.iter().any(has_started);
+        let own = find_own(&dialer.host, config, &list).await;
+        if own.map_or(is_ours, |own| own.name.is_empty() || has_started(own) || is_restored) {
+            return true;
         }
     }
-    Ok(())
+    false
 }
 
 #[cfg(test)]

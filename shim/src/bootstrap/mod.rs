@@ -6,3 +6,4 @@ pub(crate) mod force_new_cluster;
 pub mod ids;
 pub(crate) mod initial_cluster;
 pub(crate) mod join;
+pub(crate) mod replace;

@@ -94,6 +94,9 @@ flags! {
          effect once, until the member is started without it";
     "auto-promote-learner", "false",
         "If this member is a learner, request its promotion to voter once it has caught up";
+    "auto-replace", "false",
+        "If this member's data is lost or beyond repair, rejoin the cluster under the same member ID. Needs another \
+         member in --initial-cluster, and a quorum of the others";
     "hold-cluster-version", "false",
         "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
          finalizes the upgrade";
@@ -237,6 +240,7 @@ const SECTIONS: [(&str, &str); 11] = [
 /// The boolean flags, which may be given without a value.
 const SWITCHES: &[&str] = &[
     "auto-promote-learner",
+    "auto-replace",
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",

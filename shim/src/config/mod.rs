@@ -78,6 +78,8 @@ pub struct Config {
     pub seeks_promotion: bool,
     /// Whether this member keeps the cluster at its version until an operator finalizes the upgrade.
     pub holds_version: bool,
+    /// Whether a member whose data is lost or beyond repair rejoins its cluster by itself.
+    pub replaces_itself: bool,
     /// `--compress-values`.
     pub compresses_values: bool,
     /// Whether to reject membership changes that could cause quorum loss.
@@ -169,8 +171,7 @@ fn invalid(flag: &'static str, what: impl ToString) -> ConfigError {
 impl Config {
     /// Validates the flag values and fills in the defaults.
     pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
-        let (given, mut adjustments) = implied::resolve(given);
-        let given = &given;
+        let (ref given, mut adjustments) = implied::resolve(given);
         let name = text(given, "name").to_string();
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
         let wal_dir = given.get("wal-dir").map(PathBuf::from);
@@ -213,6 +214,7 @@ impl Config {
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
             holds_version: switch(given, "hold-cluster-version")?,
+            replaces_itself: switch(given, "auto-replace")?,
             compresses_values: switch(given, "compress-values")?,
             strict_reconfiguration: switch(given, "strict-reconfig-check")?,
             learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
@@ -256,6 +258,11 @@ impl Config {
     pub fn advertised_peer_urls(&self) -> &[Url] {
         let own = self.initial_cluster.iter().find(|(name, _)| *name == self.name);
         own.map_or(&[], |(_, urls)| urls)
+    }
+
+    /// Returns the peer URLs of the other members in `--initial-cluster`.
+    pub(crate) fn other_peer_urls(&self) -> Vec<&Url> {
+        self.initial_cluster.iter().filter(|(name, _)| *name != self.name).flat_map(|(_, urls)| urls).collect()
     }
 
     /// Returns the advertised peer URLs whose ports this member listens on. The others may be stale leftovers from

@@ -14,8 +14,49 @@ use super::fs::{File, FileKind, LockMode, OpenMode, fs};
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];
 /// The member list that a joining member fetched from its peers. It is needed until the member has a snapshot.
 const INTRODUCTION: &str = "member/introduction";
-/// An empty marker file: `--force-new-cluster` has been applied, and has been set on every start since.
-const FORCED: &str = "member/forced";
+
+/// An empty file in `member` that tells the next start what to do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Marker {
+    /// `--force-new-cluster` has been applied, and has been set on every start since.
+    Forced,
+    /// The member bootstrapped a cluster of its own, although its ID belongs to another one.
+    Displaced,
+    /// The member's data is of no use, and `--auto-replace` may move it aside.
+    Unusable,
+    /// The data is being moved aside, after which the member joins its cluster.
+    Replacing,
+}
+
+impl Marker {
+    /// Returns its path in a data directory.
+    pub(crate) fn path(self, data_dir: &Path) -> PathBuf {
+        data_dir.join(match self {
+            Marker::Forced => "member/forced",
+            Marker::Displaced => "member/displaced",
+            Marker::Unusable => "member/unusable",
+            Marker::Replacing => "member/replacing",
+        })
+    }
+
+    pub(crate) fn is_set(self, data_dir: &Path) -> bool {
+        fs().exists(&self.path(data_dir))
+    }
+
+    /// Durably creates or removes it.
+    pub(crate) fn set(self, data_dir: &Path, is_set: bool) -> Result<(), DataDirError> {
+        if is_set == self.is_set(data_dir) {
+            return Ok(());
+        }
+        let file = self.path(data_dir);
+        if is_set {
+            fs().open(&file, OpenMode::Create).map_err(refused("create", &file))?;
+        } else {
+            fs().remove_file(&file).map_err(refused("remove", &file))?;
+        }
+        sync_member(data_dir)
+    }
+}
 
 /// A data directory that this process has locked exclusively.
 #[derive(Debug)]
@@ -147,21 +188,33 @@ impl DataDir {
 
     /// Returns whether `--force-new-cluster` has been applied and has been set on every start since.
     pub fn is_forced(&self) -> bool {
-        fs().exists(&self.path.join(FORCED))
+        Marker::Forced.is_set(&self.path)
     }
 
     /// Durably creates or removes `member/forced`, the marker that [`DataDir::is_forced`] checks.
     pub fn set_forced(&self, is_forced: bool) -> Result<(), DataDirError> {
-        if is_forced == self.is_forced() {
-            return Ok(());
+        Marker::Forced.set(&self.path, is_forced)
+    }
+
+    /// Moves the files of the WAL and the checkpoints into a subdirectory `name` of their directories, which may be on
+    /// different file systems. Reserved space is freed instead. An interrupted call can be repeated.
+    pub(crate) fn move_aside(&self, name: &str) -> Result<(), DataDirError> {
+        let mut files = files_of(&self.path)?;
+        for (reserve, _) in files.extract_if(.., |(file, _)| file.ends_with(".tmp") || file.ends_with(".reserve")) {
+            let path = self.path.join(reserve);
+            fs().remove_file(&path).map_err(refused("remove", &path))?;
         }
-        let file = self.path.join(FORCED);
-        if is_forced {
-            fs().open(&file, OpenMode::Create).map_err(refused("create", &file))?;
-        } else {
-            fs().remove_file(&file).map_err(refused("remove", &file))?;
+        for folder in &FOLDERS[1..] {
+            let (from, to) = (self.path.join(folder), self.path.join(folder).join(name));
+            create(&to)?;
+            durable::sync_dir(&from).map_err(refused("sync", &from))?;
+            let names = files.iter().filter_map(|(file, _)| file.strip_prefix(folder)?.strip_prefix('/'));
+            for file in names.filter(|file| *file != super::wal_dir::ID_FILE) {
+                fs().rename(&from.join(file), &to.join(file)).map_err(refused("move", &from.join(file)))?;
+            }
+            durable::sync_dir(&to).and_then(|()| durable::sync_dir(&from)).map_err(refused("sync", &from))?;
         }
-        sync_member(&self.path)
+        Ok(())
     }
 
     /// Returns the full path of a file named relative to the data directory.

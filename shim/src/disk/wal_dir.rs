@@ -21,7 +21,7 @@ use super::fs::fs;
 use crate::runtime::host::Host;
 
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
-const ID_FILE: &str = "wal.id";
+pub(super) const ID_FILE: &str = "wal.id";
 const NEW_ID_FILE: &str = "wal.id.tmp";
 
 /// Returns the path of `file`, which is relative to `data_dir`, if the files of `member/wal` are in `wal_dir`.

@@ -114,11 +114,12 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     if serializable && matches!(status.phase, Phase::Loading { .. }) {
         return Ok(());
     }
-    if let Some((
-        peer,
-        why @ (PeerRejection::OtherFounding | PeerRejection::OtherHistory | PeerRejection::LostHistory),
-    )) = status.unheard
-    {
+    // A cluster that was restored or forced is meant to differ from its former members.
+    let is_split = |why| match why {
+        PeerRejection::OtherFounding | PeerRejection::OtherHistory => calls.view().is_from_flags(),
+        other => other == PeerRejection::LostHistory,
+    };
+    if let Some((peer, why)) = status.unheard.filter(|(_, why)| is_split(*why)) {
         return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
     }
     // Liveness probes exclude NOSPACE, because a restart does not fix it. The same holds for a full disk.

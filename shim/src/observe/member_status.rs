@@ -28,6 +28,10 @@ pub struct MemberStatus {
     /// Whether the member knows of no leader.
     pub is_leaderless: bool,
     pub rejected_peer: Option<RejectedPeer>,
+    /// The leader's ID, the cluster version and the cluster incarnation ID; 0 if unknown.
+    pub leader: u64,
+    pub cluster_version: u64,
+    pub incarnation: u64,
 }
 
 /// A member's memory. The NOMEMORY alarm compares the sum of the used and the reserved bytes with the limit.
@@ -76,7 +80,7 @@ pub struct Usage {
 impl MemberStatus {
     /// Returns the status of this member.
     pub fn of(published: &Published) -> MemberStatus {
-        let status = *published.status().borrow();
+        let (status, view) = (*published.status().borrow(), published.view());
         MemberStatus {
             id: status.member.0,
             version: RELEASE.into(),
@@ -88,6 +92,9 @@ impl MemberStatus {
             usage: *published.usage.lock().unwrap_or_else(PoisonError::into_inner),
             memory: *published.memory.lock().unwrap_or_else(PoisonError::into_inner),
             is_leaderless: status.leader == NodeId(0),
+            leader: status.leader.0,
+            cluster_version: view.version(),
+            incarnation: view.founding(),
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,
                 reason: why.to_string(),

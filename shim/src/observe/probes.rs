@@ -11,7 +11,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::AlarmType;
 use detcd_core::types::NodeId;
-use detcd_core::{Phase, Readiness};
+use detcd_core::{Phase, Readiness, Standing};
 use detcd_wire::grpc::Status;
 use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
 
@@ -27,12 +27,13 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    QuorumMember,
 }
 
 const LIVEZ: &str = "/livez";
 const LIVEZ_CHECKS: &[Check] = &[Check::SerializableRead];
 const READYZ_CHECKS: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner, Check::QuorumMember];
 
 impl Check {
     fn name(self) -> &'static str {
@@ -41,6 +42,7 @@ impl Check {
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
+            Check::QuorumMember => "quorum_member",
         }
     }
 
@@ -59,6 +61,11 @@ impl Check {
             Check::LinearizableRead => read(false).await,
             Check::NonLearner if calls.is_learner() => Err("not supported for learner".into()),
             Check::NonLearner => Ok(()),
+            Check::QuorumMember => match calls.status().standing {
+                Standing::Counts => Ok(()),
+                Standing::Unbound => Err("the cluster has not bound this member to its data directory yet".into()),
+                Standing::DiskFull => Err("the disk is full, so this member does not count towards the quorum".into()),
+            },
         }
     }
 }

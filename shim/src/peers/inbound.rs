@@ -6,8 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use detcd_core::config::CLUSTER_VERSION;
+use detcd_core::peer::{Speaker, removal_notice};
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, StoreView};
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{Notify, watch};
 
 use super::receive::Receiver;
@@ -112,7 +115,11 @@ impl Inbound {
         if verdict == HandshakeStatus::Members {
             return send_member_list(&self.host, stream, welcome, &self.published).await;
         }
-        write_welcome(&mut stream, welcome).await?;
+        if verdict == HandshakeStatus::Removed {
+            send_removal_notice(&mut stream, welcome, &view, hello.from).await?;
+        } else {
+            write_welcome(&mut stream, welcome).await?;
+        }
         let mut buffer = BytesMut::new();
         let refused = match verdict {
             HandshakeStatus::Taken => None,
@@ -220,6 +227,19 @@ fn verdict(view: &StoreView, local: NodeId, hello: Hello, outboxes: &Outboxes) -
     } else {
         HandshakeStatus::Unknown
     }
+}
+
+/// Tells a member of its removal, with the identity by which it can tell whether that concerns its own cluster. Both go
+/// out in one write, because a refusal without an identity is taken for that of an older release.
+async fn send_removal_notice(stream: &mut Admitted, welcome: Welcome, view: &StoreView, to: NodeId) -> io::Result<()> {
+    let (cluster, member) = (welcome.cluster, welcome.local);
+    let (founding, directory) = (view.founding(), view.directory_of(member));
+    let speaker = Speaker { cluster, member, version: CLUSTER_VERSION, founding, directory, ..Speaker::default() };
+    let mut both = Vec::new();
+    write_welcome(&mut both, welcome).await?;
+    write_frame(&mut both, &removal_notice(&speaker, to)).await?;
+    stream.write_all(&both).await?;
+    stream.flush().await
 }
 
 /// Sends the member list, and then the time and the status for a prober. The remote end may not wait for them.

@@ -37,7 +37,8 @@ pub(super) async fn write_member_list(
     if view.applied() == LogIndex(0) {
         return Err(io::Error::other("cannot send the member list: this member has not received a snapshot yet"));
     }
-    let header = pb::ResponseHeader { cluster_id: view.cluster_id().0, member_id: local.0, ..Default::default() };
+    let (cluster_id, member_id, revision) = (view.cluster_id().0, local.0, view.revision());
+    let header = pb::ResponseHeader { cluster_id, member_id, revision, ..Default::default() };
     let list = pb::MemberListResponse { header: Some(header), members: view.members().cloned().collect() };
     write_frame(stream, &list.encode_to_vec()).await
 }

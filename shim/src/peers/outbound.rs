@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use super::dialer::{Dialer, Dialled};
 use super::receive::{HEARTBEAT_INTERVAL, Receiver};
 use super::return_path::ReturnPath;
-use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_welcome, write_hello};
+use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_frame, read_welcome, write_hello};
 use super::{Identity, introduction};
 use crate::config::urls::Url;
 use crate::net::socket::Shared;
@@ -248,9 +248,9 @@ impl AsyncRead for Incoming<'_> {
     }
 }
 
-/// Maintains a connection to `peer` and sends the frames in `outbox`, until the future is dropped or the peer reports
-/// that this member was removed. Notifies the node when the link goes up or down. A working connection is kept when
-/// `urls` changes, because the peer may listen at its old address until it restarts.
+/// Maintains a connection to `peer` and sends the frames in `outbox`, until the future is dropped. Notifies the node
+/// when the link goes up or down, and when the peer reports that this member was removed. A working connection is kept
+/// when `urls` changes, because the peer may listen at its old address until it restarts.
 pub async fn dial(
     dialer: Dialer,
     identity: Identity,
@@ -278,9 +278,15 @@ pub async fn dial(
                 host.sleep(pause).await;
                 continue;
             }
-            Ok((_, Welcome { verdict: HandshakeStatus::Removed, .. })) => {
-                inbox.enqueue(Input::Removed { by: peer }.into());
-                return;
+            Ok((mut stream, Welcome { verdict: HandshakeStatus::Removed, .. })) => {
+                // The node decides, because the peer may belong to the cluster that this one was restored from.
+                match dialer.handshake(read_frame(&mut stream, &mut BytesMut::new())).await {
+                    Ok(Some(frame)) => inbox.enqueue(Input::Peer { from: peer, frame }.into()),
+                    Ok(None) => inbox.enqueue(Input::Removed { by: peer }.into()),
+                    Err(_) => {}
+                }
+                host.sleep(PAUSE_MAX).await;
+                continue;
             }
             Ok((_, Welcome { verdict, cluster, .. })) => (
                 format!("refused: {}", verdict.reason()),

@@ -37,6 +37,7 @@ fn status(leader: u64) -> NodeStatus {
         members: Digest(0),
         readiness: Readiness::Ready,
         is_disk_full: false,
+        standing: Default::default(),
         encryption: Default::default(),
     }
 }

@@ -28,6 +28,7 @@ pub struct NodeMetrics {
     pub(crate) read_indexes_failed: IntCounter,
     pub(crate) heartbeat_send_failures: IntCounter,
     pub(crate) learner_promote_successes: IntCounter,
+    pub(crate) directories_replaced: IntCounter,
     pub(crate) alarms: IntGaugeVec,
 }
 
@@ -112,6 +113,10 @@ impl NodeMetrics {
             learner_promote_successes: counter(
                 "etcd_server_learner_promote_successes",
                 "Learners promoted while this member was the leader.",
+            ),
+            directories_replaced: counter(
+                "detcd_server_directories_replaced_total",
+                "Lost data directories of any member that were unbound, so that new ones can replace them.",
             ),
             alarms: gauges(registry, "etcd_debugging_server_alarms", "Active alarms.", &["server_id", "alarm_type"]),
         }

@@ -1,8 +1,11 @@
 //! Logs elections, membership changes, alarms and corruption, with etcd's messages.
 
+use std::collections::BTreeMap;
+
 use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use detcd_core::types::{NodeId, Term};
+use detcd_core::voters::Binding;
 use detcd_core::{Mark, Note, Readiness, Role};
 
 use super::name_of;
@@ -28,6 +31,7 @@ pub(super) struct ClusterObserver {
     leader: NodeId,
     has_seen_leader: bool,
     members: (Digest, Vec<Member>),
+    bindings: BTreeMap<NodeId, Binding>,
     alarms: Vec<AlarmMember>,
 }
 
@@ -43,6 +47,7 @@ impl ClusterObserver {
             leader: NodeId(0),
             has_seen_leader: false,
             members: Default::default(),
+            bindings: BTreeMap::new(),
             alarms: Vec::new(),
         }
     }
@@ -61,6 +66,7 @@ impl ClusterObserver {
         }
         if step.status.members != self.members.0 {
             self.compare_members(step);
+            self.compare_bindings(step);
         }
         if step.outputs.activity.applied.iter().any(|entries| entries.op == "Alarm") {
             self.compare_alarms(step);
@@ -155,6 +161,7 @@ impl ClusterObserver {
             );
         }
         self.members = (step.status.members, view.members().cloned().collect());
+        self.compare_bindings(step);
         self.compare_alarms(step);
     }
 
@@ -163,6 +170,7 @@ impl ClusterObserver {
         if self.role.replace((role, term)) != Some((role, term)) {
             if role == Role::PreCandidate {
                 tracing::info!("{id} is starting a new election at term {term}");
+                warn_of_unbound(step);
             }
             let role = match role {
                 Role::Follower => "follower",
@@ -230,6 +238,26 @@ impl ClusterObserver {
         }
     }
 
+    fn compare_bindings(&mut self, step: &Step<'_>) {
+        let ids = step.view.members().map(|member| NodeId(member.id));
+        let before = std::mem::replace(&mut self.bindings, ids.map(|id| (id, step.view.binding_of(id))).collect());
+        for (id, binding) in &self.bindings {
+            let (former, name) = (before.get(id).copied().unwrap_or(*binding), name_of(step.view, *id));
+            if former == *binding {
+                continue;
+            }
+            if let Binding::Bound(lost) = former {
+                self.metrics.directories_replaced.inc();
+                let lost = format!("{lost:x}");
+                tracing::warn!("member-id" = %id, "member-name" = name, lost, "replacing a member's data directory");
+            }
+            if let Binding::Bound(directory) = binding {
+                let directory = format!("{directory:x}");
+                tracing::info!("member-id" = %id, "member-name" = name, directory, "bound a member's data directory");
+            }
+        }
+    }
+
     fn compare_alarms(&mut self, step: &Step<'_>) {
         let before = std::mem::replace(&mut self.alarms, step.view.alarms());
         let raised = self.alarms.iter().filter(|alarm| !before.contains(alarm)).map(|alarm| (alarm, true));
@@ -259,5 +287,20 @@ impl ClusterObserver {
             }
             limited!(10, warn, alarm, %from, "from-name" = name, "next-step" = next_step, "alarm raised");
         }
+    }
+}
+
+/// Names the members that clients see as voters, but that cannot help to elect a leader.
+fn warn_of_unbound(step: &Step<'_>) {
+    let is_unbound = |member: &&Member| !member.is_learner && step.view.directory_of(NodeId(member.id)) == 0;
+    let unbound: Vec<String> = step.view.members().filter(is_unbound).map(|it| NodeId(it.id).to_string()).collect();
+    if step.view.binds() && !unbound.is_empty() {
+        limited!(
+            1,
+            warn,
+            "member-ids" = unbound.join(","),
+            "next-step" = "start a majority of the other members",
+            "some members cannot vote until a leader has bound their data directories"
+        );
     }
 }

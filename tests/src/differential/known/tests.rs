@@ -65,6 +65,8 @@ const UNMET: &[(&str, &str)] = &[
     ("Data directories", "as before"),
     ("Concurrent membership changes", "the clusters that are compared keep their members"),
     ("Removed members", "tests/it/members is about them"),
+    ("Who may vote", "core/tests/it/voters.rs is about it"),
+    ("Empty members", "tests/it/members is about them"),
     ("Wiped data directories", "tests/it/restarts is about them"),
     ("Forcing a new cluster", "tests/it/members is about it"),
     ("Reads without a quorum", "as before"),

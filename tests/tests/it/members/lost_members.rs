@@ -42,8 +42,8 @@ fn a_former_member_that_comes_back_is_excluded_until_it_is_added_again() {
     let url = urls(&cluster, &[0]);
     block_on(put(&url[0], "alone")).expect("it writes");
     cluster.launch(1).expect("it starts");
-    let says_so = |place: usize| cluster.members()[place].log().contains("rejecting Raft messages from remote peer");
-    wait_for("both sides to say that there are two histories", || says_so(0) && says_so(1));
+    let says_so = || cluster.members()[1].log().contains("rejecting Raft messages from remote peer");
+    wait_for("the former member to say that there are two histories", says_so);
     assert_eq!(block_on(own_value(&url[0])).expect("it reads"), Some("alone".into()));
     assert_eq!(block_on(operator::list(&url)).len(), 1);
 
@@ -96,5 +96,6 @@ fn a_founder_that_never_came_is_removed_and_another_one_takes_its_place() {
 
     cluster.launch(2).expect("it comes after all");
     let status = cluster.wait_exit(2, WITHIN).expect("it ends");
-    assert!(status.success(), "{status}: {}", cluster.members()[2].log());
+    let log = cluster.members()[2].log();
+    assert!(status.code() == Some(1) && log.contains("add it first"), "{status}: {log}");
 }

@@ -3,6 +3,7 @@
 //! `DETCD_RESTARTS=N` repeats each sequence N times. `DETCD_RELEASED_BIN` is the path of an earlier `detcd` release,
 //! from which the upgrade test starts.
 
+mod auto_replace;
 mod old_disk;
 mod rolling;
 mod single_member;

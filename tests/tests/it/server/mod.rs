@@ -205,7 +205,8 @@ async fn probes_are_answered_as_etcd_answers_them_on_a_port_of_their_own_too() {
         }
         let live = "[+]serializable_read ok\nok\n";
         assert_eq!(http(port, "GET", "/livez?verbose").await, (200, live.into()));
-        let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
+        let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n\
+            [+]quorum_member ok\nok\n";
         assert_eq!(http(port, "GET", "/readyz?verbose").await, (200, ready.into()));
         assert_eq!(http(port, "GET", "/livez/nothing").await.0, 404);
         assert_eq!(http(port, "POST", "/livez").await.0, 405);
