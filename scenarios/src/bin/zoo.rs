@@ -12,7 +12,7 @@ use detcd_scenarios::campaign::seeds::fresh_seed;
 use detcd_scenarios::size::{Shrunk, Size};
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_scenarios::zoo::hunt::{Hunt, HuntResult, shrink};
-use detcd_scenarios::zoo::planted_bug::{PlantedBug, SCENARIOS};
+use detcd_scenarios::zoo::planted_bug::{PlantedBug, SCENARIOS, SERVER_SCENARIOS};
 use detcd_scenarios::zoo::resume::{ResumeState, key};
 use detcd_scenarios::zoo::table::{CLEAN, Line, head};
 use detcd_scenarios::zoo::tree::Tree;
@@ -28,9 +28,10 @@ struct Cli {
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// Scenario to simulate while searching (default: swarm, and then drills if that checker may catch the bug)
-    #[arg(long, value_name = "SCENARIO", default_value_if("server", "true", "server-swarm"))]
+    #[arg(long, value_name = "SCENARIO")]
     scenario: Option<String>,
     /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm
+    /// and operator-swarm
     #[arg(long)]
     server: bool,
     /// First seed of each search (default: random)
@@ -143,6 +144,7 @@ impl Zoo<'_> {
     fn scenarios(&self, plant: Option<&PlantedBug>) -> Vec<&str> {
         match &self.cli.scenario {
             Some(scenario) => vec![scenario],
+            None if self.cli.server => plant.map_or(&SERVER_SCENARIOS[..], PlantedBug::server_scenarios).to_vec(),
             None => plant.map_or(&SCENARIOS[..], PlantedBug::scenarios).to_vec(),
         }
     }

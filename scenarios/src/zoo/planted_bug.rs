@@ -25,6 +25,9 @@ pub struct PlantedBug {
 
 /// The scenarios that together have all checkers of the core level. Only the second has the drills.
 pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
+/// The same at the server level. Only the second has an operator, and [`OPERATOR_CHECKERS`].
+pub const SERVER_SCENARIOS: [&str; 2] = ["server-swarm", "operator-swarm"];
+const OPERATOR_CHECKERS: [&str; 3] = ["promised-data", "split-brain", "procedures"];
 
 /// The contents of `SLUG.toml`.
 #[derive(Debug, Deserialize)]
@@ -84,11 +87,18 @@ impl PlantedBug {
 
     /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug.
     pub fn scenarios(&self) -> &'static [&'static str] {
-        match self.expect.as_slice() {
-            [only] if only == drills::NAME => &SCENARIOS[1..],
-            _ if self.expects(drills::NAME) => &SCENARIOS,
-            _ => &SCENARIOS[..1],
-        }
+        self.scenarios_of(&SCENARIOS, &[drills::NAME])
+    }
+
+    /// Returns those of [`SERVER_SCENARIOS`] that have a checker that is expected to catch this bug.
+    pub fn server_scenarios(&self) -> &'static [&'static str] {
+        self.scenarios_of(&SERVER_SCENARIOS, &OPERATOR_CHECKERS)
+    }
+
+    fn scenarios_of(&self, scenarios: &'static [&'static str; 2], only_in_second: &[&str]) -> &'static [&'static str] {
+        let needs_first = self.expect.is_empty() || self.expect.iter().any(|it| !only_in_second.contains(&it.as_str()));
+        let needs_second = only_in_second.iter().any(|checker| self.expects(checker));
+        &scenarios[usize::from(!needs_first)..=usize::from(needs_second)]
     }
 }
 
@@ -133,10 +143,13 @@ mod tests {
 
     #[test]
     fn a_bug_is_searched_for_in_the_scenarios_that_have_its_checkers() {
-        let scenarios = |expect: &[&str]| {
+        let bug = |expect: &[&str]| {
             let expect = expect.iter().map(ToString::to_string).collect();
-            PlantedBug { slug: "a".into(), patch: String::new(), what: String::new(), expect, hard: None }.scenarios()
+            PlantedBug { slug: "a".into(), patch: String::new(), what: String::new(), expect, hard: None }
         };
+        assert_eq!(bug(&["readiness"]).server_scenarios(), ["server-swarm"]);
+        assert_eq!(bug(&["split-brain", "procedures"]).server_scenarios(), ["operator-swarm"]);
+        let scenarios = |expect: &[&str]| bug(expect).scenarios();
         assert_eq!(scenarios(&["leases"]), ["swarm"]);
         assert_eq!(scenarios(&["drills"]), ["drills"]);
         assert_eq!(scenarios(&["drills", "work"]), ["swarm", "drills"]);

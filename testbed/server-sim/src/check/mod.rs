@@ -266,8 +266,7 @@ impl<'a> Checkers<'a> {
     ) -> Result<(), Violation> {
         self.begin(now, tag::WAKEUP, Some(machine));
         let member = &mut self.members[machine];
-        let is_alone =
-            view.members().all(|other| other.is_learner || other.id == status.member.0) && view.applied().0 > 0;
+        let is_alone = view.conf_state().voters.iter().all(|id| *id == status.member) && view.applied().0 > 0;
         member.alone_until = if is_alone { Some(Nanos::MAX) } else { member.alone_until.map(|until| until.min(now)) };
         // A node reports no ID while it loads or after it halts. Keep the previous one, to name its votes.
         if status.member != NodeId(0) {

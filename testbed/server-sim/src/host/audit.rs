@@ -1,5 +1,6 @@
 //! Checks what the server does with the effects of its node. `disk-actions`: an action that is reported as done has
-//! had its effect on the disk. `links`: a node receives only frames that their sender addressed to it.
+//! had its effect on the disk. `links`: a node receives only frames that their sender addressed to it, and the
+//! transport's notice of a removal that some member has applied.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,10 +9,13 @@ use std::path::Path;
 use bytes::Bytes;
 use detcd_core::digest::Digest;
 use detcd_core::effect::FileName;
+use detcd_core::peer::Body;
+use detcd_core::proto::detcdpeer::Frame;
 use detcd_core::types::{DiskOp, NodeId};
 use detcd_core::{DiskAction, DiskError, DiskReply, Effect, Input};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
+use prost::Message as _;
 
 use super::process::Process;
 use super::volume::{Volume, parent};
@@ -61,6 +65,11 @@ impl FrameAudit {
         let mut frames = self.sent.iter().chain(earlier);
         frames.find(|(_, sent)| sent.is_some_and(|at| during.contains(&at))).map(|(key, _)| (key.0, key.1))
     }
+}
+
+fn is_removal_notice(frame: &Bytes) -> bool {
+    let body = Frame::decode(frame.clone()).ok().and_then(|frame| frame.body);
+    matches!(body, Some(Body::Hello(hello)) if hello.is_removed)
 }
 
 impl DiskAudit {
@@ -169,7 +178,12 @@ impl Process {
             }
             Input::Peer { from, frame } => {
                 let Some(Some(status)) = self.on_machine(|machine| machine.status) else { return };
-                if !world.lock().frames.receive(*from, status.member, frame) {
+                let mut state = world.lock();
+                let was_sent = state.frames.receive(*from, status.member, frame)
+                    || is_removal_notice(frame)
+                        && state.machines.iter().any(|machine| machine.view.has_removed(status.member));
+                drop(state);
+                if !was_sent {
                     let detail = format!("{machine} receives a frame from {from}, which has not sent it there");
                     world.fail(ViolationKind::Safety, "links", detail);
                 }

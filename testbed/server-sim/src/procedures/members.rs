@@ -158,4 +158,17 @@ impl Operator {
         self.world.lock().tended.push(machine);
         self.settle().await
     }
+
+    /// Restarts a member that has lost its volume, with `--auto-replace`. It rejoins under its member ID.
+    pub(super) async fn auto_replace(self: &Rc<Self>) -> Kept {
+        self.grow_to(3).await?;
+        let (machine, ids) = (self.pick_member(), self.ids.borrow().clone());
+        let unit = self.lose_volume(machine);
+        self.maybe_interrupt(machine);
+        self.start(machine, Unit { replaces_itself: true, exits: &["cannot reach any member"], ..unit });
+        self.settle().await?;
+        // The other procedures expect that it does not replace itself.
+        self.edit(machine, |unit| unit.replaces_itself = false);
+        if *self.ids.borrow() == ids { Ok(()) } else { Err(format!("{machine} has rejoined under another member ID")) }
+    }
 }

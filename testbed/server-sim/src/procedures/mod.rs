@@ -121,6 +121,7 @@ impl Operator {
             Procedure::Replace => self.replace(false).await,
             Procedure::LoseVolume => self.replace(true).await,
             Procedure::ReplacePod => self.replace_pod().await,
+            Procedure::AutoReplace => self.auto_replace().await,
             Procedure::Restore => self.restore(true).await,
             Procedure::RestoreOne => self.restore(false).await,
             Procedure::Force => self.force().await,

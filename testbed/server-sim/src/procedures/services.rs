@@ -41,6 +41,7 @@ pub(super) struct Unit {
     pub joins: bool,
     pub forces: bool,
     pub holds_version: bool,
+    pub replaces_itself: bool,
     /// The newest cluster version that its release supports.
     pub version: u64,
     /// It may only exit by itself with one of these texts.
@@ -56,6 +57,7 @@ impl Unit {
             joins: false,
             forces: false,
             holds_version: false,
+            replaces_itself: false,
             version: if is_old { OLD_VERSION } else { CLUSTER_VERSION },
             exits: &[],
         }
@@ -132,6 +134,7 @@ impl Operator {
         flags.push(format!("--initial-cluster-state={}", if unit.joins { "existing" } else { "new" }));
         flags.extend(unit.forces.then(|| "--force-new-cluster".into()));
         flags.extend(unit.holds_version.then(|| "--hold-cluster-version".into()));
+        flags.extend(unit.replaces_itself.then(|| "--auto-replace".into()));
         let arguments = flags::in_any_form(world, machine, flags);
         let host = &mut world.lock().machines[machine];
         (host.cluster, host.version) = (unit.token, unit.version);
