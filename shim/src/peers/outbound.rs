@@ -278,10 +278,11 @@ pub async fn dial(
                 host.sleep(pause).await;
                 continue;
             }
-            Ok((mut stream, Welcome { verdict: HandshakeStatus::Removed, .. })) => {
+            Ok((mut stream, Welcome { verdict: HandshakeStatus::Removed, local: from, .. })) => {
                 // The node decides, because the peer may belong to the cluster that this one was restored from.
+                // The sender need not be `peer`: that may have been replaced by a member with the same URL.
                 match dialer.handshake(read_frame(&mut stream, &mut BytesMut::new())).await {
-                    Ok(Some(frame)) => inbox.enqueue(Input::Peer { from: peer, frame }.into()),
+                    Ok(Some(frame)) => inbox.enqueue(Input::Peer { from, frame }.into()),
                     Ok(None) => inbox.enqueue(Input::Removed { by: peer }.into()),
                     Err(_) => {}
                 }

@@ -209,8 +209,10 @@ async fn a_removed_member_learns_of_its_removal_in_the_handshake() {
     bench.published.publish_view(state.view());
     bench.published.publish_status(NodeStatus { member: B, ..NodeStatus::of_phase(Phase::Serving) });
     let near = Arc::new(Inbox::default());
-    let dialling = dial(Dialer::plain(&bench.host), identity(), B, at(&bench.url), Arc::default(), Arc::clone(&near));
-    let _dialling = bench.host.spawn(dialling);
+    // It expects the member that had this URL before B.
+    let (dialer, former) = (Dialer::plain(&bench.host), NodeId(0xc));
+    let _dialling =
+        bench.host.spawn(dial(dialer, identity(), former, at(&bench.url), Arc::default(), Arc::clone(&near)));
     let Input::Peer { from: B, frame } = next(&near).await else { panic!("no notice") };
     let (_, body) = detcd_core::peer::decode(CLUSTER, B, A, frame).expect("a frame");
     assert!(matches!(body, detcd_core::peer::Body::Hello(hello) if hello.is_removed));
