@@ -282,17 +282,20 @@ impl Calls {
                 let has_all = step.member.applied_term > term || last.is_some_and(|last| applied >= last);
                 // An added member first has to publish its data directory.
                 let is_published = !step.config.joins || version > 0;
-                for (.., frame) in step.sent() {
-                    if let Some(PeerFrame::Raft(message)) = PeerFrame::decode(frame) {
-                        self.directory = message.directory;
-                    }
-                }
-                let is_bound = !self.awaits_incarnation && step.member.counts(step.config.node_id, self.directory);
-                has_all && !step.config.compares_itself && is_published && is_bound
+                has_all && !step.config.compares_itself && is_published
             }
             Readiness::CaughtUp => version > 0,
-            Readiness::Ready => false,
+            Readiness::Ready => return Ok(()),
         };
-        if is_late && !step.member.is_installing { Err("has caught up, but is not ready".into()) } else { Ok(()) }
+        for (.., frame) in step.sent() {
+            if let Some(PeerFrame::Raft(message)) = PeerFrame::decode(frame) {
+                self.directory = message.directory;
+            }
+        }
+        let is_bound = !self.awaits_incarnation && step.member.counts(step.config.node_id, self.directory);
+        if is_late && is_bound && !step.member.is_installing {
+            return Err("has caught up, but is not ready".into());
+        }
+        Ok(())
     }
 }
