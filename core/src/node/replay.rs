@@ -8,8 +8,9 @@ use crate::config::NodeConfig;
 use crate::effect::{DiskAction, HaltReason, Outputs};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
+use crate::node::store::apply::decode_supported;
 use crate::node::store::compression::backlog_bytes;
-use crate::state_machine::{Asker, Command, Compressor, StateMachine};
+use crate::state_machine::{Asker, Compressor, StateMachine};
 use crate::types::LogIndex;
 use crate::wal::{Recovered, Recovery, WAL_DIR};
 
@@ -68,8 +69,7 @@ impl Replay {
             let is_next = entry.index == self.loaded.state.applied().next() && self.loaded.is_behind(&self.recovered);
             // An entry of another term is overwritten later in the WAL.
             if is_next && self.recovered.term_of(entry.index) == Some(entry.term) {
-                let command = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known);
-                let command = command.ok_or(HaltReason::Unknown { index: entry.index })?;
+                let command = decode_supported(&entry, self.loaded.state.as_view(), config.version)?;
                 self.loaded.state.apply_for(entry.index, &command, Asker::IsElsewhere);
                 self.bytes += entry.data.len() as u64;
             }

@@ -169,6 +169,20 @@ fn a_late_member_that_is_too_old_learns_it_from_its_peers_and_halts() {
 }
 
 #[test]
+fn a_member_that_is_too_old_applies_nothing_of_the_newer_version() {
+    let mut cluster = started(CLUSTER_VERSION, false);
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let Ok(Response::Put(put)) = cluster.ask(0, Request::Put(put)) else { panic!("no write") };
+    cluster.run_ms(1_000);
+    (0..3).for_each(|at| cluster.kill(at));
+    cluster.config_mut(0).version = CLUSTER_VERSION - 1;
+    cluster.open(0);
+    cluster.run_ms(1_000);
+    assert!(matches!(cluster.halted[0], Some(HaltReason::TooOld { .. })), "{:?}", cluster.halted[0]);
+    assert!(cluster.node(0).view().revision() < put.header.unwrap().revision);
+}
+
+#[test]
 fn a_checkpoint_of_a_newer_format_starts_no_repair() {
     let mut cluster = started(CLUSTER_VERSION, false);
     cluster.kill(0);

@@ -1,9 +1,9 @@
 //! Applies committed entries in order, and passes each outcome to the call and the maintenance tasks that wait for it.
 
-use crate::effect::{HaltReason, Outputs};
+use crate::effect::Outputs;
 use crate::log::Entry;
 use crate::node::member::Member;
-use crate::node::store::apply::Batch;
+use crate::node::store::apply::{Batch, decode_supported};
 use crate::state_machine::Command;
 
 impl Member {
@@ -12,10 +12,13 @@ impl Member {
     pub(super) fn apply_committed(&mut self, out: &mut Outputs) {
         let mut batch = Batch::default();
         while let Some(entry) = self.store.pop_committed(&self.ctx.budget) {
-            let Some(command) = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known) else {
-                self.halt(HaltReason::Unknown { index: entry.index });
-                self.store.unapplied.push_front(entry);
-                break;
+            let command = match decode_supported(&entry, self.store.state.as_view(), self.ctx.config.version) {
+                Ok(command) => command,
+                Err(reason) => {
+                    self.halt(reason);
+                    self.store.unapplied.push_front(entry);
+                    break;
+                }
             };
             if !self.store.prepare(&mut self.ctx, &mut self.log, &mut batch, &entry, &command, out) {
                 self.store.unapplied.push_front(entry);

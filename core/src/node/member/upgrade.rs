@@ -4,8 +4,9 @@
 //! carries it instead, beside the supported version, so the leader cannot learn one without the other.
 
 use crate::contract::{ReadRequest, Status};
-use crate::effect::{HaltReason, Outputs};
+use crate::effect::Outputs;
 use crate::node::member::Member;
+use crate::node::store::apply::check_version;
 use crate::peer::{Body, Hold};
 use crate::proto::detcdpeer as pb;
 use crate::time::Instant;
@@ -71,10 +72,8 @@ impl Member {
 
     /// Halts the member if it does not support `cluster_version`.
     pub(super) fn halt_if_too_old(&mut self, cluster_version: u64) {
-        let supported = self.ctx.config.version;
-        if cluster_version > supported {
-            let what = format!("the cluster version is {cluster_version}, and this binary supports up to {supported}");
-            self.halt(HaltReason::TooOld { what });
+        if let Err(reason) = check_version(cluster_version, self.ctx.config.version) {
+            self.halt(reason);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::contract::{ReadRequest, Response, Status};
 use crate::digest::Digest;
-use crate::effect::{Effect, Garbage, Note, Outputs};
+use crate::effect::{Effect, Garbage, HaltReason, Note, Outputs};
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
 use crate::node::budget::{Scan, StepBudget};
@@ -259,6 +259,28 @@ impl Store {
         }
         out.notes.push(Note::Configured { index: self.applied(), conf: log.consensus.applied().conf_state.clone() });
     }
+}
+
+/// Decodes an entry that is to be applied to `view` by a member that supports cluster versions up to `supported`.
+///
+/// # Errors
+/// Fails if the entry is unknown, or has or reaches a newer version, in which a known entry may mean something else.
+pub(crate) fn decode_supported<'a>(
+    entry: &'a Entry,
+    view: &StoreView,
+    supported: u64,
+) -> Result<Command<'a>, HaltReason> {
+    check_version(view.version(), supported)?;
+    let command = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known);
+    let command = command.ok_or(HaltReason::Unknown { index: entry.index })?;
+    let raised = command.request().and_then(|request| request.cluster_version);
+    raised.map_or(Ok(()), |raised| check_version(raised.version, supported)).map(|()| command)
+}
+
+/// Checks that a member that supports cluster versions up to `supported` may run at `version`.
+pub(crate) fn check_version(version: u64, supported: u64) -> Result<(), HaltReason> {
+    let what = || format!("the cluster version is {version}, and this binary supports up to {supported}");
+    if version > supported { Err(HaltReason::TooOld { what: what() }) } else { Ok(()) }
 }
 
 /// Charges the scans of an entry to the step, and reports its work to observers.
