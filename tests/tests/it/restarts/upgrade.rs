@@ -72,12 +72,15 @@ fn a_cluster_of_an_earlier_version_is_upgraded_one_by_one_under_load() {
     }
 
     // The earlier release can no longer take part, and must leave the data intact (docs/server/operating.md). With
-    // cluster version 1, it cannot read the data. Later releases are rejected by their peers.
+    // cluster version 1, it cannot read the data. From version 5 on, it says why it exits. Those between are rejected
+    // by their peers.
     cluster.set_program(released);
     cluster.terminate(0).expect("it stops");
     cluster.launch(0).expect("it starts");
-    if earlier == 1 {
+    if earlier == 1 || earlier >= 5 {
         assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+        let log = cluster.members()[0].log();
+        assert!(earlier == 1 || log.contains(&format!("this binary supports up to {earlier}")), "{log}");
     } else {
         let is_refused = |log: String| log.contains("the peer does not support the cluster version");
         wait_for("the leader to refuse it", || cluster.members()[1..].iter().any(|other| is_refused(other.log())));
