@@ -1,12 +1,11 @@
 //! Tests data directories as other tools leave them: after etcd was started there, and as copies of a running member.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use detcd_core::wal::MARKS_FILE;
+use detcd_core::wal::{MARKS_FILE, marks_link};
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, etcd, launch};
 use etcd_client::Client;
@@ -46,11 +45,18 @@ fn detcd<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> (
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
 }
 
+/// Waits for this boot's link to the watermark, which the member may create after it is ready.
+fn wait_for_link(cluster: &Cluster) {
+    let dir = cluster.members()[0].data_dir();
+    let link = || marks_link(&fs::read(dir.join(MARKS_FILE)).ok()?);
+    wait_for("the link", || link().is_some_and(|link| dir.join(link).exists()));
+}
+
 /// Copies the running member's files, and calls `sort` for their order. Before each file, the member acknowledges a
 /// put and records that in its watermark. Returns the copy, which must have the key `before`.
 fn copy_live(cluster: &Cluster, sort: impl Fn(&mut [PathBuf])) -> PathBuf {
     let (dir, copy) = (cluster.members()[0].data_dir(), cluster.folder().join("copy"));
-    wait_for("the link", || fs::metadata(dir.join(MARKS_FILE)).is_ok_and(|marks| marks.nlink() == 2));
+    wait_for_link(cluster);
     put(cluster, "before");
     let mut files: Vec<PathBuf> = files_in(cluster, "member/snap").chain(files_in(cluster, "member/wal")).collect();
     files.retain(|file| !has_extension(file, "tmp"));
@@ -90,6 +96,7 @@ fn a_sole_member_starts_on_a_copy_in_name_order_also_if_that_is_written_over_its
             if way.ends_with("kill") {
                 cluster.kill(0);
                 cluster.restart(0).expect("it starts");
+                wait_for_link(&cluster);
                 cluster.kill(0);
             } else {
                 cluster.terminate(0).expect("it stops");
@@ -99,7 +106,8 @@ fn a_sole_member_starts_on_a_copy_in_name_order_also_if_that_is_written_over_its
             fs::remove_dir_all(copy).expect("it is removed");
         }
         cluster.restart(0).expect(way);
-        assert!(has(&cluster, "before") && cluster.members()[0].log().contains("a copy of a running member"), "{way}");
+        assert!(has(&cluster, "before"), "{way}");
+        wait_for(way, || cluster.members()[0].log().contains("a copy of a running member"));
     }
 }
 
