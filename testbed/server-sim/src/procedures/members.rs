@@ -150,7 +150,8 @@ impl Operator {
         founders.retain(|machine| !self.service(*machine).unit.borrow().joins);
         let machine = self.pick(&founders).unwrap_or_else(|| self.pick_member());
         let id = self.dismiss(machine);
-        self.start(machine, Unit { exits: ANY_EXIT, ..self.lose_volume(machine) });
+        let unit = self.lose_volume(machine);
+        self.start(machine, Unit { exits: ANY_EXIT, has_removed_id: !unit.joins, ..unit });
         self.pause(5 * SECOND).await;
         self.remove(id).await?;
         self.pause(5 * SECOND).await;

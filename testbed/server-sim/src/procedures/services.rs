@@ -39,6 +39,9 @@ pub(super) struct Unit {
     pub listed: Vec<MachineId>,
     /// Whether `--initial-cluster-state` is `existing`.
     pub joins: bool,
+    /// Whether these flags bootstrap a member ID that has been removed. On an empty volume it does so if no peer
+    /// answers in time, and then exits as a removed member.
+    pub has_removed_id: bool,
     pub forces: bool,
     pub holds_version: bool,
     pub replaces_itself: bool,
@@ -55,6 +58,7 @@ impl Unit {
             token,
             listed: listed.to_vec(),
             joins: false,
+            has_removed_id: false,
             forces: false,
             holds_version: false,
             replaces_itself: false,
@@ -66,6 +70,10 @@ impl Unit {
     /// Returns this unit for a member that joins.
     pub fn joining(self) -> Unit {
         Unit { joins: true, exits: FAILED_JOINS, ..self }
+    }
+
+    fn may_exit_with(&self, exit: &str) -> bool {
+        self.exits.iter().chain(self.has_removed_id.then_some(&REMOVED)).any(|text| exit.contains(text))
     }
 }
 
@@ -117,7 +125,7 @@ impl Operator {
             let exit = run_process(world, machine, arguments).await;
             if !matches!(exit, Exit::Killed | Exit::Signalled) {
                 let exit = format!("{exit:?}");
-                if !service.unit.borrow().exits.iter().any(|text| exit.contains(text)) {
+                if !service.unit.borrow().may_exit_with(&exit) {
                     return world.fail(ViolationKind::Crash, "procedures", format!("{machine} exited: {exit}"));
                 }
                 service.exits.borrow_mut().push(exit);
