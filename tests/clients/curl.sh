@@ -23,6 +23,8 @@ json() {
     call kv/put '{"key": "Zm9v", "value": "YmFy"}' '"revision":"'
     call kv/range '{"key": "Zm9v"}' '"value":"YmFy"'
     call kv/range '{"key": "Zm9v", "range_end": "Zm9w"}' '"count":"1"'
+    # The redirection below happens in the background, and must not leave the previous member's responses to be read.
+    : >"$place/watched"
     curl --silent --no-buffer --max-time 10 "$endpoint/v3/watch" --data '{"create_request": {"key": "Zm9v"}}' \
         >"$place/watched" &
     local watch=$! wait
