@@ -21,6 +21,8 @@ pub struct Activity {
     pub operations: Operations,
     /// The number of leases that this member renewed as the leader.
     pub leases_renewed: u64,
+    /// The number of events and watchers that were examined for watch responses.
+    pub watch_work: u64,
     /// Rare events, in order.
     pub events: Vec<Event>,
 }
@@ -117,6 +119,7 @@ impl Activity {
     pub(crate) fn clear(&mut self) {
         self.applied.clear();
         self.events.clear();
+        self.watch_work = 0;
         (self.costliest, self.operations, self.leases_renewed) = (None, Operations::default(), 0);
     }
 

@@ -204,6 +204,8 @@ marks! {
         WatchedStoreJumped = "watch: the store jumped over a compaction",
         /// A watcher was canceled because its next revision had been compacted.
         WatchCompacted = "watch: canceled because its position is compacted",
+        /// A compaction was applied while events were still being delivered, so the history was kept for them.
+        WatchHistoryRetained = "watch: compacted history was retained",
         /// An event had so many watchers that some were notified in a later slice of work.
         WatchersInSlices = "watch: an event has more watchers than a slice of work",
         /// A revision had so many events that a response was collected over several slices of work.

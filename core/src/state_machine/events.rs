@@ -48,32 +48,34 @@ impl StoreView {
         .filter(move |record| !record.is_tombstone() || record.at().revision >= compacted)
     }
 
-    /// Returns those of [`StoreView::records_from`] that are in `range`, at a cost that does not depend on the others.
-    /// Returns `None` if the range has more than `keys_max` keys, including the deleted ones that are not swept yet.
+    /// Returns the number of keys in `range`, including deleted ones that are not swept yet, and their records among
+    /// [`StoreView::records_from`]. The cost does not depend on other keys. Returns `None` beyond `keys_max` keys.
     pub(crate) fn records_in<'a>(
         &'a self,
         range: &KeyRange,
         from: Position,
         keys_max: usize,
-    ) -> Option<impl Iterator<Item = &'a Record> + use<'a>> {
+    ) -> Option<(usize, impl Iterator<Item = &'a Record> + use<'a>)> {
         assert!(from.revision >= self.compacted().max(1), "compacted events are not read");
         let mvcc = &self.store.mvcc;
         let newest = match range {
             KeyRange::One(key) => Vec::from_iter(mvcc.newest(key)),
             _ => mvcc.newest_in(range, keys_max + 1),
         };
-        if newest.len() > keys_max {
+        let keys = newest.len();
+        if keys > keys_max {
             return None;
         }
         let head = |mut versions: Versions<'a>| versions.next().map(|record| (record.at(), (record, versions)));
         let changed = newest.into_iter().filter(|record| record.at() >= from);
         let mut heads: BTreeMap<_, _> =
             changed.filter_map(|record| head(Versions { history: &mvcc.history, from, stack: vec![record] })).collect();
-        Some(std::iter::from_fn(move || {
+        let records = std::iter::from_fn(move || {
             let (_, (record, versions)) = heads.pop_first()?;
             heads.extend(head(versions));
             Some(record)
-        }))
+        });
+        Some((keys, records))
     }
 
     /// Returns the version of a record's key at the preceding revision, which must not be compacted.

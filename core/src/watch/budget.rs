@@ -6,24 +6,28 @@ const SLICE_BYTES: usize = 256 << 10;
 /// The events and bytes that the current slice of work may still process.
 #[derive(Debug)]
 pub(super) struct Budget {
-    events: usize,
+    events_max: usize,
+    /// The events and watchers examined so far. The last turn of a slice may exceed the limit.
+    pub events: usize,
     bytes: usize,
+    /// Whether a stream has run out of credit with more to send.
+    pub has_used_up_credit: bool,
 }
 
 impl Budget {
     /// Returns the full budget of a slice that may process `events` events and watchers.
     pub fn of_a_slice(events: usize) -> Budget {
-        Budget { events, bytes: SLICE_BYTES }
+        Budget { events_max: events, events: 0, bytes: SLICE_BYTES, has_used_up_credit: false }
     }
 
     /// Whether the slice is over.
     pub fn is_spent(&self) -> bool {
-        self.events == 0 || self.bytes == 0
+        self.events >= self.events_max || self.bytes == 0
     }
 
     /// Charges the budget for examined events or watchers.
     pub fn spend_events(&mut self, events: usize) {
-        self.events = self.events.saturating_sub(events);
+        self.events += events;
     }
 
     /// Charges the budget for bytes of responses.

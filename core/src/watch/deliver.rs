@@ -1,8 +1,11 @@
 //! Sends events to lagging watchers, round-robin.
 
+use std::ops::Range;
+
 use prost::Message;
 
 use super::budget::Budget;
+use super::interests::Latest;
 use super::stream::{WatchId, Watcher};
 use super::window::Window;
 use super::{NO_WATCHER, SharedEvent, WatchHub, WatchMessage, WatcherKey, response};
@@ -13,8 +16,9 @@ use crate::proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use crate::state_machine::{Position, StoreView};
 use crate::types::{Revision, StreamId};
 
-/// A watcher follows the versions of its keys only if its range has at most this many.
-const NARROW_KEYS_MAX: usize = 64;
+/// A watcher may always follow the versions of this many keys. It may follow more, up to a slice of work, if that costs
+/// no more than the events that it has skipped.
+const NARROW_KEYS: usize = 64;
 /// The cost, in events, of finding the first version of a key to send.
 const SEEK_EVENTS: usize = 4;
 /// A watcher of a range scans the shared history as long as it wants at least one in this many events.
@@ -82,7 +86,7 @@ impl WatchHub {
         out: &mut Outputs,
         batch: &mut Vec<WatchMessage>,
     ) -> bool {
-        let has_arrived = self.has_arrived();
+        let (has_arrived, unmatched) = (self.has_arrived(), self.first_unmatched());
         let mut turn_bytes = 0;
         let mut moved = false;
         while turn_bytes < self.batch_bytes && !budget.is_spent() && self.streams[&stream].credit > 0 {
@@ -91,6 +95,11 @@ impl WatchHub {
             if let Some(reply) = state.control.pop_front() {
                 batch.push(reply.into());
             } else if let Some(id) = state.turn() {
+                if self.watchers[&WatcherKey { stream, id }].next >= unmatched.revision {
+                    // The index does not know yet where the watcher's events in this revision end.
+                    budget.spend_events(1);
+                    break;
+                }
                 self.advance(WatcherKey { stream, id }, view, header, budget, out, batch);
             } else if has_arrived && state.is_pending() {
                 self.send_progress(stream, header, batch);
@@ -105,6 +114,7 @@ impl WatchHub {
             state.credit = state.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
             if state.credit <= 0 && state.is_pending() {
                 out.mark(Mark::WatchWaitsForCredit);
+                budget.has_used_up_credit = true;
             }
             if state.unfinished.is_some() {
                 // Other streams get their turn while this part of the revision is cached, and so share its events.
@@ -126,6 +136,8 @@ impl WatchHub {
     ) {
         let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
         assert!(watcher.lagging && watcher.next <= self.cursor, "a laggard is behind the cursor");
+        let retained = self.retained.view_of(watcher.next, view).filter(|_| watcher.next > watcher.compacted);
+        let view = retained.as_ref().unwrap_or(view);
         if watcher.next < view.compacted() {
             self.forget(key);
             self.streams.get_mut(&key.stream).expect("the stream is open").remember_compacted(key.id);
@@ -161,6 +173,7 @@ impl WatchHub {
         budget: &mut Budget,
         out: &mut Outputs,
     ) -> Option<Gathered> {
+        let matched = self.first_unmatched().revision - 1;
         let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
         let stream = self.streams.get_mut(&key.stream).expect("the stream is open");
         let has_previous = watcher.prev_kv && watcher.next > view.compacted();
@@ -170,36 +183,50 @@ impl WatchHub {
             Some(unfinished) => (unfinished.rest, unfinished.gathered),
             None => (Position::first_of(watcher.next), Gathered::default()),
         };
-        let is_one_key = matches!(watcher.range, KeyRange::One(_));
-        let (is_selective, keys_max) = (is_one_key || watcher.is_sparse, if is_one_key { 1 } else { NARROW_KEYS_MAX });
-        let window = if self.live.covers(from) && (self.live.last() >= from.revision || !is_selective) {
+        let Latest { start, end } = self.interests.latest(&watcher.range);
+        let from = if from.revision == start.revision { from.max(start) } else { from };
+        if from >= end {
+            budget.spend_events(1);
+            return Some(Gathered { through: matched, ..gathered });
+        }
+        let keys_max = keys_to_follow_max(watcher, self.slice_events);
+        // Returns the last revision of which a window has all the watcher's events.
+        let last_of = |window: &Window| {
+            let has_all = end <= window.end() && end.revision <= view.revision();
+            if has_all { matched } else { window.last().min(view.revision()) }
+        };
+        let window = if self.live.covers(from) && (last_of(&self.live) >= from.revision || keys_max == 0) {
             &self.live
         } else if self.narrow.covers(from) && self.narrow_range.as_ref() == Some(&watcher.range) {
             &self.narrow
-        } else if is_selective && let Some(records) = view.records_in(&watcher.range, from, keys_max) {
+        } else if keys_max > 0
+            && let Some((keys, records)) = view.records_in(&watcher.range, from, keys_max)
+        {
             out.mark(Mark::WatchCaughtUp);
             out.mark(Mark::WatchCaughtUpByKey);
-            self.narrow.load(view, from, records, self.slice_events);
+            self.narrow.load(view, from..Position::first_of(self.head + 1), records, self.slice_events);
             self.narrow_range = Some(watcher.range.clone());
-            budget.spend_events(keys_max * SEEK_EVENTS + self.narrow.len());
+            budget.spend_events(keys.max(1) * SEEK_EVENTS + self.narrow.len());
             &self.narrow
         } else {
             if !self.history.covers(from) {
                 out.mark(Mark::WatchCaughtUp);
-                self.history.load(view, from, view.records_from(from), self.slice_events);
+                self.history.load(view, from..end, view.records_from(from), self.slice_events);
                 budget.spend_events(self.history.len());
             }
+            budget.spend_events(keys_max);
             &self.history
         };
         // A stream may exceed its credit only to finish the current revision.
         let bytes_max = self.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(0));
-        let before = gathered.events.len();
-        gathered.through = window.last().clamp(from.revision, self.cursor);
-        let examined = gather(watcher, window, from, bytes_max, view, &mut gathered);
+        let (before, last) = (gathered.events.len(), last_of(window));
+        gathered.through = last.clamp(from.revision, matched);
+        let examined = gather(watcher, window, from..end, bytes_max, view, &mut gathered);
         budget.spend_events(1 + examined.max(before.min(1)));
-        let passed = examined.max(usize::try_from(gathered.through - from.revision).unwrap_or(0));
-        watcher.is_sparse = passed > SPARSE_RATIO * (gathered.events.len() - before);
-        if window.last() < from.revision {
+        let passed = examined.max(usize::try_from(gathered.through.min(end.revision) - from.revision).unwrap_or(0));
+        let is_sparse = passed > SPARSE_RATIO * (gathered.events.len() - before);
+        watcher.skipped_events = if is_sparse { watcher.skipped_events.saturating_add(passed) } else { 0 };
+        if last < from.revision {
             out.mark(Mark::RevisionInSlices);
             stream.unfinished = Some(Unfinished { id: key.id, gathered, rest: window.end(), has_previous });
             return None;
@@ -227,21 +254,31 @@ impl WatchHub {
     }
 }
 
-/// Adds a watcher's events from a window, up to the revision `gathered.through`. Lowers that if the response reaches
-/// `bytes_max` earlier. Returns the number of events examined.
+/// Returns the most keys whose versions a watcher may follow, instead of scanning the shared history.
+fn keys_to_follow_max(watcher: &Watcher, slice_events: usize) -> usize {
+    match watcher.range {
+        KeyRange::One(_) => 1,
+        _ if watcher.skipped_events == 0 => 0,
+        _ => (watcher.skipped_events / SEEK_EVENTS).min(slice_events).max(NARROW_KEYS),
+    }
+}
+
+/// Adds a watcher's events at `positions` of a window, up to the revision `gathered.through`. Lowers that if the
+/// response reaches `bytes_max` earlier. Returns the number of events examined.
 fn gather(
     watcher: &Watcher,
     window: &Window,
-    from: Position,
+    positions: Range<Position>,
     bytes_max: usize,
     view: &StoreView,
     gathered: &mut Gathered,
 ) -> usize {
+    let from = positions.start;
     assert!(window.covers(from), "the window has the watcher's next position");
     let (mut examined, mut current) = (0, from.revision);
     for cached in window.since(from) {
         let revision = cached.at.revision;
-        if revision > gathered.through {
+        if revision > gathered.through || cached.at >= positions.end {
             break;
         }
         examined += 1;

@@ -50,12 +50,15 @@ impl WatchHub {
     fn move_on(&mut self, view: &StoreView, out: &mut Outputs) {
         assert!(self.announced.is_empty() && self.unmatched.is_empty(), "a revision's watchers are marked first");
         let first = self.continues_at.take().unwrap_or(Position::first_of(self.cursor + 1));
+        let retained = self.retained.view_of(first.revision, view);
+        let view = retained.as_ref().unwrap_or(view);
         if first.revision < view.compacted() {
             out.mark(Mark::WatchedStoreJumped);
+            self.retained.release(out);
             return self.skip_compacted(first.revision, view.compacted());
         }
         if !self.live.covers(first) {
-            self.live.load(view, first, view.records_from(first), self.slice_events);
+            self.live.load(view, first..Position::first_of(self.head + 1), view.records_from(first), self.slice_events);
         }
         let met = self.live.revision_from(first);
         self.cursor = self.live.events()[met.clone()].first().map_or(self.live.last(), |cached| cached.at.revision);
@@ -64,12 +67,18 @@ impl WatchHub {
         assert!((first.revision..=self.head).contains(&self.cursor), "the cursor advances, and not past the store");
     }
 
+    /// Returns the first position whose event has not been looked up in the index.
+    pub(super) fn first_unmatched(&self) -> Position {
+        let in_window = self.unmatched.clone().next().map(|index| self.live.events()[index].at);
+        in_window.or(self.continues_at).unwrap_or(Position::first_of(self.cursor + 1))
+    }
+
     /// Lists the synced watchers that match the event at `index` of the live window.
     fn find(&mut self, index: usize) {
         let WatchHub { live, interests, announced, .. } = self;
         let event = &live.events()[index];
         let (revision, is_delete) = (event.at.revision, event.is_delete);
-        interests.waiting_for(event.record.key(), &mut |watcher| {
+        interests.match_event(event.record.key(), event.at, &mut |watcher| {
             announced.push_back(Announced { revision, is_delete, watcher });
         });
     }

@@ -1,5 +1,7 @@
 //! An index from keys to watchers, which finds the synced watchers of an event without scanning the others.
+//! It also records where the latest events of each range are, so that a watcher reads no more than those.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -8,6 +10,7 @@ use super::WatcherKey;
 use super::span::Span;
 use super::span_map::SpanMap;
 use crate::key_range::KeyRange;
+use crate::state_machine::Position;
 
 /// The key ranges of all watchers, each with the set of its synced watchers.
 #[derive(Debug, Default)]
@@ -23,15 +26,35 @@ struct Interest {
     watchers: u64,
     /// Those that wait for the next event.
     synced: BTreeSet<WatcherKey>,
+    latest: Cell<Latest>,
+}
+
+/// Bounds on the latest events of a range, among those that the hub's cursor has passed. The range has none from `end`
+/// on, and none before `start` in the revision of `start`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Latest {
+    pub start: Position,
+    pub end: Position,
+}
+
+impl Interest {
+    fn record(&self, at: Position) {
+        let Latest { start, end } = self.latest.get();
+        let continues = start < end && start.revision == at.revision;
+        self.latest.set(Latest { start: if continues { start } else { at }, end: at.next() });
+    }
 }
 
 impl Interests {
-    /// Adds a watcher of `range`, not synced yet.
-    pub fn add(&mut self, range: &KeyRange) {
+    /// Adds a watcher of `range`, not synced yet. `unmatched` is the first position that the cursor has not passed.
+    pub fn add(&mut self, range: &KeyRange, unmatched: Position) {
         let interest = match Span::of(range) {
             None => self.keys.entry(range.start().clone()).or_default(),
             Some(span) => self.spans.get_or_insert(span),
         };
+        if interest.watchers == 0 {
+            interest.latest.set(Latest { start: Position::first_of(unmatched.revision), end: unmatched });
+        }
         interest.watchers += 1;
     }
 
@@ -61,12 +84,19 @@ impl Interests {
         assert!(waited, "only a watcher that waits can fall behind");
     }
 
-    /// Calls `found` for each synced watcher whose range contains `key`.
-    pub fn waiting_for(&self, key: &[u8], found: &mut impl FnMut(WatcherKey)) {
-        if let Some(interest) = self.keys.get(key) {
+    /// Records the event of `key` at position `at`, and calls `found` for each synced watcher whose range contains it.
+    pub fn match_event(&self, key: &[u8], at: Position, found: &mut impl FnMut(WatcherKey)) {
+        let mut visit = |interest: &Interest| {
+            interest.record(at);
             interest.synced.iter().copied().for_each(&mut *found);
-        }
-        self.spans.containing(key, &mut |interest| interest.synced.iter().copied().for_each(&mut *found));
+        };
+        self.keys.get(key).into_iter().for_each(&mut visit);
+        self.spans.containing(key, &mut visit);
+    }
+
+    /// Returns where the latest events of a watched range are.
+    pub fn latest(&mut self, range: &KeyRange) -> Latest {
+        self.interest(range).latest.get()
     }
 
     fn interest(&mut self, range: &KeyRange) -> &mut Interest {

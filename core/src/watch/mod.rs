@@ -10,8 +10,9 @@
 //! watcher then *lags* at that event's revision until it is served. Streams with credit are served round-robin, and so
 //! are the watchers of each stream.
 //!
-//! A lagging watcher of a few keys follows the versions of those keys, and skips the rest of the history. A revision
-//! with more events than a slice of work is collected over several slices, and then sent as one response.
+//! A lagging watcher reads only as far as the index has seen events of its range. If it still skips most of what it
+//! reads, it follows the versions of its keys instead. A revision with more events than a slice of work is collected
+//! over several slices, and then sent as one response.
 //!
 //! Where the contract leaves a choice, clients see the following:
 //!
@@ -32,6 +33,7 @@ mod budget;
 mod deliver;
 mod follow;
 mod interests;
+mod retained;
 mod round_robin;
 mod span;
 mod span_map;
@@ -42,9 +44,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use prost::Message as _;
+
 use self::budget::Budget;
 use self::follow::Announced;
 use self::interests::Interests;
+use self::retained::{CREDIT_DELAY_MAX, Retained};
 use self::round_robin::RoundRobin;
 use self::stream::{Stream, WatchId, Watcher};
 use self::window::Window;
@@ -52,6 +57,7 @@ pub use crate::config::SLICE_EVENTS;
 use crate::contract::Status;
 use crate::effect::{Effect, Outputs};
 use crate::key_range::KeyRange;
+use crate::mark::Mark;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -85,7 +91,8 @@ struct WatcherKey {
 /// All watch streams and watchers of a node.
 ///
 /// Each method that delivers events does one slice of work, bounded in events read and bytes sent, and returns whether
-/// more work is ready. If so, call [`WatchHub::pump`] again soon, after letting other work run.
+/// more work is ready. If so, call [`WatchHub::pump`] again soon, after letting other work run. Until the hub has
+/// caught up, clients' requests and credit do no slice, or every other input would queue behind them.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct WatchHub {
@@ -120,6 +127,11 @@ pub struct WatchHub {
     narrow_range: Option<KeyRange>,
     /// The events of abandoned responses, which are freed in slices.
     abandoned: Vec<Vec<SharedEvent>>,
+    retained: Retained,
+    /// Whether the last slice has left work.
+    is_behind: bool,
+    /// When a client that reads promptly has returned the credit that its stream used up last.
+    credit_due_at: Instant,
 }
 
 impl WatchHub {
@@ -149,6 +161,9 @@ impl WatchHub {
             narrow: Window::default(),
             narrow_range: None,
             abandoned: Vec::new(),
+            retained: Retained::default(),
+            is_behind: false,
+            credit_due_at: Instant::default(),
         }
     }
 
@@ -196,7 +211,7 @@ impl WatchHub {
             state.credit = state.credit.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX));
             self.refresh(stream);
         }
-        self.pump(view, header, now, out)
+        self.pump_unless_behind(view, header, now, out)
     }
 
     /// Removes a stream whose client is gone. An unknown stream is ignored, since the hub may have closed it already.
@@ -226,14 +241,14 @@ impl WatchHub {
         self.look(view);
         if self.streams.contains_key(&stream) {
             match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => self.create(stream, create, header, now),
+                Some(RequestUnion::CreateRequest(create)) => self.create(stream, create, view, header, now),
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id, header),
                 Some(RequestUnion::ProgressRequest(_)) => self.ask_for_progress(stream),
                 None => {}
             }
             self.replied(stream, out);
         }
-        self.pump(view, header, now, out)
+        self.pump_unless_behind(view, header, now, out)
     }
 
     /// Rejects a create request that failed authorization. The response is sent by the next [`WatchHub::pump`].
@@ -254,6 +269,15 @@ impl WatchHub {
 
     /// Reschedules a stream after a control response was queued, or closes it if too many are waiting.
     fn replied(&mut self, stream: StreamId, out: &mut Outputs) {
+        // Responses must not pile up because the hub is slow.
+        let state = self.streams.get_mut(&stream).expect("the stream is open");
+        if self.is_behind
+            && state.credit > 0
+            && let Some(reply) = state.control.pop_front()
+        {
+            state.credit = state.credit.saturating_sub_unsigned(reply.encoded_len() as u64);
+            out.effects.push(Effect::Push { stream, batch: vec![reply.into()] });
+        }
         if self.streams[&stream].control.len() > CONTROL_REPLIES_MAX {
             self.end(stream, Status::TooManyRequests, out);
         } else {
@@ -263,8 +287,8 @@ impl WatchHub {
 
     /// Delivers new events after entries were applied or a snapshot was installed. Returns whether more work is ready.
     ///
-    /// If a compaction removes events before the hub has seen them, the affected watchers are canceled. So if there
-    /// were writes since the last call, also call this before applying a compaction.
+    /// If a compaction removes events before the hub has seen them, the affected watchers are canceled, unless
+    /// `prepare_compaction` was called before it.
     pub fn applied(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) -> bool {
         self.pump(view, header, now, out)
     }
@@ -280,7 +304,55 @@ impl WatchHub {
         if self.has_work() || self.next_wakeup().is_some_and(|at| at <= now) {
             self.work(view, header, now, out);
         }
-        self.has_work()
+        self.is_behind = self.has_work();
+        if !self.is_delivering(now) || self.retained.has_expired(now) && !self.follows_retained(view) {
+            self.retained.release(out);
+        }
+        self.is_behind
+    }
+
+    /// Like [`WatchHub::pump`], but does nothing if the last slice has left work.
+    pub(crate) fn pump_unless_behind(
+        &mut self,
+        view: &StoreView,
+        header: &ResponseHeader,
+        now: Instant,
+        out: &mut Outputs,
+    ) -> bool {
+        (self.is_behind && self.has_work()) || self.pump(view, header, now, out)
+    }
+
+    /// Keeps the history that a compaction of `view` up to `revision` removes, if the hub is still delivering.
+    /// Returns false if the compaction has to wait, because the cursor has not even passed the previous one.
+    pub(crate) fn prepare_compaction(
+        &mut self,
+        view: &StoreView,
+        revision: Revision,
+        now: Instant,
+        out: &mut Outputs,
+    ) -> bool {
+        self.look(view);
+        let is_valid = view.compacted() < revision && revision <= view.revision();
+        if !is_valid || !self.is_delivering(now) || self.retained.has(revision) {
+            return true;
+        }
+        if self.follows_retained(view) {
+            return false;
+        }
+        out.mark(Mark::WatchHistoryRetained);
+        self.retained.keep(view, now, out);
+        true
+    }
+
+    /// Returns whether watchers may lag although their clients read promptly.
+    fn is_delivering(&self, now: Instant) -> bool {
+        self.has_work() || now < self.credit_due_at
+    }
+
+    /// Returns whether the cursor is at a revision that only the retained view has.
+    fn follows_retained(&self, view: &StoreView) -> bool {
+        let revision = self.first_unmatched().revision;
+        revision < view.compacted() && self.retained.has(revision)
     }
 
     fn work(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) {
@@ -294,25 +366,18 @@ impl WatchHub {
             events.truncate(events.len().saturating_sub(self.slice_events));
             self.abandoned.pop_if(|events| events.is_empty());
         }
-        self.follow(view, &mut Budget::of_a_slice(self.slice_events), out);
-        self.deliver(view, header, &mut Budget::of_a_slice(self.slice_events), out);
+        let [mut matching, mut sending] = [self.slice_events; 2].map(Budget::of_a_slice);
+        self.follow(view, &mut matching, out);
+        self.deliver(view, header, &mut sending, out);
+        if sending.has_used_up_credit {
+            self.credit_due_at = now + CREDIT_DELAY_MAX;
+        }
+        out.activity.watch_work += (matching.events + sending.events) as u64;
     }
 
     /// Returns whether [`WatchHub::pump`] has work to do now.
     pub fn has_work(&self) -> bool {
         !self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()
-    }
-
-    /// Returns whether a large revision is partly processed, and can be finished without waiting for a client.
-    ///
-    /// Watchers that were created after the revision do not count, because clients can add those without end.
-    /// Nor do watchers that wait behind one of them: a cancellation costs less than a member that applies nothing.
-    pub(crate) fn is_collecting_revision(&self) -> bool {
-        let is_collecting = |(&stream, state): (&StreamId, &Stream)| {
-            let watcher = state.unfinished.as_ref().map(|it| &self.watchers[&WatcherKey { stream, id: it.id }]);
-            state.credit > 0 && watcher.is_some_and(|watcher| watcher.next > watcher.created_at)
-        };
-        self.continues_at.is_some() || self.streams.iter().any(is_collecting)
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
@@ -366,7 +431,14 @@ impl WatchHub {
     }
 
     /// Creates a watcher, or queues a response that rejects it.
-    fn create(&mut self, stream: StreamId, create: WatchCreateRequest, header: &ResponseHeader, now: Instant) {
+    fn create(
+        &mut self,
+        stream: StreamId,
+        create: WatchCreateRequest,
+        view: &StoreView,
+        header: &ResponseHeader,
+        now: Instant,
+    ) {
         if create.start_revision < 0 {
             return self.refuse(stream, Status::Compacted.message(), header);
         }
@@ -380,7 +452,7 @@ impl WatchHub {
         let next = if start == 0 { self.head + 1 } else { start };
         let lagging = next <= self.cursor;
         let key = WatcherKey { stream, id };
-        self.interests.add(&range);
+        self.interests.add(&range, self.first_unmatched());
         if !lagging {
             self.interests.wait(&range, key);
         }
@@ -406,7 +478,7 @@ impl WatchHub {
         let watcher = Watcher {
             range,
             start,
-            created_at: self.head,
+            compacted: view.compacted(),
             next,
             lagging,
             no_put: create.filters.contains(&(FilterType::Noput as i32)),
@@ -414,7 +486,7 @@ impl WatchHub {
             prev_kv: create.prev_kv,
             fragment: create.fragment,
             quiet: true,
-            is_sparse: false,
+            skipped_events: 0,
         };
         let replaced = self.watchers.insert(key, watcher);
         assert!(replaced.is_none(), "a watcher's ID is unique in its stream");
@@ -506,11 +578,16 @@ impl WatchHub {
         }
     }
 
-    /// Adds a stream to the ready set if it has credit and pending work, and removes it otherwise.
+    /// Adds a stream to the ready set if it has credit and pending work, and removes it otherwise. A stream without
+    /// credit loses the response that it was collecting, because its client may never read again.
     fn refresh(&mut self, stream: StreamId) {
-        match self.streams.get(&stream) {
+        match self.streams.get_mut(&stream) {
             Some(state) if state.credit > 0 && state.is_pending() => self.ready.insert(stream),
-            _ => self.ready.remove(stream),
+            state => {
+                let unfinished = state.and_then(|state| state.unfinished.take());
+                self.abandoned.extend(unfinished.map(|unfinished| unfinished.gathered.events));
+                self.ready.remove(stream);
+            }
         }
     }
 }

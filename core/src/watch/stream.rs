@@ -95,8 +95,8 @@ pub(super) struct Watcher {
     pub range: KeyRange,
     /// The `start_revision` of its creation; 0 for "from now on".
     pub start: Revision,
-    /// The store's revision when the watcher was created.
-    pub created_at: Revision,
+    /// The store's compacted revision when the watcher was created. It has no claim to the history before that.
+    pub compacted: Revision,
     /// For a lagging watcher, the first revision that is not sent yet. A synced watcher has everything up to the hub's
     /// cursor, and ignores events before `next`.
     pub next: Revision,
@@ -112,8 +112,8 @@ pub(super) struct Watcher {
     pub fragment: bool,
     /// Whether it got no events since the last progress tick.
     pub quiet: bool,
-    /// Whether it wanted only a small part of the history that it passed in its last turn.
-    pub is_sparse: bool,
+    /// How many events it has passed in its last turns, if it wanted only a small part of them. Otherwise 0.
+    pub skipped_events: usize,
 }
 
 impl Watcher {

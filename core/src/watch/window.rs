@@ -97,22 +97,23 @@ impl Window {
         &self.events[self.events.partition_point(|cached| cached.at < first)..]
     }
 
-    /// Reloads the window with the `records` of `view` from position `first` on, up to its size limits. It ends within
-    /// a revision only after `part_events` events of that revision.
+    /// Reloads the window with the `records` of `view` at the `wanted` positions, up to its size limits. Those end it
+    /// within a revision only after `part_events` events of that revision.
     pub fn load<'a>(
         &mut self,
         view: &StoreView,
-        first: Position,
+        wanted: Range<Position>,
         records: impl Iterator<Item = &'a Record>,
         part_events: usize,
     ) {
+        let first = wanted.start;
         assert!(first.revision >= view.compacted(), "compacted events are not read");
         assert!(first.revision <= view.revision(), "the future is not read");
         self.events.clear();
         self.previous_bytes.set(0);
-        self.positions = first..Position::first_of(view.revision() + 1);
+        self.positions = first..wanted.end.min(Position::first_of(view.revision() + 1));
         let (mut current, mut current_start, mut revisions, mut bytes) = (0, 0, 0, 0);
-        for record in records {
+        for record in records.take_while(|record| record.at() < wanted.end) {
             let at = record.at();
             assert!(at >= first && at.revision >= current, "events come in order");
             if at.revision != current {

@@ -37,7 +37,7 @@ impl Member {
         self.store.leases.adopt_some(self.ctx.now, |after| self.store.state.as_view().leases_after(after));
         self.store.leases.release_some();
         let header = self.store.header(&self.ctx, &self.log);
-        self.store.watches.pump(self.store.state.as_view(), &header, self.ctx.now, out);
+        self.store.watches.pump_unless_behind(self.store.state.as_view(), &header, self.ctx.now, out);
         self.activate_key();
         self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
         self.snapshots.checkpoint_step(&self.ctx, &mut self.log, &self.store, out);

@@ -91,13 +91,9 @@ impl Store {
         if !self.prepare_slice(ctx, command, out) {
             return false;
         }
-        if command.compaction().is_none() {
-            return true;
-        }
-        // Watchers first get the events that the compaction removes, as far as one slice of their work allows. Those
-        // that still lag are then canceled as compacted, like a watcher whose client reads too slowly.
+        let Some(compaction) = command.compaction() else { return true };
         self.publish_applied(ctx, log, batch.last.take(), out);
-        !self.watches.is_collecting_revision()
+        self.watches.prepare_compaction(self.state.as_view(), compaction.revision, ctx.now, out)
     }
 
     /// Does the next slice of an entry's work, and returns whether it was the last.

@@ -254,8 +254,10 @@ fn a_large_revision_is_collected_in_slices_and_sent_whole() {
             bench.compact_silently(3);
         }
         bench.ask_for_progress();
-        assert!((18..25).contains(&count_slices(&mut bench)));
-        let [all, last, progress] = &bench.responses()[..] else { panic!("each watcher gets one response") };
+        // The revision is matched first, and then collected.
+        let slices = count_slices(&mut bench);
+        assert!((36..45).contains(&slices), "{slices}");
+        let [last, all, progress] = &bench.responses()[..] else { panic!("each watcher gets one response") };
         assert_eq!(all.events.len(), 2_000);
         assert!(all.events.iter().all(|event| event.prev_kv.is_none() == is_compacted));
         assert_eq!([last, progress].map(line), ["1@3 3:-a1999", "-1@3"]);
@@ -268,7 +270,7 @@ fn a_compaction_of_a_partly_read_revision_cancels_its_watchers() {
     bench.put_silently("other", "");
     bench.compact(4);
     bench.settle();
-    assert_eq!(bench.sent(), ["0@0 canceled compacted=4", "1@0 canceled compacted=4"]);
+    assert_eq!(bench.sent(), ["1@0 canceled compacted=4", "0@0 canceled compacted=4"]);
 }
 
 #[test]
@@ -277,4 +279,81 @@ fn a_canceled_watcher_gets_no_part_of_a_large_revision() {
     bench.cancel(0);
     bench.settle();
     assert_eq!(bench.sent(), ["0@3 canceled", "1@3 3:-a1999"]);
+}
+
+/// Returns the hub's work for the deletion of `watchers` watched prefixes of `keys` keys each. The watchers exist
+/// before it, unless they `catch_up`.
+fn work_of_a_deletion(watchers: usize, keys: usize, catch_up: bool) -> u64 {
+    let mut bench = with_small_slices();
+    let all: Vec<String> = (0..watchers * keys).map(|key| format!("a{:03}/{key:05}", key / keys)).collect();
+    bench.put_together_silently(&all.iter().map(String::as_str).collect::<Vec<_>>(), "v");
+    let create = |bench: &mut Bench| {
+        for watcher in (0..watchers).map(|number| number * 7 % watchers) {
+            let span = watch_span(&format!("a{watcher:03}/"), &format!("a{watcher:03}0"));
+            bench.create(WatchCreateRequest { start_revision: 3, ..span });
+        }
+    };
+    if !catch_up {
+        create(&mut bench);
+    }
+    let delete_range = Some(pb::DeleteRangeRequest { key: bytes_of("a"), range_end: bytes_of("b"), prev_kv: false });
+    bench.apply(pb::InternalRaftRequest { delete_range, ..Default::default() });
+    if catch_up {
+        create(&mut bench);
+    }
+    bench.settle();
+    assert_eq!(bench.responses().iter().map(|response| response.events.len()).sum::<usize>(), all.len());
+    bench.out.activity.watch_work
+}
+
+#[test]
+fn ten_times_the_watchers_and_keys_of_a_deletion_cost_about_ten_times_the_work() {
+    for (keys, catch_up) in [(80, false), (500, false), (80, true)] {
+        let [few, many] = [10, 100].map(|watchers| work_of_a_deletion(watchers, keys, catch_up));
+        assert!(many <= 15 * few, "{few} and {many}, with {keys} keys each");
+    }
+}
+
+#[test]
+fn retained_history_serves_only_the_watchers_that_existed_at_its_compaction() {
+    let mut bench = with_a_large_deletion();
+    bench.put_silently("other", "");
+    assert!(bench.hub.prepare_compaction(&bench.machine.view(), 4, bench.now, &mut bench.out));
+    bench.compact(4);
+    bench.create(watch_from("a1999", 3));
+    bench.settle();
+    assert!(matches!(bench.out.effects.pop(), Some(Effect::Discard(_))), "an idle hub retains nothing");
+    let mut responses = bench.responses();
+    let all = responses.remove(responses.iter().position(|response| response.watch_id == 0).expect("it is served"));
+    assert!(all.events.len() == 2_000 && all.events.iter().all(|event| event.prev_kv.is_some()));
+    let lines: BTreeSet<String> = responses.iter().map(line).collect();
+    assert!(lines.iter().eq(["1@4 3:-a1999", "2@0 canceled compacted=4", "2@4 created"]), "{lines:?}");
+}
+
+#[test]
+fn a_compaction_cancels_the_watchers_that_wait_for_credit_only_if_their_client_is_slow() {
+    for (delay_ms, is_canceled) in [(100, false), (1_000, true)] {
+        let mut bench = Bench::with(WatchHub::new(1 << 20, Duration::from_secs(600)).with_slice_events(100));
+        bench.open(STREAM, 4_096);
+        let keys: Vec<String> = (0..2_000).map(|key| format!("a{:02}/{key:04}", key / 100)).collect();
+        bench.put_together_silently(&keys.iter().map(String::as_str).collect::<Vec<_>>(), "v");
+        (0..20).for_each(|it| bench.create(watch_span(&format!("a{it:02}/"), &format!("a{it:02}0"))));
+        let (key, range_end) = (bytes_of("a"), bytes_of("b"));
+        let delete_range = Some(pb::DeleteRangeRequest { key, range_end, prev_kv: false });
+        bench.apply(pb::InternalRaftRequest { delete_range, ..Default::default() });
+        bench.put("other", "");
+        bench.settle();
+        assert!(bench.hub.prepare_compaction(&bench.machine.view(), 4, bench.now, &mut bench.out));
+        bench.compact(4);
+        for _ in 0..30 {
+            bench.now = bench.now + Duration::from_millis(delay_ms);
+            bench.applied();
+            bench.credit(STREAM, 4_096);
+            bench.settle();
+        }
+        bench.out.effects.retain(|effect| matches!(effect, Effect::Push { .. }));
+        let responses = bench.responses();
+        assert_eq!(responses.iter().any(|response| response.canceled), is_canceled);
+        assert_eq!(responses.iter().map(|response| response.events.len()).sum::<usize>() < 2_000, is_canceled);
+    }
 }

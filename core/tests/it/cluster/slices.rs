@@ -240,7 +240,7 @@ fn a_compaction_waits_until_watchers_have_passed_a_large_revision() {
 }
 
 #[test]
-fn renewals_go_on_while_a_compaction_waits_for_the_watchers_of_a_large_deletion() {
+fn renewals_and_a_compaction_do_not_wait_for_the_watchers_of_a_large_deletion() {
     use detcd_core::StreamOp;
 
     let (mut cluster, leader) = loaded(|config| (config.apply_slice_keys, config.watch_slice_events) = (KEYS, 1));
@@ -259,7 +259,7 @@ fn renewals_go_on_while_a_compaction_waits_for_the_watchers_of_a_large_deletion(
         cluster.run_ms(400);
         assert_eq!(renew(&mut cluster, round % 3, OTHER), Ok(2));
     }
-    assert!(!cluster.answers.contains_key(&compaction));
+    assert!(cluster.answers[&compaction].is_ok() && cluster.marked(leader, detcd_core::Mark::WatchHistoryRetained));
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn a_backlog_of_small_entries_does_not_sweep_many_large_values_in_one_step() {
     // The other entries are committed while this one is applied.
     cluster.call(0, Request::DeleteRange(delete_all(false)));
     cluster.call(0, Request::Compact(pb::CompactionRequest { revision, physical: false }));
-    for _ in 0..20 {
+    for _ in 0..40 {
         cluster.call(0, put("small", ""));
     }
     cluster.run_ms(20);
