@@ -81,6 +81,9 @@ pub(crate) const USERS_SINCE: u64 = 4;
 /// The first cluster version that has the NOMEMORY alarm.
 pub(crate) const MEMORY_ALARM_SINCE: u64 = 5;
 
+/// The first cluster version in which an entry sweeps in proportion to its puts.
+pub(crate) const PROPORTIONAL_SWEEP_SINCE: u64 = 6;
+
 /// The first cluster version in which members exchange key-value hashes.
 pub(crate) const HASH_EXCHANGE_SINCE: u64 = 3;
 

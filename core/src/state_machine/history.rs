@@ -152,12 +152,12 @@ impl History {
         Lineage { depth, previous, jump }
     }
 
-    /// Removes a record, if it is still there.
-    pub(crate) fn forget(&mut self, at: Position) {
+    /// Removes a record, if it is still there. Returns the logical size that this frees, if it is a tombstone.
+    pub(crate) fn forget(&mut self, at: Position) -> Option<i64> {
         let is_last = at >= self.last.0;
         let row = if is_last { Some((&self.last.0, &mut self.last.1)) } else { self.rows.get_prev_mut(&at) };
-        let Some((first, row)) = row else { return };
-        let Some(index) = index_in_row(row, at) else { return };
+        let (first, row) = row?;
+        let index = index_in_row(row, at)?;
         let first = *first;
         let row = Arc::make_mut(row);
         let record = row.remove(index);
@@ -172,7 +172,9 @@ impl History {
         self.logical_bytes -= record.logical_bytes();
         self.saved_bytes -= saved_bytes(&record);
         self.unexamined_bytes -= self.unexamined_bytes_of(&record, at);
+        let tombstone_bytes = record.is_tombstone().then(|| record.logical_bytes());
         self.bases.on_swept(record);
+        tombstone_bytes
     }
 
     /// Takes one step from `record` towards the key's version at `revision`, skipping as far back as is safe. Returns

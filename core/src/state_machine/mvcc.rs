@@ -15,9 +15,15 @@ use crate::digest::Digest;
 use crate::key_range::KeyRange;
 use crate::types::Revision;
 
-/// The maximum number of compacted records that every applied entry sweeps. It is well above what an entry usually
-/// writes, so that the sweep outpaces the writers, and small enough to keep a step short.
+/// The number of compacted records that an entry without puts sweeps. Before cluster version 6, every entry does.
 pub(super) const SWEEP_RECORDS_PER_ENTRY: u32 = 16;
+
+/// The number that an entry sweeps for each of its puts. A put causes at most two records, its own and a tombstone, so
+/// the sweep outpaces any load, at the expense of the writers.
+const SWEEP_RECORDS_PER_PUT: u32 = 3;
+
+/// The logical size of the removed records after which an entry stops sweeping, because each one is hashed.
+const SWEEP_BYTES_PER_ENTRY: i64 = 16 << 20;
 
 /// The maximum number of records that one entry may sweep (physically remove after a compaction).
 pub const SWEEP_RECORDS_MAX: u32 = 10_000;
@@ -50,9 +56,15 @@ pub(crate) struct Mvcc {
     revision: Revision,
     /// How many records the transaction in progress has written.
     written: u32,
+    /// How many puts the entry in progress has executed.
+    entry_puts: u32,
     compacted: Revision,
     /// The first position that the sweep has not examined.
     sweep_next: Position,
+    /// The logical size of the tombstones before `dead_until`. They are compacted, but those at the compacted revision
+    /// stay until a later compaction. Only this member's quota uses these two; they are not replicated state.
+    dead_bytes: i64,
+    dead_until: Position,
     /// The logical size of the current versions of all keys.
     live_bytes: i64,
     /// The total length of the keys that currently exist.
@@ -70,8 +82,11 @@ impl Default for Mvcc {
             history: History::default(),
             revision: 1,
             written: 0,
+            entry_puts: 0,
             compacted: NEVER_COMPACTED,
             sweep_next: Position::default(),
+            dead_bytes: 0,
+            dead_until: Position::default(),
             live_bytes: 0,
             live_key_bytes: 0,
             swept_records: 0,
@@ -87,6 +102,7 @@ impl Mvcc {
     /// empty value and no lease.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, lease: Option<i64>) -> Option<(Record, i64)> {
         let at = self.next_position();
+        self.entry_puts += 1;
         let mut lease_before = None;
         let replaced = self.index.update(key, |newest| {
             let before = newest.map(Record::visible_numbers).filter(|before| before.version > 0);
@@ -136,6 +152,9 @@ impl Mvcc {
     pub(crate) fn append(&mut self, contents: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<Record> {
         self.index.update(contents.key, |newest| {
             let record = self.history.append(contents, frame, newest);
+            if contents.at < self.dead_until && record.is_tombstone() {
+                self.dead_bytes += record.logical_bytes();
+            }
             self.live_bytes += live_bytes(&record) - newest.map_or(0, live_bytes);
             self.live_key_bytes = self.live_key_bytes + live_key_bytes(&record) - newest.map_or(0, live_key_bytes);
             Some(record)
@@ -183,6 +202,19 @@ impl Mvcc {
         self.sweep_next = self.sweep_next.min(Position::first_of(self.compacted.max(0)));
         self.compacted = revision;
         Ok(())
+    }
+
+    /// Does an entry's share of the sweep, which depends on its puts if `is_proportional` is set.
+    #[inline]
+    pub(super) fn sweep_for_entry(&mut self, is_proportional: bool) {
+        let puts = std::mem::take(&mut self.entry_puts);
+        let mut records =
+            if is_proportional && puts > 0 { puts * SWEEP_RECORDS_PER_PUT } else { SWEEP_RECORDS_PER_ENTRY };
+        let bytes_min = self.history.logical_bytes() - SWEEP_BYTES_PER_ENTRY;
+        while records > 0 && self.is_sweeping() && self.history.logical_bytes() > bytes_min {
+            self.sweep(records.min(SWEEP_RECORDS_PER_ENTRY));
+            records = records.saturating_sub(SWEEP_RECORDS_PER_ENTRY);
+        }
     }
 
     /// Examines up to `records` records (at most [`SWEEP_RECORDS_MAX`]), and removes those that compaction has made
@@ -235,10 +267,13 @@ impl Mvcc {
     fn sweep_record(&mut self, record: &Record) {
         let previous = record.lineage().previous;
         if previous.revision < self.compacted {
-            self.history.forget(previous);
+            self.dead_bytes -= self.history.forget(previous).unwrap_or(0);
+        }
+        if record.is_tombstone() && record.at() >= self.dead_until {
+            (self.dead_bytes, self.dead_until) = (self.dead_bytes + record.logical_bytes(), record.at().next());
         }
         if record.is_tombstone() && record.at().revision < self.compacted {
-            self.history.forget(record.at());
+            self.dead_bytes -= self.history.forget(record.at()).unwrap_or(0);
             if self.index.get(record.key()).is_some_and(|newest| newest.at() == record.at()) {
                 self.index.update(record.key(), |_| None);
             }
@@ -251,6 +286,12 @@ impl Mvcc {
     /// Returns the logical size of all records and that of the live ones, in bytes.
     pub(crate) fn logical_bytes(&self) -> (i64, i64) {
         (self.history.logical_bytes(), self.live_bytes)
+    }
+
+    /// Returns the logical size without the compacted tombstones that the sweep has found. Removing those takes another
+    /// revision, which a full store cannot create.
+    pub(crate) fn charged_bytes(&self) -> i64 {
+        self.history.logical_bytes() - self.dead_bytes
     }
 
     /// The current revision, without the transaction in progress.
@@ -385,6 +426,7 @@ impl Mvcc {
             key_bytes += live_key_bytes(record);
         });
         assert_eq!((self.live_bytes, self.live_key_bytes), (bytes, key_bytes), "the live sizes match the live records");
+        assert_eq!(self.dead_bytes, self.count_dead_bytes(), "the dead size matches the compacted tombstones");
         self.history.recompute_digest().with(self.scalars_digest())
     }
 
@@ -423,12 +465,19 @@ impl Mvcc {
 
     /// Creates an empty store with these revisions and sweep position, to load a snapshot into.
     pub(crate) fn with_scalars(revision: Revision, compacted: Revision, sweep_next: Position) -> Mvcc {
-        Mvcc { revision, compacted, sweep_next, ..Mvcc::default() }
+        let dead_until = Position::last_of(compacted.max(0));
+        Mvcc { revision, compacted, sweep_next, dead_until, ..Mvcc::default() }
     }
 
     /// Sets the revisions and the sweep position of a restored store.
     pub(crate) fn set_scalars(&mut self, revision: Revision, compacted: Revision, sweep_next: Position) {
         (self.revision, self.compacted, self.sweep_next) = (revision, compacted, sweep_next);
+        self.dead_until = Position::last_of(compacted.max(0));
+        self.dead_bytes = self.count_dead_bytes();
+    }
+
+    fn count_dead_bytes(&self) -> i64 {
+        self.history.range(..self.dead_until).filter(|record| record.is_tombstone()).map(Record::logical_bytes).sum()
     }
 }
 

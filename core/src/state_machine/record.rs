@@ -331,6 +331,12 @@ impl Record {
         matches!((&self.0, &other.0), (Form::Plain(ours), Form::Plain(theirs)) if ours == theirs)
     }
 
+    /// Returns a weak reference to the record's memory, by which a simulator sees whether anything still holds it.
+    #[doc(hidden)]
+    pub fn downgrade(&self) -> std::sync::Weak<[u8]> {
+        Arc::downgrade(self.data())
+    }
+
     /// Returns whether the two records share their memory.
     pub(super) fn is_same(&self, other: &Record) -> bool {
         Arc::ptr_eq(self.data(), other.data())

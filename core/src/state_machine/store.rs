@@ -7,11 +7,12 @@ use super::auth::Auth;
 use super::command::{Command, MemberAction, MemberChange};
 use super::lease::Leases;
 use super::members::Members;
-use super::mvcc::{Mvcc, SWEEP_RECORDS_PER_ENTRY};
+use super::mvcc::Mvcc;
 use super::put::Put;
 use super::record::Record;
 use super::txn;
 use super::{Applied, Asker, LeaseChange};
+use crate::config::PROPORTIONAL_SWEEP_SINCE;
 use crate::contract::{Request, Response, Status};
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
@@ -73,7 +74,7 @@ impl Store {
         // Every entry advances the applied index and the sweep, whatever its kind and outcome. Otherwise it would be
         // applied again after a restart (the planted bug entry-kind-skips-applied-index).
         self.applied = index;
-        self.mvcc.sweep(SWEEP_RECORDS_PER_ENTRY);
+        self.mvcc.sweep_for_entry(self.settled.version >= PROPORTIONAL_SWEEP_SINCE);
     }
 
     fn request(

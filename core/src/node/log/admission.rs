@@ -220,7 +220,7 @@ impl InFlight {
     fn may_keep(&self, quota_bytes: i64, view: &StoreView, kept_bytes: i64) -> bool {
         let in_flight_bytes = self.totals.kept_bytes;
         let added_bytes = if in_flight_bytes == 0 { 0 } else { in_flight_bytes.saturating_add(kept_bytes) };
-        quota_bytes < 0 || view.logical_bytes().0.saturating_add(added_bytes) < quota_bytes
+        quota_bytes < 0 || view.store.mvcc.charged_bytes().saturating_add(added_bytes) < quota_bytes
     }
 
     /// Records that an admitted proposal will be appended at `index`.

@@ -99,7 +99,8 @@ impl Pressure {
 #[derive(Default)]
 pub(crate) struct MemoryAlarm {
     pressure: Pressure,
-    /// Whether the last measurement reached the warning level. Compactions then run at full speed.
+    /// Whether the last measurement reached the warning level. Compactions then run at full speed, and
+    /// stalled snapshot transfers end early.
     pub(crate) is_scarce: bool,
     proposal: InternalProposal,
 }

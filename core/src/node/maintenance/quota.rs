@@ -84,8 +84,7 @@ impl Quota {
         if has_quota_alarm(ctx, store) || ctx.is_stopping || !self.may_propose_alarm(ctx, clients, store) {
             return;
         }
-        let (logical_bytes, _) = store.state.as_view().logical_bytes();
-        if logical_bytes.saturating_add(cost_bytes) >= ctx.config.quota_bytes {
+        if charged_bytes(store).saturating_add(cost_bytes) >= ctx.config.quota_bytes {
             self.queue_alarm(ctx, clients, cost_bytes, out);
         } else {
             self.confirming = Some(cost_bytes);
@@ -105,8 +104,11 @@ impl Quota {
 /// Returns whether adding `cost_bytes` to the store would reach this member's quota.
 pub(crate) fn reaches_quota(ctx: &NodeContext, store: &Store, cost_bytes: i64) -> bool {
     let quota_bytes = ctx.config.quota_bytes;
-    let (logical_bytes, _) = store.state.as_view().logical_bytes();
-    quota_bytes >= 0 && logical_bytes.saturating_add(with_leases(store, cost_bytes)) >= quota_bytes
+    quota_bytes >= 0 && charged_bytes(store).saturating_add(with_leases(store, cost_bytes)) >= quota_bytes
+}
+
+fn charged_bytes(store: &Store) -> i64 {
+    store.state.as_view().store.mvcc.charged_bytes()
 }
 
 /// Adds the cost of the existing leases, which the replicated size of the store does not include.

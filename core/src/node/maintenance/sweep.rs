@@ -18,7 +18,7 @@ const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Each entry since the previous slice delays the next one by a millisecond, up to this limit. Those entries sweep,
 /// too, and slices at the full rate would take the CPU from their clients.
-const BACKOFF_MS_MAX: u64 = 500;
+const BACKOFF_MS_MAX: u64 = 50;
 
 /// A slice removes about this much at most, because each plain value is hashed to update the state digest.
 const SLICE_BYTES_MAX: usize = 16 << 20;
