@@ -97,6 +97,11 @@ impl SnapshotLoader {
         self.progress.as_ref().is_some_and(Progress::has_forms)
     }
 
+    /// Returns whether the bytes so far end with a checksum.
+    pub(crate) fn has_verified_all(&self) -> bool {
+        self.pending.is_empty()
+    }
+
     /// Returns the number of the next expected chunk, counted from 0.
     pub fn next_chunk(&self) -> u64 {
         self.chunk

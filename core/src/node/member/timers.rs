@@ -81,8 +81,11 @@ const TIMERS: [Timer; 11] = [
         why: "watch progress",
         due_at: |member| member.store.watches.next_wakeup(),
         run: Some(|Member { ctx, log, store, .. }, out| {
-            let header = store.header(ctx, log);
-            store.watches.wake(ctx.now, store.state.as_view(), &header, out);
+            // Only wakeups continue the work that is left, as for an entry that is applied in slices.
+            if ctx.budget.is_wakeup() {
+                let header = store.header(ctx, log);
+                store.watches.wake(ctx.now, store.state.as_view(), &header, out);
+            }
         }),
     },
     Timer {
@@ -147,7 +150,7 @@ impl Member {
     }
 
     fn tick_log(&mut self, out: &mut Outputs) {
-        let Member { ctx, log, snapshots, peers, .. } = self;
+        let Member { ctx, log, store, snapshots, peers, maintenance, .. } = self;
         log.tick(ctx);
         log.step_down_if_blocked(ctx, peers, out);
         log.report_disk_space(ctx, true, out);
@@ -157,7 +160,7 @@ impl Member {
         // Before the count advances, so that the first tick syncs the watermark.
         log.write_watermark();
         log.advance_ticks();
-        snapshots.sending_tick(ctx, log, out);
+        snapshots.sending_tick(ctx, log, store, maintenance.memory.is_scarce, out);
     }
 
     fn tick_requests(&mut self, out: &mut Outputs) {

@@ -99,6 +99,8 @@ struct Arriving {
     loader: Box<SnapshotLoader>,
     /// Chunks that arrived ahead of the next one that is needed.
     out_of_order: BTreeMap<u64, pb::SnapshotChunk>,
+    /// Chunks that the sender has cut before a checksum.
+    unverified: Vec<Bytes>,
     /// Verified chunks that wait for the disk.
     waiting: VecDeque<Bytes>,
 }
@@ -161,7 +163,11 @@ impl Fetch {
             && let Some(chunk) = arriving.out_of_order.remove(&self.next)
         {
             arriving.loader.feed(&chunk.data)?;
-            arriving.waiting.push_back(chunk.data);
+            arriving.unverified.push(chunk.data);
+            if arriving.loader.has_verified_all() {
+                let verified = <[Bytes; 1]>::try_from(std::mem::take(&mut arriving.unverified));
+                arriving.waiting.push_back(verified.map_or_else(|parts| parts.concat().into(), |[whole]| whole));
+            }
             self.next += 1;
             self.is_whole = chunk.last;
             taken += 1;

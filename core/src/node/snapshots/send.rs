@@ -2,7 +2,8 @@
 //!
 //! An attempt ends when the follower acknowledges the snapshot or times out; raft-rs on its own would wait forever. The
 //! leader then keeps the log after the snapshot until the follower has caught up, which would otherwise need one
-//! snapshot after another.
+//! snapshot after another. A follower that responds but makes no progress, as with a hung disk, loses the pinned view
+//! and the log once they cost memory: soon if that is scarce, and otherwise after a minute.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,13 @@ use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;
-use crate::types::{LogIndex, NodeId};
+use crate::types::{LogIndex, NodeId, Revision};
 
 /// An attempt fails after this many election timeouts without a request from the follower.
 pub(crate) const IDLE_ELECTION_TIMEOUTS: u32 = 3;
+
+/// While memory is plentiful, a follower may make no progress for this many election timeouts.
+const STALL_ELECTION_TIMEOUTS: u32 = 60;
 
 /// The outgoing snapshot transfers, at most one for each follower, and the followers that are catching up after one.
 #[derive(Default)]
@@ -36,6 +40,8 @@ struct Attempt {
     meta: SnapshotMeta,
     window: Window,
     until: Instant,
+    /// The compacted revision of the window's view.
+    compacted: Revision,
 }
 
 /// A follower that has received its snapshot, but not yet the log after it.
@@ -44,6 +50,8 @@ struct CatchingUp {
     needs_after: LogIndex,
     /// When the leader stops keeping entries for the follower, unless it responds before then.
     until: Instant,
+    /// When `needs_after` last advanced.
+    progressed_at: Instant,
 }
 
 impl Sending {
@@ -89,12 +97,13 @@ impl Snapshots {
             return false;
         }
         let writer = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
-        let window = Window::new(writer, ctx.config.checkpoint_chunk_bytes);
+        let window = Window::new(writer, ctx.config.checkpoint_chunk_bytes, ctx.config.election_timeout, ctx.now);
         let until = sending_until(ctx);
         self.sending.forget(to, false, out);
         out.activity.events.push(Event::SnapshotSendStarted { to, index: meta.index });
         self.sending.catching_up.remove(&to);
-        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until });
+        let compacted = store.state.as_view().compacted();
+        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted });
         true
     }
 
@@ -119,7 +128,7 @@ impl Snapshots {
             attempt.until = until;
             return;
         }
-        match attempt.window.acknowledge(fetch.chunk, fetch.room, out) {
+        match attempt.window.acknowledge(fetch.chunk, fetch.room, ctx.now, out) {
             WindowAction::Overtaken => {}
             WindowAction::Send(numbers) => {
                 attempt.until = until;
@@ -141,11 +150,23 @@ impl Snapshots {
 
     /// Ends the transfers that were acknowledged or have timed out, and updates the progress of followers that are
     /// catching up. Called on every tick.
-    pub(crate) fn sending_tick(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+    pub(crate) fn sending_tick(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        store: &Store,
+        is_memory_scarce: bool,
+        out: &mut Outputs,
+    ) {
+        let timeouts = if is_memory_scarce { IDLE_ELECTION_TIMEOUTS } else { STALL_ELECTION_TIMEOUTS };
+        let is_stalled = |progressed_at: Instant| ctx.now - progressed_at >= ctx.config.election_timeout * timeouts;
+        let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max;
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
-            let Attempt { meta, window, until } = &self.sending.to[&peer];
-            let (index, late, all_sent) = (meta.index, *until <= ctx.now, window.is_all_sent());
+            let Attempt { meta, window, until, compacted } = &self.sending.to[&peer];
+            let (index, all_sent) = (meta.index, window.is_all_sent());
+            let holds_memory = holds_log || !all_sent && *compacted < store.state.as_view().compacted();
+            let late = *until <= ctx.now || holds_memory && is_stalled(window.progressed_at);
             let acknowledged = !log.consensus.wants_snapshot(peer);
             if !acknowledged && !late {
                 continue;
@@ -157,10 +178,11 @@ impl Snapshots {
             }
             if acknowledged || all_sent {
                 let until = sending_until(ctx);
-                self.sending.catching_up.insert(peer, CatchingUp { needs_after: index, until });
+                self.sending.catching_up.insert(peer, CatchingUp { needs_after: index, until, progressed_at: ctx.now });
             }
         }
         self.update_catching_up(ctx, log);
+        self.sending.catching_up.retain(|_, follower| !(holds_log && is_stalled(follower.progressed_at)));
     }
 
     fn update_catching_up(&mut self, ctx: &NodeContext, log: &Log) {
@@ -168,7 +190,9 @@ impl Snapshots {
         let (consensus, now) = (&log.consensus, ctx.now);
         self.sending.catching_up.retain(|peer, follower| {
             let Some((matched, is_active)) = consensus.matched(*peer) else { return false };
-            follower.needs_after = follower.needs_after.max(matched);
+            if matched > follower.needs_after {
+                (follower.needs_after, follower.progressed_at) = (matched, now);
+            }
             if is_active {
                 follower.until = until;
             }

@@ -1,27 +1,55 @@
 //! The sliding window of a snapshot transfer. Several chunks are in flight at once, so that throughput is not limited
-//! by the round-trip time.
+//! by the round-trip time. Their size follows the link's rate, so that heartbeats do not queue behind them for long.
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::effect::{Effect, Garbage, Outputs};
 use crate::snapshot::SnapshotWriter;
+use crate::time::{Instant, nanos};
 
 /// The maximum number of chunks in flight to a follower, not counting resent ones. Raft messages queue behind them.
 pub(crate) const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 
+/// The size of the chunks on a slow link, and at the start of a transfer.
+const CHUNK_BYTES_MIN: usize = 16 << 10;
+
+/// The chunks in flight may delay other messages by one of this many parts of the election timeout.
+const DELAY_PARTS: u32 = 4;
+
+const NANOS_PER_S: u64 = 1_000_000_000;
+
 /// The buffered chunks of a snapshot, from the first unacknowledged one to one past the last that was sent.
 pub(crate) struct Window {
-    /// Produces the chunks after `made`. It is dropped, with its view of the state, after the last chunk.
+    /// Produces the bytes after `uncut`. It is dropped, with its view of the state, after the last of them.
     writer: Option<SnapshotWriter>,
-    chunk_bytes: usize,
-    made: VecDeque<Bytes>,
+    /// The size of what the writer produces at once, unless a value is larger.
+    write_bytes: usize,
+    uncut: Bytes,
+    made: VecDeque<Chunk>,
     /// The number of the first chunk in `made`.
     first: u64,
     /// All chunks before this number have been sent.
     sent: u64,
+    election_timeout: Duration,
+    /// The size to which further chunks are cut.
+    chunk_bytes: usize,
+    /// The shortest time from sending a chunk to its acknowledgement.
+    delay_min: Duration,
+    /// The highest rate so far, which lost chunks do not affect. It is 0 before the first acknowledgement.
+    bytes_per_s_max: u64,
+    /// When the transfer began, or a chunk was last acknowledged.
+    pub(crate) progressed_at: Instant,
+    resent_at: Instant,
+}
+
+struct Chunk {
+    data: Bytes,
+    /// When it was first sent, and the bytes that were in flight with it.
+    sent: Option<(Instant, usize)>,
 }
 
 /// The response to a follower's fetch request.
@@ -36,36 +64,83 @@ pub(crate) enum WindowAction {
 }
 
 impl Window {
-    /// Creates a window that splits the output of `writer` into chunks of about `chunk_bytes`.
-    pub(crate) fn new(writer: SnapshotWriter, chunk_bytes: usize) -> Window {
-        Window { writer: Some(writer), chunk_bytes, made: VecDeque::new(), first: 0, sent: 0 }
+    /// Creates a window that splits the output of `writer` into chunks of at most about `write_bytes`.
+    pub(crate) fn new(writer: SnapshotWriter, write_bytes: usize, election_timeout: Duration, now: Instant) -> Window {
+        Window {
+            writer: Some(writer),
+            write_bytes,
+            uncut: Bytes::new(),
+            made: VecDeque::new(),
+            first: 0,
+            sent: 0,
+            election_timeout,
+            chunk_bytes: CHUNK_BYTES_MIN,
+            delay_min: Duration::MAX,
+            bytes_per_s_max: 0,
+            progressed_at: now,
+            resent_at: now,
+        }
     }
 
     /// Handles a request from a follower that has all chunks before `first` and can take `capacity` more. If the
-    /// request is a repeat and there is nothing new to send, chunk `first` is presumed lost and is resent.
-    pub(crate) fn acknowledge(&mut self, first: u64, capacity: u32, out: &mut Outputs) -> WindowAction {
+    /// request is a repeat, there is nothing new to send and chunk `first` is overdue, it is resent.
+    pub(crate) fn acknowledge(&mut self, first: u64, capacity: u32, now: Instant, out: &mut Outputs) -> WindowAction {
         let Some(confirmed) = first.checked_sub(self.first) else { return WindowAction::Overtaken };
         if confirmed > self.made.len() as u64 {
             return WindowAction::Ahead;
         }
-        let again = confirmed == 0 && self.sent > first;
-        self.made.drain(..confirmed as usize);
-        self.first = first;
         let capacity = (capacity as usize).min(CHUNKS_IN_FLIGHT_MAX);
+        let again = confirmed == 0 && self.sent > first;
+        let newest = self.made.drain(..confirmed as usize).next_back();
+        if let Some(Chunk { sent, .. }) = newest {
+            self.progressed_at = now;
+            // A follower with less capacity waits for its disk, which says nothing about the link.
+            if let Some((at, bytes)) = sent.filter(|_| capacity == CHUNKS_IN_FLIGHT_MAX) {
+                self.adapt(bytes, now - at);
+            }
+        }
+        self.first = first;
         self.make(capacity + 1, out);
         let end = first + capacity.min(self.made.len()) as u64;
         let begin = self.sent.max(first);
         if begin < end {
             self.sent = end;
+            let mut bytes = 0;
+            for chunk in self.made.iter_mut().take(capacity) {
+                bytes += chunk.data.len();
+                chunk.sent.get_or_insert((now, bytes));
+            }
             return WindowAction::Send(begin..end);
         }
-        WindowAction::Send(if again && end > first { first..first + 1 } else { first..first })
+        if again && end > first && self.is_overdue(now) {
+            self.resent_at = now;
+            return WindowAction::Send(first..first + 1);
+        }
+        WindowAction::Send(first..first)
+    }
+
+    /// Returns whether the first chunk has taken twice the time that the link needs. Each resend doubles the wait.
+    fn is_overdue(&self, now: Instant) -> bool {
+        let needed_ns = (self.made[0].data.len() as u64).saturating_mul(NANOS_PER_S).checked_div(self.bytes_per_s_max);
+        let since = self.progressed_at.max(self.resent_at);
+        let wait = (2 * Duration::from_nanos(needed_ns.unwrap_or(0))).max(since - self.progressed_at);
+        now - since >= wait.min(self.election_timeout / 2)
+    }
+
+    /// Sizes the chunks for a link that has delivered `bytes` within `delay`.
+    fn adapt(&mut self, bytes: usize, delay: Duration) {
+        let bytes_per_s = (bytes as u64).saturating_mul(NANOS_PER_S) / nanos(delay).max(1);
+        (self.delay_min, self.bytes_per_s_max) = (self.delay_min.min(delay), self.bytes_per_s_max.max(bytes_per_s));
+        let target = self.delay_min + self.election_timeout / DELAY_PARTS;
+        let window_bytes = (bytes as u64).saturating_mul(nanos(target)) / nanos(delay).max(1);
+        let chunk_bytes = usize::try_from(window_bytes).unwrap_or(usize::MAX) / CHUNKS_IN_FLIGHT_MAX;
+        self.chunk_bytes = chunk_bytes.min(self.write_bytes).max(CHUNK_BYTES_MIN);
     }
 
     /// Returns a chunk that [`WindowAction::Send`] named, and whether it is the last of the snapshot.
     pub(crate) fn chunk(&self, number: u64) -> (Bytes, bool) {
         let offset = (number - self.first) as usize;
-        (self.made[offset].clone(), self.writer.is_none() && offset + 1 == self.made.len())
+        (self.made[offset].data.clone(), self.writer.is_none() && offset + 1 == self.made.len())
     }
 
     /// Returns whether every chunk of the snapshot has been sent at least once.
@@ -78,10 +153,12 @@ impl Window {
         while self.made.len() < count
             && let Some(writer) = &mut self.writer
         {
-            match writer.next_chunk(self.chunk_bytes) {
-                Some(chunk) => self.made.push_back(chunk),
-                None => self.discard(out),
+            if self.uncut.is_empty() {
+                let Some(bytes) = writer.next_chunk(self.write_bytes) else { return self.discard(out) };
+                self.uncut = bytes;
             }
+            let length = self.uncut.len().div_ceil((self.uncut.len() / self.chunk_bytes).max(1));
+            self.made.push_back(Chunk { data: self.uncut.split_to(length), sent: None });
         }
     }
 
@@ -113,11 +190,11 @@ mod tests {
         let mut all = writer();
         let count = std::iter::from_fn(|| all.next_chunk(1)).count() as u64;
         assert!(count > 10);
-        (Window::new(writer(), 1), count)
+        (Window::new(writer(), 1, Duration::from_secs(1), Instant::default()), count)
     }
 
     fn acknowledge(window: &mut Window, first: u64, capacity: u32) -> WindowAction {
-        window.acknowledge(first, capacity, &mut Outputs::default())
+        window.acknowledge(first, capacity, Instant::default(), &mut Outputs::default())
     }
 
     #[test]
@@ -145,11 +222,43 @@ mod tests {
     }
 
     #[test]
+    fn chunks_of_large_values_follow_the_rate_of_the_link_and_are_resent_only_when_overdue() {
+        let mut state = StateMachine::default();
+        for index in 1..=4 {
+            let put = pb::PutRequest { key: "k".into(), value: vec![0; 1_400_000].into(), ..Default::default() };
+            state.apply(
+                LogIndex(index),
+                &Command::from(pb::InternalRaftRequest { put: Some(put), ..Default::default() }),
+            );
+        }
+        for (bytes_per_ms, expected) in [(50, 16_000..20_000), (1_000, 55_000..80_000), (100_000, 256_000..300_000)] {
+            let writer = SnapshotWriter::new(
+                state.view(),
+                SnapshotMeta { index: state.applied(), ..Default::default() },
+                ClusterId(0),
+            );
+            let mut window = Window::new(writer, 256 << 10, Duration::from_secs(1), Instant::default());
+            let (mut now, out) = (Instant::default(), &mut Outputs::default());
+            for first in 0..18 {
+                window.acknowledge(first, 4, now, out);
+                let takes = Duration::from_micros(1 + window.chunk(first).0.len() as u64 * 1_000 / bytes_per_ms);
+                if first > 8 {
+                    assert_eq!(window.acknowledge(first, 4, now + takes, out), WindowAction::Send(first..first));
+                }
+                now = now + takes;
+            }
+            let length = window.chunk(17).0.len();
+            assert!(expected.contains(&length), "{length} bytes at {bytes_per_ms} bytes/ms");
+            assert_eq!(window.acknowledge(17, 4, now + Duration::from_secs(2), out), WindowAction::Send(17..18));
+        }
+    }
+
+    #[test]
     fn the_last_chunk_is_flagged_and_the_state_is_released() {
         let (mut window, count) = window();
         let mut out = Outputs::default();
         let mut first = 0;
-        while let WindowAction::Send(numbers) = window.acknowledge(first, 2, &mut out)
+        while let WindowAction::Send(numbers) = window.acknowledge(first, 2, Instant::default(), &mut out)
             && !numbers.is_empty()
         {
             assert!(!window.is_all_sent() || numbers.end == count);

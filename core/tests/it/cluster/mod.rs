@@ -8,6 +8,7 @@ mod expiry;
 mod full_disks;
 mod hashes;
 mod lease_checkpoints;
+mod overload;
 mod quota;
 mod slices;
 mod slow_disks;
