@@ -40,6 +40,7 @@ use crate::peers::{Dialer, Links, Outboxes};
 use crate::runtime::calls::Calls;
 use crate::runtime::driver::{Driver, End, Published};
 use crate::runtime::environment::Limit;
+use crate::runtime::fair_queue::WINDOW_MIN;
 use crate::runtime::hashing;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
@@ -353,6 +354,7 @@ fn start_driver(
     let open = || Driver::open_recorded(config, encryption, listing, backend, recorder.zip(Some(epoch_ns)));
     let driver =
         catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
+    let driver = driver.with_window_min(host.simulated().and_then(|it| it.admission_window()).unwrap_or(WINDOW_MIN));
     let published = driver.published();
     host.dedicated("hashes", hashing::run(host.clone(), hash_queue, Arc::clone(&published), Arc::clone(&inbox)))?;
     host.clone().dedicated("node", async move {

@@ -112,11 +112,15 @@ impl Planner {
         }
     }
 
+    /// Returns the size of the records that only the private copy of a writing transaction holds.
+    pub fn written_bytes(&self) -> usize {
+        usize::try_from(self.store.mvcc.logical_bytes().0 - self.shared_bytes).expect("a transaction sweeps no records")
+    }
+
     /// Returns the memory that the request and its plan take so far, without what they share with the store.
     pub fn held_bytes(&self) -> usize {
-        let written_bytes = self.store.mvcc.logical_bytes().0 - self.shared_bytes;
         self.request_bytes
-            + usize::try_from(written_bytes).expect("a transaction sweeps no records")
+            + self.written_bytes()
             + self.steps.capacity() * size_of::<Step>()
             + self.open.iter().map(Encoder::held_bytes).sum::<usize>()
     }

@@ -26,6 +26,7 @@ export interface Report {
   addresses: Traffic[];
   reads: { client: Client; request: string; bytes: number; count: number }[];
   watchers: { client: Client; ranges: string[]; behind_revisions: number; behind_s: number }[];
+  slowed: { name: string; requests: number; refused: number; waited_s: number }[];
 }
 
 function prefixLink(row: Prefix) {
@@ -57,7 +58,7 @@ export function LoadPage({ members }: { members: Member[] }) {
   const report = usePoll(() => call<Report>("load"), 2000);
   return (
     <Loaded from={report}>
-      {({ member, window_s, space, writes, users, addresses, reads, watchers }) => {
+      {({ member, window_s, space, writes, users, addresses, reads, watchers, slowed }) => {
         const recently = `last ${Math.round(window_s)} s`;
         const here = `on ${visible(member)}, ${recently}`;
         return (
@@ -122,6 +123,18 @@ export function LoadPage({ members }: { members: Member[] }) {
                   ["Watching", (row) => row.ranges.map((range) => <div class="mono">{range}</div>)],
                   ["Revisions behind", (row) => number(row.behind_revisions), "number"],
                   ["Time behind", (row) => <Badge tone="bad">{duration(row.behind_s)}</Badge>, "number"],
+                ]}
+              />
+            </Card>
+            <Card title="Slowed clients" note={`on ${visible(member)}`}>
+              <Table
+                rows={slowed}
+                empty="No client has to wait for its turn."
+                columns={[
+                  ["User or address", (row) => <b>{userName(row.name)}</b>],
+                  ["Requests delayed", (row) => number(row.requests), "number"],
+                  ["Refused", (row) => number(row.refused), "number"],
+                  ["Mean wait", (row) => `${number((1000 * row.waited_s) / row.requests)} ms`, "number"],
                 ]}
               />
             </Card>

@@ -86,7 +86,7 @@ impl Services {
                 match change {
                     Some(what) => self.change(metadata, &what, request).await.map(T::from),
                     None => {
-                        let result = self.call_with_retry(&caller, &request).await;
+                        let result = self.call_with_retry(metadata, &caller, &request).await;
                         result.inspect_err(|why| {
                             self.audit_refusal(metadata, request.name(), || audit::subject(&request), *why)
                         })
@@ -99,7 +99,7 @@ impl Services {
         let call = request.name();
         Either::Left(
             self.calls
-                .call_for(caller, request)
+                .call_for(caller, Some(metadata.origin()), request)
                 .inspect_err(move |why| self.audit_refusal(metadata, call, String::new, *why)),
         )
     }
@@ -110,18 +110,23 @@ impl Services {
         let user = self.calls.view().auth().identify(&caller);
         let event = AuditEvent { caller: &user, from: metadata.credentials.address(), call: request.name(), what };
         let mut change = Change { event, is_root: has_root_access(&self.calls.view(), &user), outcome: None };
-        let result = self.call_with_retry(&caller, &request).await;
+        let result = self.call_with_retry(metadata, &caller, &request).await;
         change.outcome = Some(result.as_ref().map(drop).map_err(|why| *why));
         result
     }
 
     /// Calls the node. A simple token survives auth changes, so if one lands between the token check and the request's
     /// log entry, the request had no effect and is retried.
-    async fn call_with_retry<T: Outcome>(&self, caller: &Caller, request: &Request) -> Result<T, Status> {
+    async fn call_with_retry<T: Outcome>(
+        &self,
+        metadata: &CallMetadata,
+        caller: &Caller,
+        request: &Request,
+    ) -> Result<T, Status> {
         let mut attempts = if matches!(caller, Caller::Token(_)) { ATTEMPTS_MAX } else { 1 };
         loop {
             attempts -= 1;
-            match self.calls.call_for(caller.clone(), request.clone()).await {
+            match self.calls.call_for(caller.clone(), Some(metadata.origin()), request.clone()).await {
                 Err(Status::AuthOldRevision | Status::UserEmpty) if attempts > 0 => {}
                 result => return result,
             }

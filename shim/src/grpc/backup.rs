@@ -11,7 +11,7 @@ use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use super::producer::Produced;
+use super::producer::{Produced, must_release};
 use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
@@ -86,8 +86,10 @@ impl Services {
     }
 
     async fn send_blob(&self, blobs: &Blobs, revision: Revision, blob: pb::SnapshotResponse) -> Result<(), Status> {
-        // After a compaction, a stalled backup alone keeps the old store in memory.
-        self.stalled_backups.reserve(blobs, || self.calls.view().compacted() > revision).await?.send(blob);
+        self.stalled_backups
+            .reserve(blobs, |stalled_for| must_release(&self.calls, revision, stalled_for))
+            .await?
+            .send(blob);
         Ok(())
     }
 }

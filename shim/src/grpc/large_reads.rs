@@ -1,23 +1,25 @@
 //! Admits, schedules and encodes the reads that may return many keys (contract, section 1, "Large reads").
 //!
 //! A read that is cheap to plan and fits in one piece is answered on its connection's task. Any other has a [`Ticket`],
-//! which holds its memory and its connection's places in the queues.
+//! which holds its memory and its connection's places in the queues. A read whose plan does not fit now drops it, waits
+//! for the memory, and plans again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use detcd_core::Instant;
 use detcd_core::api::encoder::Encoder;
 use detcd_core::api::planner::{Effort, Planner, Progress, Totals};
 use detcd_core::api::{ReadRequest, Status, validate};
 use detcd_core::types::Revision;
 use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
 use futures_util::TryStreamExt;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::SHORT_BYTES_MAX;
-use super::producer::{Produced, RANGE_EVICTABLE_AFTER, Stalled};
+use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release};
 use super::status::to_grpc;
 use crate::observe::metrics::LargeReadMetrics;
 use crate::runtime::calls::{Calls, Unread};
@@ -30,8 +32,8 @@ const BYTES_PER_INLINE_KEY: usize = 256;
 const BYTES_PER_SLICE_KEY: usize = 16;
 /// The memory that a waiting read is charged for its task and request, on top of its plan.
 const TICKET_BYTES: usize = 4 << 10;
-/// A waiting scan reserves 1/N of the budget, which limits the length of the queue.
-const SCAN_PARTS: usize = 256;
+/// How often a read that waits for memory evicts stalled responses.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that holds at most 1/N of the budget may use the budget's last quarter.
 const MODEST_PARTS: usize = 256;
 /// The approximate CPU time that a connection's task needs to encrypt and send a byte.
@@ -50,6 +52,8 @@ pub struct LargeReads {
     scans: Lanes,
     stalled: Stalled,
     ledger: Mutex<Ledger>,
+    /// Notified when a read releases memory.
+    released: Notify,
 }
 
 #[derive(Default)]
@@ -64,8 +68,15 @@ struct Ledger {
 struct Account {
     tickets: usize,
     bytes: usize,
-    slice_turn: Turn,
-    scan_turn: Turn,
+    turns: Turns,
+}
+
+/// A connection's places in the queues for slices, scans and memory.
+#[derive(Clone, Default)]
+struct Turns {
+    slice: Turn,
+    scan: Turn,
+    memory: Turn,
 }
 
 /// The connection and the revision of a large read.
@@ -83,8 +94,9 @@ pub(super) struct Ticket {
     reads: Arc<LargeReads>,
     reader: Reader,
     bytes: usize,
-    slice_turn: Turn,
-    scan_turn: Turn,
+    turns: Turns,
+    /// When the read stops waiting for memory.
+    deadline: Instant,
 }
 
 /// A response that fits in one piece.
@@ -120,6 +132,7 @@ impl LargeReads {
             metrics,
             stalled: Stalled::new(calls.host(), RANGE_EVICTABLE_AFTER),
             ledger: Mutex::default(),
+            released: Notify::new(),
         })
     }
 
@@ -127,39 +140,51 @@ impl LargeReads {
     pub(super) async fn answer(
         self: &Arc<Self>,
         connection: &Arc<Peer>,
-        Unread { request, view, header }: Unread,
+        unread: Unread,
     ) -> Result<(Box<dyn Reply>, Totals), Status> {
-        let has_written = match &request {
+        let has_written = match &unread.request {
             ReadRequest::Txn(txn) => !validate::is_read_only(txn),
             other => !matches!(other, ReadRequest::Range(_)),
         };
-        let mut reader = Reader { connection: Arc::clone(connection), revision: view.revision(), has_written };
-        let inline = Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY);
-        let planner = match Planner::new(view, request, header).advance(inline)? {
-            Progress::Done(encoder, totals) => {
-                reader.lower_revision(&totals);
-                return Ok((self.reply(reader, encoder)?, totals));
+        let progress = match planner(&unread).advance(Effort::Latest(self.piece_bytes / BYTES_PER_INLINE_KEY))? {
+            Progress::Done(encoder, totals) if encoder.remaining_bytes() <= self.piece_bytes => {
+                return Ok((Box::new(Short(encoder)), totals));
             }
-            Progress::Paused(planner) | Progress::Blocked(planner) => planner,
+            Progress::Blocked(planner) => Progress::Paused(planner),
+            progress => progress,
         };
+        let reader = Reader { connection: Arc::clone(connection), revision: unread.view.revision(), has_written };
         let (mut ticket, (done, planned)) = (self.ticket(reader), oneshot::channel());
         let _task = self.calls.host().spawn(async move {
-            let result = ticket.plan(planner).await;
+            let result = ticket.plan(unread, progress).await;
             // A short response keeps its ticket, and so its memory charge, until the connection's task receives it.
-            drop(done.send(result.and_then(|(encoder, totals)| {
+            drop(done.send(result.map(|(encoder, totals)| {
                 ticket.reader.lower_revision(&totals);
-                Ok((ticket.reply(encoder)?, totals))
+                (ticket.reply(encoder), totals)
             })));
         });
         planned.await.expect("planning has panicked").map(|((reply, _), totals)| (reply, totals))
     }
 
-    /// Returns a planned response as a message, or refuses it if it is long and memory is short.
-    pub(super) fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, Status> {
+    /// Returns a planned response as a message. A long one first waits for its memory, so await this only on a task of
+    /// its own.
+    pub(super) async fn reply(self: &Arc<Self>, reader: Reader, encoder: Encoder) -> Result<Box<dyn Reply>, Status> {
         if encoder.remaining_bytes() <= self.piece_bytes {
             return Ok(Box::new(Short(encoder)));
         }
-        self.ticket(reader).reply(encoder).map(|(reply, _)| reply)
+        let (mut ticket, bytes) = (self.ticket(reader), self.bytes_to_send(&encoder));
+        if !ticket.hold(bytes, 0) {
+            ticket.wait_for(bytes, encoder.held_bytes()).await?;
+        }
+        Ok(ticket.reply(encoder).0)
+    }
+
+    /// Returns the memory that a planned response needs. A long one reserves only one piece: those already handed to
+    /// the connection are charged to the connection.
+    fn bytes_to_send(&self, encoder: &Encoder) -> usize {
+        let is_long = encoder.remaining_bytes() > self.piece_bytes;
+        encoder.held_bytes()
+            + if is_long { TICKET_BYTES + self.piece_bytes.max(encoder.indivisible_bytes()) } else { 0 }
     }
 
     /// Returns how many keys a slice may visit.
@@ -173,9 +198,14 @@ impl LargeReads {
         let account = ledger.connections.entry(reader.key()).or_default();
         account.tickets += 1;
         self.metrics.running.inc();
-        let (slice_turn, scan_turn) = (Arc::clone(&account.slice_turn), Arc::clone(&account.scan_turn));
-        Ticket { reads: Arc::clone(self), reader, bytes: 0, slice_turn, scan_turn }
+        // A write has taken effect, so its response is worth a longer wait.
+        let deadline = self.calls.host().now() + if reader.has_written { STALL_TIMEOUT } else { self.calls.timeout() };
+        Ticket { reads: Arc::clone(self), reader, bytes: 0, turns: account.turns.clone(), deadline }
     }
+}
+
+fn planner(Unread { request, view, header }: &Unread) -> Planner {
+    Planner::new(view.clone(), request.clone(), *header)
 }
 
 impl Reader {
@@ -193,64 +223,107 @@ impl Ticket {
     /// Runs a job in the connection's turn. A job that `is_scan` may take long.
     pub(super) async fn run<T: Send + 'static>(&self, is_scan: bool, job: impl FnOnce() -> T + Send + 'static) -> T {
         let reads = &self.reads;
-        let (lanes, turn) = if is_scan { (&reads.scans, &self.scan_turn) } else { (&reads.slices, &self.slice_turn) };
+        let (lanes, turn) = if is_scan { (&reads.scans, &self.turns.scan) } else { (&reads.slices, &self.turns.slice) };
+        let host = reads.calls.host().clone();
+        let job = move || {
+            host.simulated().filter(|_| is_scan).inspect(|environment| environment.observe_scan());
+            job()
+        };
         lanes.run(turn, Duration::ZERO, job).await
     }
 
-    /// Sets the memory that the read holds. It may grow until the connection has half of the budget, or all connections
-    /// three quarters. The rest is for connections that hold little, and for the responses to writes.
-    fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+    /// Sets the memory that the read holds, and returns whether it fits. It may grow until the connection has half of
+    /// the budget, or all connections three quarters. The rest is for connections that hold little, and for the
+    /// responses to writes. `written_bytes` of it always fit: they copy what an applied write has added to the store.
+    fn hold(&mut self, bytes: usize, written_bytes: usize) -> bool {
         let (reads, budget) = (&self.reads, self.reads.memory.budget_bytes());
         let ledger = &mut *lock(&reads.ledger);
         let account = ledger.connections.get_mut(&self.reader.key()).expect("a ticket has an account");
         let (own, total) = (account.bytes - self.bytes + bytes, ledger.bytes - self.bytes + bytes);
         let total_max = if self.reader.has_written || own <= budget / MODEST_PARTS { budget } else { budget / 4 * 3 };
-        if bytes > self.bytes && (own > budget / 2 || total > total_max) {
-            if own <= budget / 2 {
+        if bytes > self.bytes && (own - written_bytes > budget / 2 || total - written_bytes > total_max) {
+            if own - written_bytes <= budget / 2 {
                 reads.stalled.evict();
             }
-            reads.metrics.refused.inc();
-            // "Too many requests" would imply that the write was not applied.
-            return Err(if self.reader.has_written { Status::Timeout } else { Status::TooManyRequests });
+            return false;
+        }
+        if bytes < self.bytes {
+            reads.released.notify_waiters();
         }
         reads.memory.adjust(self.bytes, bytes);
         reads.metrics.held_bytes.set(total as i64);
         (account.bytes, ledger.bytes, self.bytes) = (own, total, bytes);
-        Ok(())
+        true
     }
 
-    async fn plan(&mut self, mut planner: Planner) -> Result<(Encoder, Totals), Status> {
-        let mut is_scan = false;
-        loop {
-            let (effort, reserved) = match is_scan {
-                true => (Effort::Step, self.reads.memory.budget_bytes() / SCAN_PARTS),
-                false => (Effort::Keys(self.reads.slice_keys()), TICKET_BYTES),
+    /// Waits until the read holds `bytes`, and holds `waiting_bytes` meanwhile. Fails at its deadline, or if they
+    /// can never fit. Unless it answers a write, it also fails if not even a waiting read fits.
+    async fn wait_for(&mut self, bytes: usize, waiting_bytes: usize) -> Result<(), Status> {
+        let (reads, has_written) = (Arc::clone(&self.reads), self.reader.has_written);
+        let host = reads.calls.host();
+        if bytes <= reads.memory.budget_bytes() / 2 && (self.hold(TICKET_BYTES + waiting_bytes, 0) || has_written) {
+            let (turn, time_left) = (Arc::clone(&self.turns.memory), self.deadline.since(host.now()));
+            let held = async {
+                let _turn = turn.lock().await;
+                loop {
+                    let released = reads.released.notified();
+                    if self.hold(bytes, 0) {
+                        break;
+                    }
+                    host.within(EVICTION_INTERVAL, released).await;
+                }
             };
-            self.hold(planner.held_bytes() + reserved)?;
-            (planner, is_scan) = match self.run(is_scan, move || planner.advance(effort)).await? {
-                Progress::Done(encoder, totals) => return Ok((encoder, totals)),
-                Progress::Paused(planner) => (planner, false),
-                Progress::Blocked(planner) => (planner, true),
+            if host.within(time_left, held).await.is_some() {
+                return Ok(());
+            }
+        }
+        reads.metrics.refused.inc();
+        // "Too many requests" would imply that the write was not applied.
+        Err(if has_written { Status::Timeout } else { Status::TooManyRequests })
+    }
+
+    /// Continues to plan a response, and reserves the memory to send it.
+    async fn plan(&mut self, unread: Unread, mut progress: Progress) -> Result<(Encoder, Totals), Status> {
+        // What an earlier attempt has shown to be needed.
+        let mut needed_bytes = 0;
+        loop {
+            let (bytes, written_bytes) = match &progress {
+                Progress::Done(encoder, _) => (self.reads.bytes_to_send(encoder), 0),
+                Progress::Paused(planner) | Progress::Blocked(planner) => {
+                    ((planner.held_bytes() + TICKET_BYTES).max(needed_bytes), planner.written_bytes())
+                }
+            };
+            progress = match (self.hold(bytes, written_bytes), progress) {
+                (true, Progress::Done(encoder, totals)) => return Ok((encoder, totals)),
+                (true, Progress::Paused(planner)) => {
+                    let effort = Effort::Keys(self.reads.slice_keys());
+                    self.run(false, move || planner.advance(effort)).await?
+                }
+                (true, Progress::Blocked(planner)) => self.run(true, move || planner.advance(Effort::Step)).await?,
+                (false, plan) => {
+                    drop(plan);
+                    let planner = planner(&unread);
+                    needed_bytes = needed_bytes.max(bytes - written_bytes);
+                    self.wait_for(needed_bytes, planner.held_bytes()).await?;
+                    Progress::Paused(planner)
+                }
             };
         }
     }
 
     /// Starts the task that encodes a long response. For a short one, returns the ticket as well.
-    fn reply(mut self, encoder: Encoder) -> Result<(Box<dyn Reply>, Option<Ticket>), Status> {
-        let (length, piece_bytes) = (encoder.remaining_bytes(), self.reads.piece_bytes);
-        if length <= piece_bytes {
-            self.hold(encoder.held_bytes())?;
-            return Ok((Box::new(Short(encoder)), Some(self)));
+    fn reply(self, encoder: Encoder) -> (Box<dyn Reply>, Option<Ticket>) {
+        let length = encoder.remaining_bytes();
+        if length <= self.reads.piece_bytes {
+            return (Box::new(Short(encoder)), Some(self));
         }
-        // Reserve only one piece: those already handed to the connection are charged to the connection.
-        self.hold(TICKET_BYTES + encoder.held_bytes() + piece_bytes.max(encoder.indivisible_bytes()))?;
         let host = self.reads.calls.host().clone();
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
         let pieces = parts.map_ok(|part| match part {
             Part::Message(piece) => std::mem::take(&mut *lock(&piece)),
             Part::Finished => Bytes::new(),
         });
-        Ok((Pieces::new(length, pieces).into_reply(), None))
+        (Pieces::new(length, pieces).into_reply(), None)
     }
 
     /// Encodes each piece when the connection has taken the previous one.
@@ -259,7 +332,8 @@ impl Ticket {
         let mut offered = Offered::default();
         let mut sent_bytes = piece_bytes;
         loop {
-            let slot = reads.stalled.reserve(&pieces, || reads.calls.view().compacted() > self.reader.revision).await;
+            let must_release = |stalled_for| must_release(&reads.calls, self.reader.revision, stalled_for);
+            let slot = reads.stalled.reserve(&pieces, must_release).await;
             let slot = slot.map_err(|why| {
                 *lock(&offered) = Bytes::new();
                 if self.reader.has_written { to_grpc(Status::Timeout) } else { why }
@@ -269,7 +343,7 @@ impl Ticket {
             }
             let sending = Duration::from_nanos(sent_bytes as u64 * SEND_NANOS_PER_BYTE);
             let job = move || (encoder.next_piece(piece_bytes), encoder);
-            let (piece, rest) = reads.slices.run(&self.slice_turn, sending, job).await;
+            let (piece, rest) = reads.slices.run(&self.turns.slice, sending, job).await;
             (encoder, sent_bytes) = (rest, piece.len());
             offered = Arc::new(Mutex::new(piece.into()));
             slot.send(Arc::clone(&offered));
@@ -279,7 +353,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.hold(0).expect("a read may always shrink");
+        self.hold(0, 0);
         self.reads.metrics.running.dec();
         let connections = &mut lock(&self.reads.ledger).connections;
         let account = connections.get_mut(&self.reader.key()).expect("a ticket has an account");

@@ -22,6 +22,7 @@ mod routes;
 pub mod status;
 mod stream_stats;
 mod watch;
+mod watch_backlog;
 mod watch_credit;
 mod watch_responses;
 
@@ -42,6 +43,7 @@ pub use self::routes::Routes;
 use crate::observe::load::Load;
 use crate::runtime::calls::Calls;
 use crate::runtime::environment::Interceptor;
+use crate::runtime::fair_queue::{Connection, Origin};
 use crate::runtime::require_leader::Leadership;
 use crate::users::{Credentials, Users};
 
@@ -82,6 +84,8 @@ struct CallMetadata {
     credentials: Credentials,
     /// The connection of a gateway call. Its credentials may hold a different `Peer`, without the certificate.
     gateway_peer: Option<Arc<Peer>>,
+    /// The client's `grpc-timeout`.
+    timeout: Option<Duration>,
 }
 
 impl CallMetadata {
@@ -92,6 +96,7 @@ impl CallMetadata {
             wants_leader: field(HAS_LEADER) == Some(b"true"),
             credentials: Credentials::new(token, peer),
             gateway_peer: None,
+            timeout: None,
         }
     }
 
@@ -99,11 +104,18 @@ impl CallMetadata {
     fn connection(&self) -> &Arc<Peer> {
         self.gateway_peer.as_ref().unwrap_or(self.credentials.peer())
     }
+
+    /// Returns where the call comes from, for the fair queue.
+    fn origin(&self) -> Origin {
+        let peer = self.connection();
+        let connection = peer.address.map_or(Connection::Unix(Arc::as_ptr(peer).addr()), Connection::Tcp);
+        Origin { connection, timeout: self.timeout }
+    }
 }
 
 impl From<Call> for CallMetadata {
     fn from(call: Call) -> CallMetadata {
-        CallMetadata::new(|name| call.request.field(name), call.peer)
+        CallMetadata { timeout: call.timeout, ..CallMetadata::new(|name| call.request.field(name), call.peer) }
     }
 }
 

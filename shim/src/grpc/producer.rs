@@ -9,23 +9,34 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use detcd_core::api;
+use detcd_core::types::Revision;
 use detcd_wire::Part;
 use detcd_wire::grpc::{Code, Status};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::Stream;
 
 use super::status::to_grpc;
+use crate::runtime::calls::Calls;
 use crate::runtime::host::{Host, Task};
 
 /// A stream whose client has not taken a message for this long fails if its revision is compacted. A backup can then
 /// also be evicted.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same while the member's memory is scarce.
+pub const SCARCE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A range can be evicted sooner, because ordinary clients wait for its slot.
 pub const RANGE_EVICTABLE_AFTER: Duration = Duration::from_secs(5);
-/// How often a stream that has stalled for [`STALL_TIMEOUT`] checks whether its revision is compacted.
+/// How often a stalled stream checks whether its revision is compacted.
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new call waits for evicted streams to release their slots.
 const EVICTION_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns whether a client that has taken nothing for `stalled_for` loses a response with records of `revision`. After
+/// a compaction, that response may be all that keeps them in memory.
+pub fn must_release(calls: &Calls, revision: Revision, stalled_for: Duration) -> bool {
+    let is_scarce = calls.published().is_memory_scarce();
+    stalled_for >= if is_scarce { SCARCE_STALL_TIMEOUT } else { STALL_TIMEOUT } && calls.view().compacted() > revision
+}
 
 /// The messages that a task sends, followed by the task's result. Dropping the stream aborts the task.
 pub struct Produced<M> {
@@ -96,20 +107,28 @@ impl Stalled {
     }
 
     /// Waits until the client has taken the previous message. Fails if the stream stalls, and then is evicted or
-    /// `is_compacted` becomes true.
+    /// `must_release` holds for the duration of the stall.
     pub async fn reserve<'a, M>(
         &self,
         sender: &'a mpsc::Sender<M>,
-        is_compacted: impl Fn() -> bool,
+        must_release: impl Fn(Duration) -> bool,
     ) -> Result<mpsc::Permit<'a, M>, Status> {
         let given_up = async {
-            self.host.sleep(self.evictable_after).await;
-            let (mut evicted, mut wait) = (self.evict.subscribe(), STALL_TIMEOUT - self.evictable_after);
-            while self.host.within(wait, evicted.changed()).await.is_none() {
-                if is_compacted() {
+            let (mut stalled_for, mut evicted) = (SCARCE_STALL_TIMEOUT.min(self.evictable_after), None);
+            self.host.sleep(stalled_for).await;
+            loop {
+                if must_release(stalled_for) {
                     return to_grpc(api::Status::Compacted);
                 }
-                wait = COMPACTION_POLL_INTERVAL;
+                if stalled_for < self.evictable_after {
+                    self.host.sleep(COMPACTION_POLL_INTERVAL).await;
+                } else {
+                    let evicted = evicted.get_or_insert_with(|| self.evict.subscribe());
+                    if self.host.within(COMPACTION_POLL_INTERVAL, evicted.changed()).await.is_some() {
+                        break;
+                    }
+                }
+                stalled_for += COMPACTION_POLL_INTERVAL;
             }
             Status::new(
                 Code::ResourceExhausted,

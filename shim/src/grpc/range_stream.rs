@@ -11,7 +11,7 @@ use detcd_wire::grpc::{Code, Status};
 use tokio::sync::mpsc;
 
 use super::large_reads::Reader;
-use super::producer::Produced;
+use super::producer::{Produced, must_release};
 use super::{CallMetadata, Services, status};
 use crate::users::audit;
 
@@ -59,13 +59,14 @@ impl Services {
     async fn send_chunks(&self, mut chunks: RangeChunks, reader: Reader, responses: &Chunks) -> Result<(), Status> {
         let ticket = self.large_reads.ticket(reader.clone());
         loop {
-            let is_compacted = || self.calls.view().compacted() > reader.revision;
-            let slot = self.stalled_ranges.reserve(responses, is_compacted).await?;
+            let must_release = |stalled_for| must_release(&self.calls, reader.revision, stalled_for);
+            let slot = self.stalled_ranges.reserve(responses, must_release).await?;
             let is_scan = chunks.scans_next(self.large_reads.slice_keys());
             let (chunk, rest) = ticket.run(is_scan, move || (chunks.next_encoder(), chunks)).await;
             chunks = rest;
             let Some(chunk) = chunk else { return Ok(()) };
-            slot.send(chunk.and_then(|chunk| self.large_reads.reply(reader.clone(), chunk)).map_err(status::to_grpc)?);
+            let reply = self.large_reads.reply(reader.clone(), chunk.map_err(status::to_grpc)?).await;
+            slot.send(reply.map_err(status::to_grpc)?);
         }
     }
 }

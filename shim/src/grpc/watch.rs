@@ -11,7 +11,7 @@ use detcd_core::types::StreamId;
 use detcd_core::watch::WatchMessage;
 use detcd_core::{Input, StoreView, StreamOp};
 use detcd_wire::grpc::{Status, decode};
-use detcd_wire::{Messages, Part, Pieces, Reply};
+use detcd_wire::{Messages, Part};
 use futures_util::TryStreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::poll_fn;
@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_stream::{Stream, StreamExt};
 
 use super::abortable::Abortable;
+use super::watch_backlog::Backlog;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
 use crate::observe::load::{Exchange, WatchProgress};
@@ -35,8 +36,6 @@ pub(super) const UNAUTHENTICATED_STREAMS_MAX: usize = 1_024;
 const REQUESTS_WAITING_MAX: usize = 16;
 /// The maximum number of unanswered create requests per stream whose keys are kept for the audit log.
 const AUDIT_KEYS_MAX: usize = 64;
-/// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
-const WHOLE_PIECES_MAX: usize = 4;
 
 /// State that a stream's request task and response side share. It exists as long as the stream, which may outlive the
 /// request task.
@@ -62,13 +61,14 @@ impl Services {
         let progress = self.load.get().map(|load| load.watchers.open());
         source.progress.clone_from(&progress);
         let stream = source.stream();
+        let backlog = Backlog::new(source, self.large_reads.piece_bytes);
         let (end, ended) = oneshot::channel();
         let interceptor = self.interceptor(&metadata).map(|interceptor| interceptor.watch());
         let (state, mut creates_answered) =
             (Arc::new(StreamState { interceptor, progress, ..StreamState::default() }), 0);
-        let of_requests = (Arc::clone(&self), metadata.clone(), Arc::clone(&state));
+        let of_requests = (Arc::clone(&self), metadata.clone(), Arc::clone(&state), Arc::downgrade(&backlog));
         let request_task = self.calls.host().spawn(async move {
-            let (services, metadata, state) = of_requests;
+            let (services, metadata, state, backlog) = of_requests;
             let sending = send_to_node(&services, &metadata, stream, requests, &state);
             let cut = OptionFuture::from(state.interceptor.as_ref().map(|interceptor| interceptor.cut()));
             let why = tokio::select! {
@@ -76,11 +76,14 @@ impl Services {
                 why = services.cut_off(&metadata) => why,
                 Some(why) = cut => status::to_grpc(why),
                 why = sending => why,
+                why = Backlog::release_when_stalled(backlog.clone(), &services.calls) => why,
             };
             // This fails only if the client has disconnected.
             let _ = end.send(why);
+            // The client gets that status only after the response that it is reading.
+            Backlog::release_when_stalled(backlog, &services.calls).await;
         });
-        Ok(responses(source, ended, request_task).map_ok(move |message| {
+        Ok(responses(Arc::clone(&backlog), ended, request_task).map_ok(move |message| {
             state.interceptor.iter().for_each(|interceptor| interceptor.observe(&message));
             // Each create request gets exactly one `created` response, in order, so a counter matches them up.
             let keys = message.head().created.then(|| {
@@ -94,20 +97,9 @@ impl Services {
             {
                 self.audit_refusal(&metadata, "watch", || keys, why);
             }
-            Part::Message(reply(message, self.large_reads.piece_bytes))
+            Part::Message(backlog.reply(message))
         }))
     }
-}
-
-/// Prepares a response for sending. The events of one revision can be of any size, so a long response is encoded as the
-/// client takes it, and its events keep no encoding for other watchers.
-fn reply(message: WatchMessage, piece_bytes: usize) -> Box<dyn Reply> {
-    if message.events().len() < 2 || message.encoded_len() <= WHOLE_PIECES_MAX * piece_bytes {
-        return Box::new(message);
-    }
-    let length = message.encoded_len();
-    let pieces = message.into_pieces(piece_bytes).map(|piece| Ok(piece.into()));
-    Pieces::new(length, futures_util::stream::iter(pieces)).into_reply()
 }
 
 /// Passes the client's requests to the node until one is invalid, and returns the status that ends the stream. The
@@ -170,11 +162,11 @@ async fn send_to_node(
 
 /// Returns the stream's responses, until `ended` supplies a final status. Keeps `request_task` alive until then.
 fn responses(
-    mut source: WatchResponses,
+    backlog: Arc<Backlog>,
     ended: oneshot::Receiver<Status>,
     request_task: Task,
 ) -> impl Stream<Item = Result<WatchMessage, Status>> + Unpin {
-    let answers = poll_fn(move |context| source.poll_next(context).map_err(status::to_grpc).map(Some));
+    let answers = poll_fn(move |context| backlog.poll_next(context).map(Some));
     Abortable::new(answers, async move {
         let why = ended.await.unwrap_or_else(|_| status::to_grpc(api::Status::Stopped));
         drop(request_task);

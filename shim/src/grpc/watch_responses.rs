@@ -26,6 +26,8 @@ pub struct WatchResponses {
     stream: StreamId,
     pushed: mpsc::UnboundedReceiver<Pushed>,
     batch: VecDeque<WatchMessage>,
+    /// The status that follows `batch`, if [`WatchResponses::waiting`] has come across it.
+    end: Option<api::Status>,
     credit: Credit,
     /// Where to report how far the client has read, for the console.
     pub progress: Option<Arc<WatchProgress>>,
@@ -51,6 +53,7 @@ impl WatchResponses {
             stream,
             pushed,
             batch: VecDeque::new(),
+            end: None,
             credit,
             progress: None,
             permit: Some(permit),
@@ -90,6 +93,9 @@ impl WatchResponses {
                 }
                 return Poll::Ready(Ok(message));
             }
+            if let Some(why) = self.end {
+                return Poll::Ready(Err(why));
+            }
             match self.pushed.poll_recv(context) {
                 Poll::Ready(Some(Pushed::Batch(batch))) => self.batch = batch.into(),
                 Poll::Ready(Some(Pushed::End(why))) => return Poll::Ready(Err(why)),
@@ -100,6 +106,17 @@ impl WatchResponses {
                 }
             }
         }
+    }
+
+    /// Returns the responses that have not been read yet.
+    pub fn waiting(&mut self) -> &VecDeque<WatchMessage> {
+        while let Ok(pushed) = self.pushed.try_recv() {
+            match pushed {
+                Pushed::Batch(batch) => self.batch.extend(batch),
+                Pushed::End(why) => self.end = Some(why),
+            }
+        }
+        &self.batch
     }
 
     /// Waits for the next response.

@@ -12,6 +12,7 @@ pub(crate) mod metrics;
 pub(crate) mod node;
 pub(crate) mod probes;
 pub(crate) mod request_text;
+pub(crate) mod slowed;
 pub(crate) mod startup;
 pub mod systemd;
 pub mod version;

@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::runtime::driver::Published;
 use crate::runtime::environment::Limit;
+use crate::runtime::fair_queue::{Demand, Origin};
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Answer, Inbox, Item, Waiting};
 
@@ -137,17 +138,22 @@ impl Calls {
         }
     }
 
-    /// Like [`Calls::call_for`], for the whole response.
+    /// Like [`Calls::call_for`], for the whole response to a request that takes no turn.
     pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
-        self.call_for(caller, request)
+        self.call_for(caller, None, request)
     }
 
     /// Queues a request for the node immediately, and returns a future for the response. Dropping the future cancels
-    /// the request.
+    /// the request. Under overload, a request with an `origin` waits for its client's turn.
     ///
     /// This is not an `async fn`, because then its future, and that of each caller, would have to store the request.
-    pub fn call_for<T: Outcome>(&self, caller: Caller, request: Request) -> impl Future<Output = Result<T, Status>> {
-        let pending = self.submit(caller, request);
+    pub fn call_for<T: Outcome>(
+        &self,
+        caller: Caller,
+        origin: Option<Origin>,
+        request: Request,
+    ) -> impl Future<Output = Result<T, Status>> {
+        let pending = self.submit(caller, origin, request);
         async move {
             let long_read = match pending?.await? {
                 (Answer::Reply(result), _) => return result.map(T::from),
@@ -175,7 +181,7 @@ impl Calls {
         let permits = u32::try_from(permits).expect("a small number");
         let slot = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(permits);
         let slot = slot.map_err(|_| Status::TooManyRequests)?;
-        match self.submit(caller, Request::Range(request))?.await? {
+        match self.submit(caller, None, Request::Range(request))?.await? {
             (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
                 Ok((RangeChunks::new(view, request, header, chunk_bytes), slot))
             }
@@ -200,11 +206,12 @@ impl Calls {
         self.host.spawn_blocking(kept).await
     }
 
-    fn submit(&self, caller: Caller, request: Request) -> Result<PendingCall<'_>, Status> {
+    fn submit(&self, caller: Caller, origin: Option<Origin>, request: Request) -> Result<PendingCall<'_>, Status> {
         let slot = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let deadline = self.host.now() + self.timeout;
-        let (waiting, answered) = Waiting::new(slot);
+        let (mut waiting, answered) = Waiting::new(slot);
+        waiting.demand = origin.and_then(|origin| Demand::of(&request, origin));
         self.inbox.enqueue(Item::Call { call, caller, deadline, request, waiting });
         Ok(PendingCall { inbox: &self.inbox, call: Some(call), answered })
     }

@@ -3,7 +3,7 @@
 //! The loop is the same in every environment; an [`IoBackend`] supplies the clock, the inputs and the I/O. A real
 //! member uses a blocking thread (`real_backend`), and a simulated runtime uses tasks. The loop upholds two invariants,
 //! so that no backend can break them: a step's view is published before its first effect, and effects are dispatched
-//! immediately and in order.
+//! immediately and in order. Under overload, clients' requests wait for their turn, and all other inputs pass them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,18 +11,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use detcd_core::api::Caller;
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::encryption::Encryption;
-use detcd_core::types::{CallId, DiskOp, NodeId, StreamId};
+use detcd_core::types::{DiskOp, NodeId, StreamId};
 use detcd_core::{
-    DiskAction, Effect, HaltReason, Input, Instant, Listing, Node, NodeConfig, NodeStatus, Note, Outputs, StoreView,
-    StreamOp,
+    DiskAction, Effect, HaltReason, Input, Instant, Listing, MemoryUse, Node, NodeConfig, NodeStatus, Note, Outputs,
+    StoreView, StreamOp,
 };
 use detcd_recording::{Beginning, Recorder, SOURCE};
 use tokio::sync::watch;
 
 use crate::observe::member_status::{MemoryStatus, Usage};
-use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
+use crate::observe::slowed::Slowed;
+use crate::runtime::fair_queue::{Client, WINDOW_MIN};
+use crate::runtime::inbox::{Answer, Item, Pushed};
+use crate::runtime::pending::{Call, Pending};
 
 /// The longest that the loop waits for an input, even if the node has requested no wake-up.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -109,6 +113,8 @@ pub struct Published {
     pub(crate) usage: Mutex<Option<Usage>>,
     /// The last measurement of the memory.
     pub(crate) memory: Mutex<Option<MemoryStatus>>,
+    /// The clients that had to wait for their turn.
+    pub(crate) slowed: Slowed,
 }
 
 /// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
@@ -125,6 +131,7 @@ impl Published {
             is_hash_urgent: AtomicBool::new(false),
             usage: Mutex::default(),
             memory: Mutex::default(),
+            slowed: Slowed::default(),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
         }
@@ -143,6 +150,14 @@ impl Published {
     /// Returns the number of watchers on this node.
     pub(crate) fn watchers(&self) -> usize {
         self.watchers.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the last measurement of the memory reached the warning level.
+    pub(crate) fn is_memory_scarce(&self) -> bool {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|status| {
+            let used_bytes = status.used_bytes + status.reserved_bytes;
+            MemoryUse { used_bytes, limit_bytes: status.limit_bytes }.reaches(MemoryUse::WARNING_PERCENT)
+        })
     }
 
     /// See [`Node::is_hash_urgent`].
@@ -184,8 +199,8 @@ pub struct Driver<B> {
     /// Copies of the published view and status, so that a step that changes neither takes no lock.
     view: StoreView,
     status: NodeStatus,
-    // Ordered maps: when the node exits, their channels must close in a deterministic order for the simulator.
-    calls: BTreeMap<CallId, Waiting>,
+    calls: Pending,
+    /// Ordered: when the node exits, the channels must close in a deterministic order for the simulator.
     streams: BTreeMap<StreamId, tokio::sync::mpsc::UnboundedSender<Pushed>>,
     outputs: Outputs,
     end: Option<End>,
@@ -224,6 +239,7 @@ impl<B: IoBackend> Driver<B> {
             }
             recorder
         });
+        let calls = Pending::new(config.calls_waiting_max, WINDOW_MIN);
         let node = Node::open_encrypted(config, encryption, listing, now, &mut outputs);
         let (view, status) = (node.view(), node.status());
         Driver {
@@ -232,12 +248,17 @@ impl<B: IoBackend> Driver<B> {
             status,
             node,
             backend,
-            calls: BTreeMap::new(),
+            calls,
             streams: BTreeMap::new(),
             outputs,
             end: None,
             recorder,
         }
+    }
+
+    /// Sets the smallest window of the fair queues, before the driver runs.
+    pub(crate) fn with_window_min(self, window_min: u64) -> Driver<B> {
+        Driver { calls: Pending::new(self.calls.calls_max(), window_min), ..self }
     }
 
     /// Returns a handle to the node's published view and status.
@@ -251,13 +272,16 @@ impl<B: IoBackend> Driver<B> {
     /// After a clean stop no disk action is in flight. After a halt some may be.
     pub async fn run(&mut self) -> End {
         self.perform(self.backend.now());
-        let mut items = Vec::new();
+        let (mut items, mut woken_at) = (Vec::new(), self.backend.now());
         let end = loop {
             if let Some(end) = self.end.clone() {
                 break end;
             }
-            let timeout = self.node.next_wakeup().at.since(self.backend.now());
+            let now = self.backend.now();
+            self.calls.add_work(now.since(woken_at));
+            let timeout = self.node.next_wakeup().at.since(now).min(self.calls.due_in(now));
             self.backend.take(timeout.min(WAIT_MAX), &mut items).await;
+            woken_at = self.backend.now();
             for (number, item) in items.drain(..).enumerate() {
                 if number % ITEMS_BETWEEN_WAKEUPS == 0 {
                     self.wake_if_due();
@@ -265,9 +289,10 @@ impl<B: IoBackend> Driver<B> {
                 self.accept(item);
             }
             self.wake_if_due();
+            self.admit_queued();
         };
         self.backend.close();
-        self.calls.clear();
+        self.calls = Pending::new(0, 0);
         self.streams.clear();
         self.recorder = None;
         end
@@ -285,12 +310,21 @@ impl<B: IoBackend> Driver<B> {
         }
     }
 
+    /// Passes the node the requests whose turn has come.
+    fn admit_queued(&mut self) {
+        while self.end.is_none() && self.calls.has_queued() {
+            let now = self.backend.now();
+            let Some(input) = self.calls.next(&self.published, now) else { break };
+            self.step(now, input);
+        }
+    }
+
     fn accept(&mut self, item: Item) {
         let now = self.backend.now();
         match item {
             Item::Input { input, permit } => {
                 match &input {
-                    Input::Cancel { call } => drop(self.calls.remove(call)),
+                    Input::Cancel { call } if !self.calls.cancel(*call, now) => return,
                     Input::Stream { stream, op: StreamOp::Close } => drop(self.streams.remove(stream)),
                     _ => {}
                 }
@@ -298,9 +332,14 @@ impl<B: IoBackend> Driver<B> {
                 drop(permit);
             }
             Item::Call { call, caller, deadline, request, waiting } => {
-                let before = self.calls.insert(call, waiting);
-                assert!(before.is_none(), "call {call} is used twice");
-                self.step(now, Input::CallBy { caller, call, deadline, request });
+                let (call, auth) = (Call { call, caller, deadline, request }, self.view.auth());
+                let user = |caller: &Caller| match auth.identify(caller) {
+                    Caller::User { name, .. } if auth.is_enabled() => Some(Client::User(name)),
+                    _ => None,
+                };
+                if let Some(input) = self.calls.begin(call, waiting, user, &self.published, now) {
+                    self.step(now, input);
+                }
             }
             Item::Open { stream, pushes } => {
                 let before = self.streams.insert(stream, pushes);
@@ -343,9 +382,9 @@ impl<B: IoBackend> Driver<B> {
         for effect in self.outputs.effects.drain(..) {
             match effect {
                 Effect::Send { to, kind: _, frame } => self.backend.send(to, frame),
-                Effect::Reply { call, result } => answer(&mut self.calls, call, Answer::Reply(result)),
+                Effect::Reply { call, result } => self.calls.answer(call, Answer::Reply(result), began),
                 Effect::Read { call, request, view, header } => {
-                    answer(&mut self.calls, call, Answer::Read { request, view, header });
+                    self.calls.answer(call, Answer::Read { request, view, header }, began);
                 }
                 Effect::Push { stream, batch } => {
                     if let Some(pushes) = self.streams.get(&stream) {
@@ -366,11 +405,5 @@ impl<B: IoBackend> Driver<B> {
             }
         }
         self.outputs.clear();
-    }
-}
-
-fn answer(calls: &mut BTreeMap<CallId, Waiting>, call: CallId, answer: Answer) {
-    if let Some(waiting) = calls.remove(&call) {
-        waiting.answer(answer);
     }
 }

@@ -46,6 +46,14 @@ pub trait Environment: FileSystem + NameService + Debug {
     /// a thread. The calls themselves return at once.
     fn blocked(&self) -> BoxFuture<'static, ()>;
 
+    /// Waits for the simulated CPU time of the node's steps since the last call. By default they take none.
+    fn computed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Observes that a blocking job scans a range, so that [`Environment::blocked`] can include its CPU time.
+    fn observe_scan(&self) {}
+
     /// Binds a TCP listener.
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listen>>;
 
@@ -57,6 +65,12 @@ pub trait Environment: FileSystem + NameService + Debug {
 
     /// Returns the value of one of the server's own limits, for the same purpose. `None` keeps the usual one.
     fn limit(&self, limit: Limit) -> Option<usize>;
+
+    /// Returns the cost of the requests that may always be in the node before clients take turns, if it is not the
+    /// default. A small put costs 3.
+    fn admission_window(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns the interceptor for the next call of the client at this address, if it has one.
     fn interceptor(&self, client: SocketAddr) -> Option<Box<dyn Interceptor>>;

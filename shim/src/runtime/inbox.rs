@@ -18,6 +18,8 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{StoreView, api::Request};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
+use crate::runtime::fair_queue::Demand;
+
 /// The node's answer to a request.
 #[derive(Debug)]
 pub enum Answer {
@@ -40,13 +42,15 @@ pub enum Answer {
 pub struct Waiting {
     answer: oneshot::Sender<(Answer, OwnedSemaphorePermit)>,
     permit: OwnedSemaphorePermit,
+    /// Set if the request takes turns with those of other clients.
+    pub(crate) demand: Option<Demand>,
 }
 
 impl Waiting {
     /// Creates the reply channel for a request that holds `permit`, and returns both ends.
     pub fn new(permit: OwnedSemaphorePermit) -> (Waiting, oneshot::Receiver<(Answer, OwnedSemaphorePermit)>) {
         let (answer, answered) = oneshot::channel();
-        (Waiting { answer, permit }, answered)
+        (Waiting { answer, permit, demand: None }, answered)
     }
 
     /// Sends the answer. It is dropped if the client has gone away.

@@ -94,10 +94,9 @@ impl Lanes {
             let took = host.cpu_time().saturating_sub(began);
             busy_seconds.inc_by(took.as_secs_f64());
             lock(&pace).charge((took + later) / count * TIME_PER_WORK);
-            drop((lane, turn));
-            result
+            (result, lane, turn)
         };
-        self.calls.host().spawn_blocking(timed).await
+        self.calls.host().spawn_blocking(timed).await.0
     }
 }
 

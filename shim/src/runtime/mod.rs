@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(crate) mod dns;
 pub mod driver;
 pub mod environment;
+pub(crate) mod fair_queue;
 #[cfg(test)]
 pub(crate) mod fake_node;
 pub(crate) mod hashing;
@@ -11,6 +12,7 @@ pub mod host;
 pub mod inbox;
 mod interceptor;
 pub(crate) mod lanes;
+mod pending;
 pub(crate) mod real_backend;
 pub mod recording;
 pub(crate) mod require_leader;

@@ -50,7 +50,7 @@ impl IoBackend for RealBackend {
     async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
         self.flush();
         let Some(environment) = self.host.simulated() else { return self.inbox.take(timeout, into) };
-        self.host.within(timeout, self.inbox.filled()).await;
+        futures_util::future::join(environment.computed(), self.host.within(timeout, self.inbox.filled())).await;
         self.inbox.take(Duration::ZERO, into);
         for item in into {
             if let Item::Input { input, .. } = item {

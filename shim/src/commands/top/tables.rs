@@ -35,12 +35,17 @@ fn clients(report: &Report) -> String {
     let watchers = report.watchers.iter().map(|row| {
         [format!("{} s", row.behind_s), row.behind_revisions.to_string(), client(&row.client), row.ranges.join(", ")]
     });
+    let slowed = report.slowed.iter();
+    let slowed = slowed.map(|row| {
+        [format!("{:.1} s", row.waited_s), row.requests.to_string(), row.refused.to_string(), row.name.clone()]
+    });
     let title = |subject: &str| format!("{subject} on {}", report.member);
     let head = |name| ["REQUESTS/S", "IN/S", "OUT/S", name];
     table(&title("Users"), head("USER"), report.users.iter().map(traffic))
         + &table(&title("Addresses"), head("ADDRESS"), report.addresses.iter().map(traffic))
         + &table(&title("Largest reads"), ["RESPONSE", "TIMES", "CLIENT", "REQUEST"], reads)
         + &table(&title("Lagging watchers"), ["BEHIND", "REVISIONS", "CLIENT", "WATCHING"], watchers)
+        + &table(&title("Slowed clients"), ["WAITED", "REQUESTS", "REFUSED", "CLIENT"], slowed)
 }
 
 /// Aligns all columns but the last to the right.

@@ -18,15 +18,13 @@ async fn greedy_connections_leave_memory_for_modest_ones_and_for_writes() {
     let reads = large_reads(&FakeNode::new(1));
     let hold = |bytes, has_written| {
         let mut ticket = reads.ticket(Reader { connection: Arc::default(), revision: 1, has_written });
-        ticket.hold(bytes).map(|()| ticket)
+        ticket.hold(bytes, 0).then_some(ticket)
     };
-    assert_eq!(hold(BUDGET / 2 + 1, false).err(), Some(Status::TooManyRequests));
+    assert!(hold(BUDGET / 2 + 1, false).is_none());
     let greedy = [BUDGET / 2, BUDGET / 4].map(|bytes| hold(bytes, false).expect("within the limits"));
     assert_eq!(reads.memory.held_bytes(), BUDGET / 4 * 3);
-    assert_eq!(hold(BUDGET / 8, false).err(), Some(Status::TooManyRequests));
-    assert!(hold(BUDGET / MODEST_PARTS, false).is_ok());
-    assert!(hold(BUDGET / 4, true).is_ok());
-    assert_eq!(hold(BUDGET / 4 + 1, true).err(), Some(Status::Timeout), "the write has taken effect");
+    assert!(hold(BUDGET / 8, false).is_none() && hold(BUDGET / MODEST_PARTS, false).is_some());
+    assert!(hold(BUDGET / 4, true).is_some() && hold(BUDGET / 4 + 1, true).is_none());
     drop(greedy);
     assert_eq!((reads.memory.held_bytes(), lock(&reads.ledger).connections.len()), (0, 0));
 }
@@ -47,12 +45,12 @@ async fn stalled_responses_fail_only_when_their_memory_is_needed() {
     };
     let read = async |pieces: Result<Pieces, Status>| pieces.expect("admitted").try_collect::<Vec<_>>().await;
     let stalled = [open().await, open().await];
-    assert_eq!(open().await.err(), Some(Status::TooManyRequests));
-    assert_eq!(reads.memory.held_bytes(), 0);
+    let third = open().await;
+    assert!(reads.memory.held_bytes() < BUDGET / 2);
     for pieces in stalled {
         assert_eq!(read(pieces).await.expect_err("evicted").code, grpc::Code::ResourceExhausted);
     }
-    assert!(read(open().await).await.expect("it has waited").concat().len() > BUDGET / 3 * 2);
+    assert!(read(third).await.expect("it has waited").concat().len() > BUDGET / 3 * 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,4 +78,68 @@ async fn a_stalled_response_fails_when_the_revision_that_it_reads_is_compacted()
             assert_eq!(read.err().map(|why| why.code), expected, "at revision {revision}");
         }
     }
+}
+
+fn store_of(keys: impl Iterator<Item = String>) -> StateMachine {
+    let mut machine = StateMachine::default();
+    for key in keys {
+        let put = Some(pb::PutRequest { key: key.into(), ..Default::default() });
+        machine.apply(machine.applied().next(), &Command::from(pb::InternalRaftRequest { put, ..Default::default() }));
+    }
+    machine
+}
+
+#[tokio::test]
+async fn a_response_waits_for_memory_until_its_deadline() {
+    let reads = large_reads(&FakeNode::new(1));
+    let ticket = |has_written| reads.ticket(Reader { connection: Arc::default(), revision: 1, has_written });
+    let mut greedy = [ticket(false), ticket(false)];
+    assert!(greedy.iter_mut().all(|ticket| ticket.hold(BUDGET / 3, 0)));
+    let [mut early, mut late, mut write] = [false, false, true].map(ticket);
+    late.deadline = Instant::default();
+    assert_eq!(late.wait_for(BUDGET / 4, 0).await, Err(Status::TooManyRequests));
+    assert_eq!(write.wait_for(BUDGET / 2 + 1, 0).await, Err(Status::Timeout), "it has taken effect, and never fits");
+    let waited =
+        tokio::join!(biased; early.wait_for(BUDGET / 4, 0), write.wait_for(BUDGET / 2, 0), async { drop(greedy) });
+    assert_eq!(waited, (Ok(()), Ok(()), ()));
+}
+
+#[tokio::test]
+async fn hundreds_of_waiting_scans_are_answered() {
+    let reads = Arc::into_inner(large_reads(&FakeNode::new(1))).expect("it is new");
+    let reads = Arc::new(LargeReads { piece_bytes: 256, ..reads });
+    let view = store_of((0..40).map(|number| format!("k{number}"))).view();
+    let oldest =
+        pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit: 1, sort_target: 3, ..Default::default() };
+    let ask = async |_| {
+        let unread =
+            Unread { request: ReadRequest::Range(oldest.clone()), view: view.clone(), header: Default::default() };
+        reads.answer(&Arc::default(), unread).await.map(|(_, totals)| totals.keys)
+    };
+    assert_eq!(futures_util::future::join_all((0..400).map(ask)).await, [Ok(1); 400]);
+}
+
+#[tokio::test]
+async fn a_deletion_larger_than_the_budget_is_answered() {
+    use pb::request_op::Request::{RequestDeleteRange, RequestRange};
+    let view = store_of((0..1_200).map(|number| format!("k{number:04000}"))).view();
+    let success = [
+        RequestDeleteRange(pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false }),
+        RequestRange(pb::RangeRequest { key: "x".into(), ..Default::default() }),
+    ];
+    let txn =
+        pb::TxnRequest { success: success.map(|op| pb::RequestOp { request: Some(op) }).into(), ..Default::default() };
+    let unread = Unread { request: ReadRequest::Txn(txn), view, header: Default::default() };
+    let answer = large_reads(&FakeNode::new(1)).answer(&Arc::default(), unread).await;
+    assert_eq!(answer.map(|(_, totals)| totals.deleted), Ok(1_200));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_responses_of_one_connection_do_not_wait_for_each_other_forever() {
+    let (reads, connection) = (large_reads(&FakeNode::new(1)), Arc::<Peer>::default());
+    let ticket = |has_written| reads.ticket(Reader { connection: Arc::clone(&connection), revision: 1, has_written });
+    let mut tickets = [true, false].map(ticket);
+    assert!(tickets.iter_mut().all(|ticket| ticket.hold(BUDGET / 5, 0)));
+    let waits = tickets.map(async |mut ticket| ticket.wait_for(BUDGET / 5 * 2, BUDGET / 5).await);
+    assert_eq!(futures_util::future::join_all(waits).await, [Ok(()), Err(Status::TooManyRequests)]);
 }

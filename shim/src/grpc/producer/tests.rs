@@ -102,7 +102,7 @@ async fn a_stalled_stream_does_not_pin_compacted_history() {
     let (stalled, flag) = (Stalled::new(&host, RANGE_EVICTABLE_AFTER), Arc::clone(&is_compacted));
     let stream = Produced::spawn(&host, move |sender| async move {
         loop {
-            stalled.reserve(&sender, || flag.load(Ordering::Relaxed)).await?.send(());
+            stalled.reserve(&sender, |_| flag.load(Ordering::Relaxed)).await?.send(());
         }
     });
     tokio::time::sleep(HOUR).await;

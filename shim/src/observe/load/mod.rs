@@ -206,6 +206,7 @@ impl Load {
             addresses: clients::heaviest(&traffic, window_s, host),
             reads: clients::largest_reads(&traffic),
             watchers: self.watchers.lagging(ROWS_MAX).1,
+            slowed: self.calls.published().slowed.clients(ROWS_MAX, self.calls.host().now()),
         }
     }
 

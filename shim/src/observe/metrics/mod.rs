@@ -9,6 +9,7 @@ mod memory;
 mod node;
 mod peers;
 mod requests;
+mod slowed;
 
 use std::sync::Arc;
 
@@ -48,6 +49,7 @@ pub struct Metrics {
     /// The metrics for peer traffic.
     pub peers: PeerMetrics,
     gauges: Arc<StateGauges>,
+    slowed: Arc<slowed::SlowedMetrics>,
     leader_changes: IntCounter,
     failed: IntCounter,
     /// The number of failed and of successful `/health` checks.
@@ -179,6 +181,7 @@ impl Metrics {
         }
         Metrics {
             disk: DiskMetrics::new(&registry),
+            slowed: Arc::new(slowed::SlowedMetrics::new(&registry)),
             encryption: encryption::EncryptionMetrics::new(&registry),
             node: NodeMetrics::new(&registry),
             probes,
@@ -243,6 +246,7 @@ impl Metrics {
             gauge.set(value);
         }
         self.encryption.set(status.encryption);
+        self.slowed.update(calls);
         // The ID in the data directory, which need not be the one that the flags give.
         if status.member != NodeId(0) {
             gauges.id.with_label_values(&[status.member.to_string()]).set(1);

@@ -1,0 +1,120 @@
+//! The responses of a watch stream that its client has not taken yet.
+//!
+//! Credit bounds them, except for their last revision, which can have any size. A connection does not poll the streams
+//! of a client that does not read, so another task takes such a response back.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::types::Revision;
+use detcd_core::watch::WatchMessage;
+use detcd_wire::grpc::{Code, Status};
+use detcd_wire::{Pieces, Reply};
+use prost::Message;
+
+use super::producer::{SCARCE_STALL_TIMEOUT, must_release};
+use super::status::to_grpc;
+use super::watch_responses::WatchResponses;
+use crate::runtime::calls::Calls;
+
+/// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
+const WHOLE_PIECES_MAX: usize = 4;
+
+/// A stream's untaken responses, or `None` once they were taken back.
+pub struct Backlog {
+    held: Mutex<Option<Held>>,
+    piece_bytes: usize,
+}
+
+type Encoding = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+struct Held {
+    source: WatchResponses,
+    /// The first revision and the remaining pieces of the long response that is being sent.
+    long: Option<(Revision, Encoding)>,
+    /// Whether the client has taken anything since the last check.
+    has_progressed: bool,
+}
+
+/// The status of a stream whose responses were taken back. Clients resume their watchers after it.
+fn released() -> Status {
+    Status::new(Code::Unavailable, "the client stopped reading events whose revision has been compacted")
+}
+
+impl Backlog {
+    /// Wraps the responses of `source`. Long ones are sent in pieces of `piece_bytes`.
+    pub fn new(source: WatchResponses, piece_bytes: usize) -> Arc<Backlog> {
+        Arc::new(Backlog { held: Mutex::new(Some(Held { source, long: None, has_progressed: false })), piece_bytes })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Held>> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Polls for the next response, or for the status that ended the stream.
+    pub fn poll_next(&self, context: &mut Context<'_>) -> Poll<Result<WatchMessage, Status>> {
+        let mut held = self.lock();
+        let held = held.as_mut().ok_or_else(released)?;
+        held.long = None;
+        let next = ready!(held.source.poll_next(context));
+        held.has_progressed = true;
+        Poll::Ready(next.map_err(to_grpc))
+    }
+
+    /// Prepares a response for sending. A long one is encoded as the client takes it, and its events keep no encoding
+    /// for other watchers.
+    pub fn reply(self: &Arc<Self>, message: WatchMessage) -> Box<dyn Reply> {
+        if message.events().len() < 2 || message.encoded_len() <= WHOLE_PIECES_MAX * self.piece_bytes {
+            return Box::new(message);
+        }
+        let (length, revision, backlog) = (message.encoded_len(), message.events()[0].revision(), Arc::clone(self));
+        if let Some(held) = &mut *self.lock() {
+            held.long = Some((revision, Box::new(message.into_pieces(self.piece_bytes))));
+        }
+        Pieces::new(length, futures_util::stream::repeat_with(move || backlog.next_piece())).into_reply()
+    }
+
+    fn next_piece(&self) -> Result<Bytes, Status> {
+        let mut held = self.lock();
+        let held = held.as_mut().ok_or_else(released)?;
+        held.has_progressed = true;
+        let piece = held.long.as_mut().and_then(|(_, pieces)| pieces.next());
+        Ok(piece.expect("a response has as many pieces as its length says").into())
+    }
+
+    /// Waits until the client has stalled for too long on a long response whose revision is compacted. Then frees the
+    /// responses, and returns the status with which the stream ends.
+    pub async fn release_when_stalled(backlog: Weak<Backlog>, calls: &Calls) -> Status {
+        let mut stalled_for = Duration::ZERO;
+        loop {
+            calls.host().sleep(SCARCE_STALL_TIMEOUT).await;
+            let Some(backlog) = backlog.upgrade() else { return released() };
+            let Some(revision) = backlog.stalled_at() else {
+                stalled_for = Duration::ZERO;
+                continue;
+            };
+            stalled_for += SCARCE_STALL_TIMEOUT;
+            // Events have the previous values of their keys.
+            if must_release(calls, revision - 1, stalled_for) {
+                let held = backlog.lock().take();
+                calls.spawn_blocking(move || drop(held), ()).await;
+                return released();
+            }
+        }
+    }
+
+    /// Returns the oldest revision that is held, if the responses are long and none was taken since the last call.
+    fn stalled_at(&self) -> Option<Revision> {
+        let mut held = self.lock();
+        let Held { source, long, has_progressed } = held.as_mut()?;
+        if std::mem::take(has_progressed) {
+            return None;
+        }
+        let waiting = source.waiting();
+        let is_long = || waiting.iter().map(Message::encoded_len).sum::<usize>() > WHOLE_PIECES_MAX * self.piece_bytes;
+        let oldest_waiting = || Some(waiting.iter().find_map(|message| message.events().first())?.revision());
+        long.as_ref().map(|(revision, _)| *revision).or_else(|| oldest_waiting().filter(|_| is_long()))
+    }
+}
