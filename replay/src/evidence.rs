@@ -7,10 +7,12 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 52] = [
+const INVARIANTS: [(&str, &str); 57] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
+    ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
+    ("backlog", "Every backlog is bounded under a steady load, and drains after it."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
     ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),
     ("contents", "A member's hashes, sizes and state digest are those of the history that it has applied."),
@@ -22,7 +24,9 @@ const INVARIANTS: [(&str, &str); 52] = [
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),
     ("errors", "An error has a cause: it fits the request, and the role and phase of the member that returns it."),
     ("expect", "Outages, latencies and losses stay within the upper bounds of the scenario's [expect] section."),
+    ("fairness", "A well-behaved client keeps its latency, lease and watchers beside a greedy or stalled one."),
     ("flags", "A member's node has the settings that its flags specify."),
+    ("goodput", "An overloaded cluster still completes most of its capacity, and recovers by itself."),
     ("hashes", "All members report the same hash for the same history."),
     ("kernel", "The simulation terminates."),
     ("leaks", "When all clients are gone, a member has no task, socket, call or watcher left for them."),
@@ -47,6 +51,7 @@ const INVARIANTS: [(&str, &str); 52] = [
     ("reconfiguration", "A membership change succeeds only if it is safe, and each refusal of one has a true cause."),
     ("encryption", "A member with a key writes no plaintext, repeats no nonce, and rejects forged data."),
     ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
+    ("refusals", "A request is refused only for a true cause, and an applied write is answered."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
     ("requests", "A member serves each request as soon as it can, or fails it at its deadline with the true cause."),
     ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),

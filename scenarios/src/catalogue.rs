@@ -93,6 +93,7 @@ embedded! {
     "swarm"
     "server-swarm"
     "operator-swarm"
+    "overload-swarm"
     "mixed-swarm"
     "clients"
     "healthy"

@@ -110,6 +110,13 @@ impl Network {
         }
     }
 
+    /// Limits the bandwidth of the link from `from` to `to`.
+    #[doc(hidden)]
+    pub fn limit_bandwidth(&mut self, from: MachineId, to: MachineId, kbit: u64) {
+        let link = self.link(from, to);
+        self.odds[link].bandwidth_kbit = Some(kbit);
+    }
+
     fn link(&self, from: MachineId, to: MachineId) -> usize {
         from.place() * self.machines + to.place()
     }

@@ -30,8 +30,8 @@ struct Cli {
     /// Scenario to simulate while searching (default: swarm, and then drills if that checker may catch the bug)
     #[arg(long, value_name = "SCENARIO")]
     scenario: Option<String>,
-    /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm
-    /// and operator-swarm
+    /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm,
+    /// operator-swarm and overload-swarm
     #[arg(long)]
     server: bool,
     /// First seed of each search (default: random)

@@ -6,8 +6,8 @@ use detcd_core::NodeConfig;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_sim::Scenario;
 use detcd_sim::scenario::{
-    ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, LockSpec, MemberSpec, Mistake, Mix, NetworkSpec,
-    OperatorSpec, Phases, Procedure, ProgramSpec, UserSpec, WorkloadSpec,
+    ClockSpec, DiskSpec, Expect, FaultKind, Field, KnobSpec, LinkSpec, Load, LockSpec, MemberSpec, Mistake, Mix,
+    NetworkSpec, OperatorSpec, OverloadSpec, Phases, Procedure, ProgramSpec, UserSpec, WorkloadSpec,
 };
 
 use crate::doc_tables;
@@ -43,6 +43,8 @@ fn the_tables_are_those_of_the_code() {
         ("### `[server.operator]`", rows(OperatorSpec::default().fields())),
         ("#### Procedures", Procedure::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("#### Mistakes", Mistake::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
+        ("### `[server.overload]`", rows(OverloadSpec::default().fields())),
+        ("#### Loads", Load::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("## `[program]`", rows(ProgramSpec::default().fields())),
         ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),

@@ -25,9 +25,10 @@ pub struct PlantedBug {
 
 /// The scenarios that together have all checkers of the core level. Only the second has the drills.
 pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
-/// The same at the server level. Only the second has an operator, and [`OPERATOR_CHECKERS`].
-pub const SERVER_SCENARIOS: [&str; 2] = ["server-swarm", "operator-swarm"];
-const OPERATOR_CHECKERS: [&str; 3] = ["promised-data", "split-brain", "procedures"];
+/// The same at the server level. The later ones have [`OPERATOR_CHECKERS`] and [`OVERLOAD_CHECKERS`].
+pub const SERVER_SCENARIOS: [&str; 3] = ["server-swarm", "operator-swarm", "overload-swarm"];
+const OPERATOR_CHECKERS: &[&str] = &["promised-data", "split-brain", "procedures"];
+const OVERLOAD_CHECKERS: &[&str] = &["fairness", "backlog", "refusals", "alarm-exit", "goodput"];
 
 /// The contents of `SLUG.toml`.
 #[derive(Debug, Deserialize)]
@@ -87,18 +88,20 @@ impl PlantedBug {
 
     /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug.
     pub fn scenarios(&self) -> &'static [&'static str] {
-        self.scenarios_of(&SCENARIOS, &[drills::NAME])
+        self.scenarios_of(&SCENARIOS, &[&[drills::NAME]])
     }
 
     /// Returns those of [`SERVER_SCENARIOS`] that have a checker that is expected to catch this bug.
     pub fn server_scenarios(&self) -> &'static [&'static str] {
-        self.scenarios_of(&SERVER_SCENARIOS, &OPERATOR_CHECKERS)
+        self.scenarios_of(&SERVER_SCENARIOS, &[OPERATOR_CHECKERS, OVERLOAD_CHECKERS])
     }
 
-    fn scenarios_of(&self, scenarios: &'static [&'static str; 2], only_in_second: &[&str]) -> &'static [&'static str] {
-        let needs_first = self.expect.is_empty() || self.expect.iter().any(|it| !only_in_second.contains(&it.as_str()));
-        let needs_second = only_in_second.iter().any(|checker| self.expects(checker));
-        &scenarios[usize::from(!needs_first)..=usize::from(needs_second)]
+    /// `own_checkers` lists, for each scenario after the first, the checkers that only it has.
+    fn scenarios_of(&self, scenarios: &'static [&'static str], own_checkers: &[&[&str]]) -> &'static [&'static str] {
+        let place =
+            |checker: &String| own_checkers.iter().position(|own| own.contains(&&**checker)).map_or(0, |at| at + 1);
+        let places = self.expect.iter().map(place);
+        places.clone().min().zip(places.max()).map_or(scenarios, |(first, last)| &scenarios[first..=last])
     }
 }
 
@@ -149,6 +152,7 @@ mod tests {
         };
         assert_eq!(bug(&["readiness"]).server_scenarios(), ["server-swarm"]);
         assert_eq!(bug(&["split-brain", "procedures"]).server_scenarios(), ["operator-swarm"]);
+        assert_eq!(bug(&["backlog"]).server_scenarios(), ["overload-swarm"]);
         let scenarios = |expect: &[&str]| bug(expect).scenarios();
         assert_eq!(scenarios(&["leases"]), ["swarm"]);
         assert_eq!(scenarios(&["drills"]), ["drills"]);

@@ -3,45 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
-use super::section::{Value, check, section};
+use super::section::{Value, check, choices, section};
 use super::{FaultKind, Field, Scenario};
-
-/// Defines an enum from a table whose lines are `Variant = "name in scenarios",`.
-macro_rules! choices {
-    ($(#[$about:meta])* pub enum $Choice:ident { $($(#[doc = $means:literal])+ $Variant:ident = $name:literal,)+ }) => {
-        $(#[$about])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-        pub enum $Choice {
-            $($(#[doc = $means])+ #[serde(rename = $name)] $Variant,)+
-        }
-
-        impl $Choice {
-            /// All variants.
-            pub const ALL: &[$Choice] = &[$($Choice::$Variant),+];
-
-            /// Returns the name in scenarios.
-            pub fn name(self) -> &'static str {
-                match self { $($Choice::$Variant => $name,)+ }
-            }
-
-            /// Returns the coverage mark that counts how often it takes place.
-            pub fn mark(self) -> &'static str {
-                match self { $($Choice::$Variant => concat!("operator: ", $name),)+ }
-            }
-
-            /// Returns the description, which is the doc comment.
-            pub fn means(self) -> &'static str {
-                match self { $($Choice::$Variant => concat!($($means),+).trim_ascii(),)+ }
-            }
-        }
-
-        impl Value for Vec<$Choice> {}
-    };
-}
 
 choices! {
     /// A procedure of `docs/server/operating.md`.
-    pub enum Procedure {
+    pub enum Procedure in "operator" {
         /// Add a voter, or add a learner and promote it.
         Grow = "grow",
         /// Remove a member, which then exits.
@@ -70,7 +37,7 @@ choices! {
 
 choices! {
     /// A mistake in a [`Procedure`].
-    pub enum Mistake {
+    pub enum Mistake in "operator" {
         /// The first member of a grown cluster loses its volume, and restarts with flags that list only itself.
         StaleFlags = "stale-flags",
         /// A member starts before it is added, is promoted before it starts, or is added before its predecessor is

@@ -122,3 +122,39 @@ macro_rules! section {
 }
 
 pub(super) use section;
+
+/// Defines an enum from a table whose lines are `Variant = "name in scenarios",`. Its marks begin with `$subject`.
+macro_rules! choices {
+    ($(#[$about:meta])* pub enum $Choice:ident in $subject:literal {
+        $($(#[doc = $means:literal])+ $Variant:ident = $name:literal,)+
+    }) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+        pub enum $Choice {
+            $($(#[doc = $means])+ #[serde(rename = $name)] $Variant,)+
+        }
+
+        impl $Choice {
+            /// All variants.
+            pub const ALL: &[$Choice] = &[$($Choice::$Variant),+];
+
+            /// Returns the name in scenarios.
+            pub fn name(self) -> &'static str {
+                match self { $($Choice::$Variant => $name,)+ }
+            }
+
+            /// Returns the coverage mark that counts how often it takes place.
+            pub fn mark(self) -> &'static str {
+                match self { $($Choice::$Variant => concat!($subject, ": ", $name),)+ }
+            }
+
+            /// Returns the description, which is the doc comment.
+            pub fn means(self) -> &'static str {
+                match self { $($Choice::$Variant => concat!($($means),+).trim_ascii(),)+ }
+            }
+        }
+
+        impl Value for Vec<$Choice> {}
+    };
+}
+pub(super) use choices;

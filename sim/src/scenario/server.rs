@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
 use super::section::{check, section};
-use super::{Field, OperatorSpec, Scenario, Span};
+use super::{Field, OperatorSpec, OverloadSpec, Scenario, Span};
 
 section! {
     /// The `[server]` section. With it, whole servers run instead of cores.
@@ -50,6 +50,8 @@ section! {
         disaster_permille: u32 = 500, 0..=1_000;
         /// An operator who performs the procedures of the manual. There is none by default.
         operator: Option<OperatorSpec> = None;
+        /// A load above the members' capacity, in place of the workload. There is none by default.
+        overload: Option<OverloadSpec> = None;
     }
 }
 
@@ -90,6 +92,7 @@ impl Scenario {
         let Some(server) = &self.server else { return Ok(()) };
         check(server.fields())?;
         server.operator.iter().try_for_each(|operator| operator.check(self))?;
+        server.overload.iter().try_for_each(|overload| overload.check(self))?;
         let needed = self.memory_budget_bytes_min();
         if server.memory_budget_bytes.max < needed {
             let what = format!("`memory_budget_bytes` must be at least {needed} for this `value_bytes`");

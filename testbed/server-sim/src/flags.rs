@@ -6,7 +6,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use rcgen::PublicKeyData as _;
 
-use crate::host::memory::{LIMIT_BYTES, MemoryLimit};
+use crate::host::memory::MemoryLimit;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
 use crate::pki::{self, CLIENT_HOST, Key, KeyKind};
 use crate::world::{World, host_name};
@@ -107,7 +107,7 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
     ];
     flags.extend(choices.iter().filter(|it| it.0).flat_map(|it| it.1).map(|flag| format!("--{flag}")));
     let has_limit = MemoryLimit::of(world, machine) == MemoryLimit::Flag;
-    flags.extend(has_limit.then(|| format!("--memory-limit-bytes={LIMIT_BYTES}")));
+    flags.extend(has_limit.then(|| format!("--memory-limit-bytes={}", world.settings.memory_limit_bytes)));
     flags
 }
 

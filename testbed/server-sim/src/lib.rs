@@ -22,6 +22,7 @@ mod host;
 mod logs;
 mod master_keys;
 mod nemesis;
+mod overload;
 mod pki;
 mod procedures;
 mod program;

@@ -24,7 +24,7 @@ use crate::logs::Logs;
 use crate::nemesis::Nemesis;
 use crate::settings::Settings;
 use crate::world::World;
-use crate::{disaster, drills, ending, procedures};
+use crate::{disaster, drills, ending, overload, procedures};
 
 /// More polls than this without the clock advancing are a busy loop.
 const POLLS_PER_INSTANT_MAX: u64 = 1_000_000;
@@ -125,6 +125,10 @@ impl<'a> Simulation<'a> {
 async fn script(world: Arc<World>) {
     if let Some(spec) = world.settings.spec.operator.clone() {
         Box::pin(procedures::run(&world, spec)).await;
+        return world.finish();
+    }
+    if let Some(load) = world.settings.load {
+        Box::pin(overload::run(&world, load)).await;
         return world.finish();
     }
     let cluster = Cluster::start(&world);

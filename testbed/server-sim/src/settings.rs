@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 
 use detcd_sim::Scenario;
 use detcd_sim::machine::MachineId;
-use detcd_sim::prng::{Choice, Prng, nth, permille};
-use detcd_sim::scenario::{ServerSpec, Span};
+use detcd_sim::prng::{Choice, Prng, below, nth, permille};
+use detcd_sim::scenario::{Load, ServerSpec, Span};
 
+use crate::host::memory::LIMIT_BYTES;
+use crate::overload;
 use crate::pki::KeyKind;
 
 #[derive(Clone, Debug)]
@@ -34,6 +36,13 @@ pub(crate) struct Settings {
     pub range_streams_max: usize,
     /// The size of the pieces of a long response: a power of two, small enough that ordinary responses are split.
     pub response_piece_bytes: usize,
+    /// The smallest window of the fair queues: a power of two, mostly small enough that clients take turns.
+    pub admission_window: u64,
+    /// The load of a run with `[server.overload]`.
+    pub load: Option<Load>,
+    /// The factor on the CPU time of the members' work; 0 if work takes no time.
+    pub cpu_slowdown: u64,
+    pub memory_limit_bytes: u64,
     /// The source of all remaining choices that must not change when a run is shrunk.
     pub draw: u64,
 }
@@ -49,7 +58,7 @@ impl Settings {
         }
         let has = |number, odds: u32| !is_for_program && permille(nth(draw, number), odds.into());
         let pick = |number, span: Span| span.pick(nth(draw, number));
-        Settings {
+        let settings = Settings {
             is_for_program,
             real_addresses: Vec::new(),
             request_bytes_max: None,
@@ -69,9 +78,14 @@ impl Settings {
             range_chunk_bytes: pick(10, spec.range_chunk_bytes) as usize,
             range_streams_max: pick(11, spec.range_streams_max) as usize,
             response_piece_bytes: 1 << pick(20, Span::new(4, 13)),
+            admission_window: 1 << pick(21, Span::new(3, 10)),
+            load: spec.overload.as_ref().map(|it| it.loads[below(nth(draw, 22), it.loads.len() as u64) as usize]),
+            cpu_slowdown: spec.overload.as_ref().map_or(0, |it| pick(23, it.cpu_slowdown)),
+            memory_limit_bytes: LIMIT_BYTES,
             draw: nth(draw, 9),
             spec,
-        }
+        };
+        if settings.load.is_some() { overload::scale_down(settings) } else { settings }
     }
 
     pub fn has_wal_dir(&self, machine: MachineId) -> bool {

@@ -25,6 +25,7 @@ use crate::event::Event;
 use crate::flags::ORIGINAL;
 use crate::host::audit::{DiskAudit, FrameAudit};
 use crate::host::executor::{Owner, Scheduler};
+use crate::host::memory::LiveMemory;
 use crate::host::process::Process;
 use crate::host::tcp::{PEER_PORT, Tcp};
 use crate::host::volume::Volume;
@@ -111,6 +112,9 @@ pub(crate) struct Machine {
     pub peer_port: u16,
     /// The master keys, if the run has encryption.
     pub keys: Option<KeyFile>,
+    /// The CPU time of the node's steps that has not passed yet.
+    pub cpu_debt: Nanos,
+    pub memory: LiveMemory,
     /// How many `low-memory` faults are active.
     pub memory_faults: u32,
     /// The number of active faults that keep the member down. `pauses` counts those that pause it.
@@ -178,6 +182,8 @@ impl World {
             version: CLUSTER_VERSION,
             peer_port: PEER_PORT,
             keys: None,
+            cpu_debt: 0,
+            memory: LiveMemory::default(),
             memory_faults: 0,
             downs: 0,
             pauses: 0,

@@ -3,7 +3,8 @@
 //! The clients' history goes to the checkers of `detcd-sim`. `readiness` is here, and `store` has what is checked
 //! against the history of the keys. The other checkers of this level are with their observers: `links`, `leaks` and
 //! `convergence` in `ending`, `no-halt` and `shutdown` in `cluster`, and the rest in `clients`. In a run with an
-//! operator, `promises` replaces the checkers that assume one cluster.
+//! operator, `promises` replaces the checkers that assume one cluster. Under overload, the checkers are with the loads
+//! in `overload`; the history is not kept, because it would pin every record.
 
 mod mistakes;
 pub(crate) mod promises;
@@ -46,6 +47,7 @@ pub(crate) struct Checkers<'a> {
     history: Option<StreamingChecker>,
     /// `None` unless the run has an operator.
     promises: Option<Promises>,
+    is_overloaded: bool,
     /// Finds typical mistakes of clients. `None` unless the client is a user's program.
     mistakes: Option<Mistakes>,
     /// The mistakes that the program has made.
@@ -102,9 +104,12 @@ impl<'a> Checkers<'a> {
             ..Header::of_real_cluster(members.iter().map(|member| member.alias).collect())
         };
         let has_operator = world.settings.spec.operator.is_some();
+        let is_overloaded = world.settings.load.is_some();
+        let has_history = !world.settings.is_for_program && !has_operator && !is_overloaded;
         Checkers {
+            is_overloaded,
             record: Record::new(options, sink),
-            history: (!world.settings.is_for_program && !has_operator).then(|| StreamingChecker::new(&header)),
+            history: has_history.then(|| StreamingChecker::new(&header)),
             promises: has_operator.then(Promises::default),
             mistakes: world.settings.is_for_program.then(Mistakes::default),
             warnings: Vec::new(),
@@ -284,7 +289,7 @@ impl<'a> Checkers<'a> {
         if status.role == Role::Leader && status.term > self.newest_term {
             self.leader_changes += u64::from(std::mem::replace(&mut self.newest_term, status.term).0 > 0);
         }
-        if self.promises.is_some() {
+        if self.promises.is_some() || self.is_overloaded {
             return Ok(());
         }
         for (revision, events) in self.store.follow(view) {
@@ -347,7 +352,7 @@ impl<'a> Checkers<'a> {
 
     fn append(&mut self, at: Nanos, what: What) -> Result<(), Violation> {
         if let What::History(event) = &what
-            && (self.history.is_some() || self.mistakes.is_some() || self.promises.is_some())
+            && (self.history.is_some() || self.mistakes.is_some() || self.promises.is_some() || self.is_overloaded)
         {
             self.mistakes.iter_mut().for_each(|mistakes| mistakes.observe(at, event));
             self.record.history(at, event);

@@ -65,13 +65,23 @@ impl Clients {
         draw: u64,
         tls: &ClientConfig,
     ) -> Option<Connection> {
+        let window_bytes = (draw > 0 && permille(nth(draw, 0), 500)).then(|| 256u32 << below(nth(draw, 1), 6));
+        self.connect_with_window(machine, draw, tls, window_bytes).await
+    }
+
+    /// Connects anonymously. `window_bytes` is how much a stream receives before its client reads.
+    pub async fn connect_with_window(
+        &self,
+        machine: MachineId,
+        draw: u64,
+        tls: &ClientConfig,
+        window_bytes: Option<u32>,
+    ) -> Option<Connection> {
         let transport = self.open(machine, tls, b"h2").await?;
         let mut builder = http2::Builder::new(Spawner);
         // h2 would forget reset streams by the real clock.
         builder.reset_stream_duration(Duration::from_secs(1 << 30)).max_send_buf_size(16 << 10);
-        if draw > 0 && permille(nth(draw, 0), 500) {
-            builder.initial_stream_window_size(256u32 << below(nth(draw, 1), 6));
-        }
+        builder.initial_stream_window_size(window_bytes);
         let (http, driver) = within(self.timeout(), builder.handshake(TokioIo::new(transport))).await?.ok()?;
         spawn(async move { drop(driver.await) });
         let (sender, origin) = (http.clone(), self.origin(machine));

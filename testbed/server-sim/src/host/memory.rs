@@ -1,16 +1,63 @@
-//! The files in `/proc` and `/sys` from which a member learns its memory limit and use.
+//! The files in `/proc` and `/sys` from which a member learns its memory limit and use. Under overload, the use is what
+//! the member keeps alive; otherwise only faults change it.
 
 use std::path::Path;
+use std::sync::Weak;
 
+use detcd::driver::Step;
+use detcd_core::Note;
+use detcd_core::state_machine::Position;
+use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 
 use super::process::Process;
-use crate::world::World;
+use crate::world::{MS, World};
 
 /// One percent of the memory limit, in KiB. It is far more than any simulated store uses.
 const PERCENT_KIB: u64 = 1 << 20;
 pub(crate) const LIMIT_BYTES: u64 = (100 * PERCENT_KIB) << 10;
+
+/// What a record takes beside its own allocation.
+const RECORD_OVERHEAD_BYTES: usize = 48;
+/// Counting the records takes time, so a count stands for this long.
+const RECOUNT_INTERVAL: Nanos = 200 * MS;
+
+/// The memory of a process: its log, and every record that it has had and that anything still holds, be it the store, a
+/// pinned view or a response.
+#[derive(Default)]
+pub(crate) struct LiveMemory {
+    records: Vec<Weak<[u8]>>,
+    /// The position after the newest of them.
+    next: Position,
+    log_bytes: u64,
+    /// The size of the records, and until when that stands.
+    counted: (u64, Nanos),
+}
+
+impl LiveMemory {
+    /// Adds the records that a step has written or installed.
+    pub fn observe(&mut self, step: &Step<'_>) {
+        if step.outputs.notes.iter().any(|note| matches!(note, Note::Installed { .. })) {
+            self.next = Position::default();
+        }
+        for record in step.view.records_from(self.next) {
+            self.records.push(record.downgrade());
+            self.next = record.at().next();
+        }
+        self.log_bytes = step.node.log_in_memory().1;
+    }
+
+    fn bytes(&mut self, now: Nanos) -> u64 {
+        if self.counted.1 <= now {
+            let mut bytes = 0;
+            self.records
+                .retain(|it| it.upgrade().inspect(|data| bytes += data.len() + RECORD_OVERHEAD_BYTES).is_some());
+            self.counted = (bytes as u64, now + RECOUNT_INTERVAL);
+        }
+        self.counted.0 + self.log_bytes
+    }
+}
 
 /// Where the limit of a member comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +71,9 @@ pub(crate) enum MemoryLimit {
 impl MemoryLimit {
     pub fn of(world: &World, machine: MachineId) -> MemoryLimit {
         use MemoryLimit::{CgroupV1, CgroupV2, Flag, Physical};
+        if world.settings.load.is_some() {
+            return Flag;
+        }
         [CgroupV1, CgroupV2, Flag, Physical][below(nth(world.settings.draw, 400 + machine.word()), 4) as usize]
     }
 }
@@ -35,7 +85,10 @@ impl Process {
         if self.world.settings.is_for_program {
             return None;
         }
-        let used_kib = PERCENT_KIB * if self.on_machine(|machine| machine.memory_faults)? > 0 { 95 } else { 60 };
+        let used_kib = self.on_machine(|machine| match self.world.settings.load {
+            Some(_) => machine.memory.bytes(self.world.now()) >> 10,
+            None => PERCENT_KIB * if machine.memory_faults > 0 { 95 } else { 60 },
+        })?;
         let (used, cache) = (used_kib << 10, LIMIT_BYTES - (used_kib << 10));
         Some(match (path.to_str()?, MemoryLimit::of(&self.world, self.owner.machine)) {
             // Another process in the container uses most of the memory.

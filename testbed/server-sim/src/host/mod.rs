@@ -1,6 +1,7 @@
 //! The simulated hosts: what a process has in place of an operating system.
 
 pub(crate) mod audit;
+pub(crate) mod cpu;
 mod dns;
 pub(crate) mod executor;
 pub(crate) mod files;

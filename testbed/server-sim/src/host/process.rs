@@ -13,12 +13,15 @@ use detcd_core::{Input, Instant, NodeConfig};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Domain, below, nth, permille};
-use futures_util::future::BoxFuture;
+use detcd_sim::scenario::Load;
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 
 use super::audit::DiskAudit;
+use super::cpu;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
 use crate::event::Event;
+use crate::overload;
 use crate::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
 
 pub(crate) struct Process {
@@ -50,6 +53,7 @@ impl Process {
         assert!(host.process.replace(owner).is_none(), "{machine} already runs a process");
         let process = Arc::new_cyclic(|this| Process { world: Arc::clone(world), owner, this: this.clone() });
         (host.environment, host.disk_audit, host.has_heard) = (process.this.clone(), DiskAudit::default(), false);
+        (host.cpu_debt, host.memory) = Default::default();
         state.tcp.power_on(machine);
         process
     }
@@ -164,6 +168,21 @@ impl Environment for Process {
         })
     }
 
+    fn computed(&self) -> BoxFuture<'static, ()> {
+        // Timers have a resolution of a millisecond.
+        let due = self.on_machine(|machine| {
+            let due = machine.cpu_debt / MS * MS;
+            machine.cpu_debt -= due;
+            due
+        });
+        Box::pin(OptionFuture::from(due.filter(|due| *due > 0).map(sleep)).map(drop))
+    }
+
+    fn observe_scan(&self) {
+        let per_key = cpu::SCANNED_KEY * self.world.settings.cpu_slowdown;
+        self.on_machine(|machine| machine.volume.block(machine.view.key_count() * per_key));
+    }
+
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listen>> {
         Ok(Box::new(Listener::bind(self.arc(), address.port())?))
     }
@@ -196,6 +215,9 @@ impl Environment for Process {
         copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
         copy!(apply_slice_keys);
+        if self.world.settings.load == Some(Load::FullQuota) {
+            config.quota_bytes = overload::SMALL_QUOTA_BYTES;
+        }
         config.version = self.world.lock().machines[self.owner.machine].version;
     }
 
@@ -206,6 +228,10 @@ impl Environment for Process {
             Limit::ResponsePiece => self.world.settings.response_piece_bytes,
             Limit::RangeStreams => self.world.settings.range_streams_max,
         })
+    }
+
+    fn admission_window(&self) -> Option<u64> {
+        (!self.world.settings.is_for_program).then_some(self.world.settings.admission_window)
     }
 
     fn interceptor(&self, client: SocketAddr) -> Option<Box<dyn Interceptor>> {
@@ -221,7 +247,14 @@ impl Environment for Process {
         sender.into_iter().for_each(|(machine, _)| self.world.emit(Event::Heard(machine, frame.len())));
     }
 
-    fn observe_step(&self, Step { status, view, outputs, .. }: &Step<'_>) {
+    fn observe_step(&self, step @ Step { status, view, outputs, .. }: &Step<'_>) {
+        if self.world.settings.load.is_some() {
+            self.on_machine(|machine| {
+                let swept_records = view.swept_records().saturating_sub(machine.view.swept_records());
+                machine.cpu_debt += cpu::time_of(step, swept_records) * self.world.settings.cpu_slowdown;
+                machine.memory.observe(step);
+            });
+        }
         let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
         // The status of a node that has halted has no ID.
         self.audit_effects(previous.map_or(status.member, |it| it.member.max(status.member)), &outputs.effects);

@@ -1,6 +1,7 @@
 //! Tests of the server level, and of users' programs on it.
 
 mod operator;
+mod overload;
 mod programs;
 mod runs;
 mod serve;
