@@ -54,6 +54,8 @@ enum Action {
         count: usize,
         #[command(flatten)]
         remote: Remote,
+        #[command(flatten)]
+        flood: kube::readers::Flood,
     },
     /// Internal: execute a program so that it is killed when its parent exits. `bench` starts members this way.
     #[command(name = launch::EXEC, hide = true)]
@@ -74,8 +76,8 @@ fn main() -> ExitCode {
             kube::dump::write(&remote, &prefix, std::io::BufWriter::new(std::io::stdout()))
                 .map_err(|error| error.to_string())
         }
-        Some(Action::Readers { count, remote }) => {
-            kube::readers::run(&remote, count).map_err(|error| error.to_string())
+        Some(Action::Readers { count, remote, flood }) => {
+            kube::readers::run_flood(&remote, count, flood).map_err(|error| error.to_string())
         }
         Some(Action::Exec { program, arguments }) => {
             Err(format!("cannot start {}: {}", program.display(), launch::exec(&program, &arguments)))

@@ -8,6 +8,7 @@ use clap::{ValueEnum, value_parser};
 use tonic::transport::Channel;
 
 use super::Error;
+use super::readers::Flood;
 use super::requests::TIMEOUT;
 use crate::run::{connect_with_timeout, positive_seconds};
 use crate::tls::TlsFiles;
@@ -29,7 +30,7 @@ pub enum Phase {
     Steady,
     /// Find the highest rate at which `steady` stays under `--p99-ms`. Later phases use that rate.
     Search,
-    /// Run `steady` alone, and beside `--readers` clients in another process that read all objects in a loop.
+    /// Run `steady` alone, and with a lease of 5 s beside `--readers` greedy clients in another process.
     Flood,
     /// Measure the throughput of 64 closed-loop writers before, during and after a physical compaction.
     Compact,
@@ -121,9 +122,11 @@ pub struct KubeOptions {
     /// A rate is sustained if nothing fails and the p99 latency of writes and of events is below this.
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(1..))]
     pub(super) p99_ms: u32,
-    /// Number of reading clients in `flood`.
+    /// Number of greedy clients in `flood`.
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u16).range(1..))]
     pub(super) readers: u16,
+    #[command(flatten)]
+    pub(super) flood: Flood,
     /// In `list`, read only this many evenly spaced pages, and estimate the cost of a whole list from them.
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     pub(super) sample_pages: Option<u32>,

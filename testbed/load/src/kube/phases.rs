@@ -14,7 +14,7 @@ use super::lists::Pages;
 use super::objects::Objects;
 use super::options::Phase;
 use super::readers::Readers;
-use super::requests::{compact, kv, put_op, retry, revision};
+use super::requests::{compact, keep_lease, kv, put_op, retry, revision};
 use super::search::Search;
 use super::target::Target;
 use super::writers::Writers;
@@ -210,8 +210,10 @@ impl Run<'_> {
 
     async fn flood(&mut self, channels: &[Channel]) -> Result<Figures, Error> {
         let alone = self.steady(channels).await?;
-        let readers = Readers::start(&self.target.remote, self.options.readers).await?;
-        let beside = self.steady(channels).await?;
+        let readers = Readers::start(&self.target.remote, self.options.readers, self.options.flood).await?;
+        let mut lease = JoinSet::new();
+        lease.spawn(keep_lease(channels[0].clone()));
+        let beside = self.steady(channels).await?.with("lease_failed", f64::from(lease.try_join_next().is_some()));
         let reads = readers.stop().await?;
         // Abandoned reads must not slow down the next round's writes.
         sleep(self.options.duration().min(Duration::from_secs(1))).await;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use detcd::rpc::kv_client::KvClient;
+use detcd::rpc::lease_client::LeaseClient;
 use detcd_core::proto::etcdserverpb as pb;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -90,6 +91,22 @@ pub async fn compact(channel: &Channel, revision: i64, physical: bool) -> Result
     match retry(|| async { kv(channel).compact(pb::CompactionRequest { revision, physical }).await }).await {
         Err(status) if !is_compacted(&status) => Err(status),
         _ => Ok(()),
+    }
+}
+
+/// Grants a lease of 5 s and renews it three times per TTL, as etcd's client does. Returns only when it is lost.
+pub async fn keep_lease(channel: Channel) -> Result<(), Status> {
+    let (mut leases, ttl) = (LeaseClient::new(channel), Duration::from_secs(5));
+    let grant = pb::LeaseGrantRequest { id: 0, ttl: ttl.as_secs().cast_signed() };
+    let id = retry(|| async { leases.clone().lease_grant(grant).await }).await?.into_inner().id;
+    loop {
+        tokio::time::sleep(ttl / 3).await;
+        let mut renewals =
+            leases.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id })).await?.into_inner();
+        let renewed = tokio::time::timeout(ttl - ttl / 3, renewals.message()).await;
+        if !matches!(renewed, Ok(Ok(Some(response))) if response.ttl > 0) {
+            return Ok(());
+        }
     }
 }
 
