@@ -57,8 +57,9 @@ struct Overload {
 
 /// Shrinks the server's limits to the size of the loads.
 pub(crate) fn scale_down(settings: Settings) -> Settings {
-    // A waiting read holds as much as in a real member.
-    let memory_budget_bytes = if settings.load == Some(Load::QueueWorkers) { 8 << 20 } else { 1 << 20 };
+    // Each waiting call holds as much as in a real member.
+    let has_many_calls = matches!(settings.load, Some(Load::QueueWorkers | Load::PutFlood));
+    let memory_budget_bytes = if has_many_calls { 8 << 20 } else { 1 << 20 };
     Settings {
         memory_limit_bytes: MEMORY_LIMIT_BYTES,
         memory_budget_bytes,
@@ -152,7 +153,9 @@ async fn call(mut client: Client, request: Request) -> Result<Response, Option<S
 }
 
 fn describe(error: Option<Status>) -> String {
-    error.map_or("gets no answer".into(), |status| format!("fails with \"{}\"", status.message()))
+    error.map_or("gets no answer, or an error that is not etcd's".into(), |status| {
+        format!("fails with \"{}\"", status.message())
+    })
 }
 
 impl Overload {
