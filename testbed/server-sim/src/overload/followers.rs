@@ -44,12 +44,12 @@ impl Overload {
         }
     }
 
-    /// Overwrites a third of the memory again and again, while a follower's disk hangs during a snapshot.
+    /// Overwrites half of the memory again and again, while a follower's disk hangs during a snapshot.
     ///
     /// - `alarm-exit`: the writes go on.
     /// - `backlog`: the follower catches up once its disk works.
     pub(super) async fn hung_follower(self: &Rc<Self>) -> Kept {
-        let (world, count, value_bytes) = (&self.world, self.pick(0, 44, 48), 16 << 10);
+        let (world, count, value_bytes) = (&self.world, self.pick(0, 58, 62), 16 << 10);
         let follower = self.leave_behind(count, value_bytes).await?;
         world.lock().machines[follower].downs -= 1;
         let serves = || world.lock().machines[follower].status.is_some_and(|status| status.phase == Phase::Serving);
