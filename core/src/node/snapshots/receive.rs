@@ -167,6 +167,8 @@ impl Fetch {
             if arriving.loader.has_verified_all() {
                 let verified = <[Bytes; 1]>::try_from(std::mem::take(&mut arriving.unverified));
                 arriving.waiting.push_back(verified.map_or_else(|parts| parts.concat().into(), |[whole]| whole));
+            } else if chunk.last {
+                return Err(SnapshotError::Incomplete);
             }
             self.next += 1;
             self.is_whole = chunk.last;
@@ -536,5 +538,37 @@ impl Snapshots {
         store.watches.applied(store.state.as_view(), &header, ctx.now, out);
         self.receiving_begin_announced(ctx, log, out);
         Some(before)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::SnapshotWriter;
+    use crate::types::ClusterId;
+
+    #[test]
+    fn a_chunk_that_ends_before_a_checksum_is_not_written_yet_and_cannot_be_the_last() {
+        let meta = SnapshotMeta::default();
+        let mut writer = SnapshotWriter::new(StateMachine::default().view(), meta.clone(), ClusterId(0));
+        let whole = writer.next_chunk(1).expect("there is a header");
+        let mut fetch = Fetch {
+            file: CheckpointFile::new(&meta, None),
+            announced: Announced { from: NodeId(1), leads_in: Term(1), meta, message: Bytes::new() },
+            next: 0,
+            is_whole: false,
+            stage: Stage::Fetching(Arriving::default()),
+            give_up_at: Instant::NEVER,
+        };
+        let mut take = |data: Bytes, last| {
+            let Stage::Fetching(arriving) = &mut fetch.stage else { unreachable!() };
+            arriving.out_of_order.insert(fetch.next, pb::SnapshotChunk { data, last, ..Default::default() });
+            fetch.take_arrived()?;
+            let Stage::Fetching(arriving) = &fetch.stage else { unreachable!() };
+            Ok(Vec::from(arriving.waiting.clone()))
+        };
+        assert_eq!(take(whole.slice(..5), false), Ok(vec![]));
+        assert_eq!(take(whole.slice(5..), false), Ok(vec![whole.clone()]));
+        assert_eq!(take(whole.slice(..2), true), Err(SnapshotError::Incomplete));
     }
 }
