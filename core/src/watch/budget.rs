@@ -10,7 +10,7 @@ pub(super) struct Budget {
     /// The events and watchers examined so far. The last turn of a slice may exceed the limit.
     pub events: usize,
     bytes: usize,
-    /// Whether a stream has run out of credit with more to send.
+    /// Whether a stream has run out of credit.
     pub has_used_up_credit: bool,
 }
 

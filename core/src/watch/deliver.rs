@@ -114,8 +114,8 @@ impl WatchHub {
             state.credit = state.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
             if state.credit <= 0 && state.is_pending() {
                 out.mark(Mark::WatchWaitsForCredit);
-                budget.has_used_up_credit = true;
             }
+            budget.has_used_up_credit |= state.credit <= 0;
             if state.unfinished.is_some() {
                 // Other streams get their turn while this part of the revision is cached, and so share its events.
                 break;

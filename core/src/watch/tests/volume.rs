@@ -357,3 +357,18 @@ fn a_compaction_cancels_the_watchers_that_wait_for_credit_only_if_their_client_i
         assert_eq!(responses.iter().map(|response| response.events.len()).sum::<usize>() < 2_000, is_canceled);
     }
 }
+
+#[test]
+fn a_compaction_keeps_the_events_that_were_written_while_a_response_was_on_its_way() {
+    let mut bench = Bench::new();
+    bench.open(STREAM, 100);
+    bench.create(watch("a"));
+    bench.put("a", &"v".repeat(200));
+    bench.put("a", "next");
+    bench.put("other", "");
+    assert!(bench.hub.prepare_compaction(&bench.machine.view(), 4, bench.now, &mut bench.out));
+    bench.compact(4);
+    bench.credit(STREAM, 1_000);
+    bench.out.effects.retain(|effect| matches!(effect, Effect::Push { .. }));
+    assert_eq!(bench.responses().iter().map(|response| response.events.len()).collect::<Vec<_>>(), [0, 1, 1]);
+}
