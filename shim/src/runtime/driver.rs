@@ -369,6 +369,7 @@ impl<B: IoBackend> Driver<B> {
         }
         self.backend.observe(&Step { began, outputs: &self.outputs, node: &self.node, status: &status, view: &view });
         self.backend.stepped(&self.outputs.notes, &status, &view);
+        self.calls.add_applied(&self.outputs.activity);
         if !view.is_same(&self.view) {
             self.published.publish_view(view.clone());
             self.view = view;

@@ -175,6 +175,11 @@ impl<T> FairQueue<T> {
         self.window.worked += time;
     }
 
+    /// Counts the entries that the node has applied, from any member, and their puts.
+    pub fn add_applied(&mut self, entries: u64, puts: u64) {
+        self.window.applied_cost += entries * CALL_COST + puts;
+    }
+
     /// Returns whether a new request can be admitted at once.
     pub fn is_open(&self) -> bool {
         self.calls.is_empty() && self.window.has_space()

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use detcd_core::activity::Activity;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::types::CallId;
 use detcd_core::{Input, Instant};
@@ -98,6 +99,12 @@ impl Pending {
     /// Counts time that the node has spent working.
     pub fn add_work(&mut self, time: Duration) {
         self.queues.iter_mut().for_each(|queue| queue.add_work(time));
+    }
+
+    /// Counts what a step has applied.
+    pub fn add_applied(&mut self, activity: &Activity) {
+        let entries = activity.applied.iter().map(|kind| u64::from(kind.count)).sum();
+        self.queues.iter_mut().for_each(|queue| queue.add_applied(entries, activity.operations.puts));
     }
 
     /// Returns whether any request waits for its turn.

@@ -51,6 +51,7 @@ impl Model {
     }
 
     fn compute(&mut self, cost: u64) {
+        self.queue.add_applied(0, cost);
         let time = self.per_cost * cost as u32;
         (self.busy_until, self.work) = (self.busy_until.max(self.now) + time, self.work + time);
     }
@@ -187,4 +188,16 @@ fn the_window_stays_small_behind_the_requests_of_other_members() {
         (0..5).for_each(|_| model.send(1, 5));
     });
     assert!(model.admitted.len() as u64 <= WINDOW_MIN.div_ceil(5), "{}", model.admitted.len());
+}
+
+#[test]
+fn the_window_opens_while_background_work_keeps_the_node_busy() {
+    let mut model = Model::new(10, 1);
+    model.run(100, |model, _| model.send(1, 5));
+    model.disk = Duration::from_millis(100);
+    model.run(5_000, |model, _| {
+        model.queue.add_work(Duration::from_micros(900));
+        (0..2).for_each(|_| model.send(1, 5));
+    });
+    assert_eq!(model.latencies[&1].last(), Some(&Duration::from_millis(101)));
 }

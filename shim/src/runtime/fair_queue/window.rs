@@ -15,8 +15,10 @@ const REQUESTS_MIN: usize = 2;
 const GROWTH_MAX: u64 = 48;
 /// The latency may be twice that of the smallest window, and this much more.
 const SLACK: Duration = Duration::from_millis(2);
-/// A node that works for more than one of this many parts of the time is busy.
+/// A node is busy with writes if it works for more than one of this many parts of the time, and applies this much cost
+/// in a second. Otherwise background work accounts for its time, which a smaller window would not shorten.
 const BUSY_PARTS: u32 = 8;
+const BUSY_COST_PER_S: u128 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Window {
@@ -28,14 +30,15 @@ pub(super) struct Window {
     base: Duration,
     /// The size changes once per round trip: when a request that was admitted after this time succeeds.
     changed_at: Instant,
-    /// How long the node has worked since then.
+    /// How long the node has worked since then, and the cost of the writes that it has applied.
     pub worked: Duration,
+    pub applied_cost: u64,
 }
 
 impl Window {
     pub fn new(size_min: u64) -> Window {
-        let (used, requests, changed_at, worked) = Default::default();
-        Window { size_min, size: size_min, used, requests, base: Duration::MAX, changed_at, worked }
+        let (used, requests, changed_at, worked, applied_cost) = Default::default();
+        Window { size_min, size: size_min, used, requests, base: Duration::MAX, changed_at, worked, applied_cost }
     }
 
     /// Returns whether another request may be admitted, whatever its cost.
@@ -58,15 +61,17 @@ impl Window {
         if admitted_at < self.changed_at {
             return;
         }
-        let is_busy = std::mem::take(&mut self.worked) * BUSY_PARTS > now - self.changed_at;
-        self.changed_at = now;
+        let elapsed = now - self.changed_at;
+        let is_busy = self.worked * BUSY_PARTS > elapsed
+            && u128::from(self.applied_cost) * 1_000_000 > BUSY_COST_PER_S * elapsed.as_micros();
+        (self.changed_at, self.worked, self.applied_cost) = (now, Duration::ZERO, 0);
         if latency <= 2 * self.base + SLACK {
             self.size = (self.size + u64::from(is_limiting) * self.size.div_ceil(4)).min(self.size_min * GROWTH_MAX);
         } else if self.size > self.size_min {
             self.size = (self.size - self.size.div_ceil(4)).max(self.size_min);
         } else if !is_busy {
-            // The disks or links have become slower. Queues from other members' windows would keep this node busy, too,
-            // and members that took them for the base would drive each other's windows up.
+            // Disks, links or background work have slowed it down. Other members' windows would keep this node busy,
+            // too, and members that took their queues for the base would drive each other's windows up.
             self.base += (latency - self.base) / 8;
         }
     }
