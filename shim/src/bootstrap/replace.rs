@@ -91,7 +91,7 @@ pub(crate) fn is_pending(data_dir: &Path) -> bool {
     Marker::Unusable.is_set(data_dir) || Marker::Replacing.is_set(data_dir)
 }
 
-/// Removes the markers, once the member has joined, has been forced, or goes on with its data.
+/// Removes the markers, once the member has joined, has been forced, or continues with its data.
 pub(crate) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
     [Marker::Displaced, Marker::Unusable, Marker::Replacing].into_iter().try_for_each(|it| it.set(data_dir, false))
 }

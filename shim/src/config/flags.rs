@@ -68,8 +68,8 @@ flags! {
         "Number of Raft log entries to keep after a checkpoint, so that slow followers can catch up without a \
          snapshot";
     "quota-backend-bytes", "0",
-        "Raise the NOSPACE alarm when the store's size (dbSize) exceeds this many bytes. 0 means 2 GiB; a negative \
-         value disables the quota";
+        "Raise the NOSPACE alarm when the store's size (dbSize, without compacted tombstones) exceeds this many \
+         bytes. 0 means 2 GiB; a negative value disables the quota";
     "memory-limit-bytes", "0",
         "Raise the NOMEMORY alarm when the member uses 90% of this many bytes. 0 means the limit of its cgroup, or \
          else the physical memory; a negative value disables the alarm";

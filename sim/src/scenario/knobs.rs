@@ -77,7 +77,7 @@ knobs! {
     checkpoint_entries: 1..=u64::MAX, Member(5), Small(4, [3, 50], [3, 400]);
     /// How much the WAL must grow before a checkpoint is due, in percent of the size of the state.
     checkpoint_growth_percent: 0..=10_000, Member(12), Always([0, 100]);
-    /// The size of the chunks in which a checkpoint is written and a snapshot is sent.
+    /// The size of the chunks in which a checkpoint is written and a snapshot is sent; a slow link gets smaller ones.
     checkpoint_chunk_bytes: 1..=GIB, Member(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
     /// How many applied entries stay in memory for followers that lag behind.
     catchup_entries: 0..=u64::MAX, Member(7), Small(6, [0, 20], [0, 100]);

@@ -100,7 +100,7 @@ impl Member {
         }
     }
 
-    /// Handles a peer's report that another directory is bound to this member. A joiner goes on asking to replace that.
+    /// Handles a peer's report that another directory is bound to this member. A joiner keeps asking to replace that.
     /// Any other member of that cluster halts, unless the report may be outdated.
     pub(super) fn on_other_directory_bound(&mut self, peer: &Speaker, report: pb::UnknownDirectory) {
         let (own, can_replace) = (self.ctx.speaker, report.applied > 0);
