@@ -54,7 +54,6 @@ pub enum JoinError {
     )]
     Bootstrapped(NodeId),
     /// No longer returned: an initial member that has not started yet joins like any other.
-    #[doc(hidden)]
     #[error("member {0} is an initial member that has not started yet")]
     LateFounder(NodeId),
     /// The member bootstrapped a cluster of its own, and then met the cluster that its ID belongs to.
