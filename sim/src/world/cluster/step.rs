@@ -197,6 +197,9 @@ impl World<'_> {
     pub(in crate::world) fn perform(&mut self, machine: MachineId, effect: Effect) {
         self.run.observe_output(machine, &effect);
         match effect {
+            // After a violation the recipient may not exist, and the panic would hide the checker's message.
+            Effect::Send { to, .. }
+                if self.run.checkers.violation.is_some() && self.cluster.members.machine_of(to).is_none() => {}
             Effect::Send { to, kind, frame } => self.send(machine, self.cluster.machine_of(to), kind, frame),
             Effect::Reply { call, result } => self.reply(machine, call, Answer::Result(Box::new(result))),
             Effect::Read { call, request, view, header } => {
