@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use detcd_core::digest::Digest;
-use detcd_sim::scenario::{Scenario, ScenarioError};
+use detcd_sim::scenario::{Scenario, closest};
 
 use crate::coverage_marks;
 use crate::extension::{Extension, Level};
@@ -154,7 +154,7 @@ pub(crate) fn one_of_any_level(argument: &str) -> Result<Source, UsageError> {
     if argument == MUST_FAIL {
         return parse_any_level(argument, MUST_FAIL_TEXT);
     }
-    if let Some((name, text)) = built_in().find(|(name, _)| *name == argument) {
+    if let Some((name, text)) = built_in().find(|(name, _)| name.eq_ignore_ascii_case(argument)) {
         return parse_any_level(&format!("{name}.toml"), text);
     }
     if Path::new(argument).extension().is_some_and(|extension| extension == "toml") {
@@ -167,8 +167,9 @@ pub(crate) fn one_of_any_level(argument: &str) -> Result<Source, UsageError> {
         return Ok(source);
     }
     let names: Vec<&str> = built_in().map(|(name, _)| *name).collect();
-    let names = names.join(", ");
-    Err(UsageError(format!("no scenario '{argument}' is built in; expected a .toml file or one of: {names}")))
+    let hint = closest(argument, names.iter().copied()).map(|name| format!("; did you mean `{name}`?"));
+    let (names, hint) = (names.join(", "), hint.unwrap_or_default());
+    Err(UsageError(format!("no scenario '{argument}' is built in; expected a .toml file or one of: {names}{hint}")))
 }
 
 /// Loads one scenario like [`one`], for a command that only the core level has.
@@ -179,7 +180,8 @@ pub fn one_of_core_level(argument: &str) -> Result<Source, UsageError> {
     let source = one_of_any_level(argument)?;
     match Level::of(&source.scenario) {
         Some(Level { section, .. }) => {
-            Err(UsageError(format!("{argument}: this command does not support a `[{section}]` section")))
+            let what = format!("this command does not support a `[{section}]` section, nor the faults that need one");
+            Err(UsageError(format!("{argument}: {what}")))
         }
         None => Ok(source),
     }
@@ -206,13 +208,14 @@ fn check_marks(file_name: &str, source: &Source) -> Result<(), String> {
 /// Parses a scenario from TOML text. `file_name` is only used in error messages.
 ///
 /// # Errors
-/// Returns a one-line message with the file name, the line number and the allowed values.
+/// Returns a line for each error, with the file name, the line number and the allowed values.
 pub fn parse(file_name: &str, text: &str) -> Result<Source, UsageError> {
     runnable(file_name, parse_any_level(file_name, text)?)
 }
 
 fn parse_any_level(file_name: &str, text: &str) -> Result<Source, UsageError> {
-    let scenario = Scenario::parse(file_name, text).map_err(|error: ScenarioError| UsageError(error.to_string()))?;
+    let scenario = Scenario::parse_with_all_errors(file_name, text)
+        .map_err(|errors| UsageError(Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")))?;
     Ok(Source { scenario, toml: text.to_string() })
 }
 
@@ -220,6 +223,8 @@ fn parse_any_level(file_name: &str, text: &str) -> Result<Source, UsageError> {
 fn runnable(file_name: &str, source: Source) -> Result<Source, UsageError> {
     match Level::missing_for(&source.scenario) {
         Some(Level { section, advice, .. }) => {
+            let is_for_program = Extension::installed().is_some_and(|extension| extension.section == "program");
+            let advice = if is_for_program { "to test a program, replace it with `[program]`" } else { advice };
             Err(UsageError(format!("{file_name}: the scenario has a `[{section}]` section; {advice}")))
         }
         None => Ok(source),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// An invalid argument or input file. The message is one line that states the problem and, if possible, the remedy.
+/// An invalid argument or input file. The message has one line for each problem, if possible with the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageError(pub String);
 
@@ -45,7 +45,7 @@ pub fn parse<C: Parser>() -> Result<C, ExitCode> {
 /// Prints `error` to stderr, prefixed with the program name, and returns [`EXIT_USAGE`].
 pub fn refuse<C: Parser>(error: &UsageError) -> ExitCode {
     // If stderr is closed, the exit status still reports the error.
-    let _ = writeln!(io::stderr(), "{}: {error}", C::command().get_name());
+    error.0.split('\n').for_each(|line| drop(writeln!(io::stderr(), "{}: {line}", C::command().get_name())));
     ExitCode::from(EXIT_USAGE)
 }
 

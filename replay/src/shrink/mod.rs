@@ -34,6 +34,8 @@ pub fn shrink(args: &ShrinkArgs) -> Result<(Shrunk, Ending), UsageError> {
     if let Some((scenario, seed)) =
         args.file.to_str().filter(|_| !args.file.exists()).and_then(|it| it.rsplit_once(':'))
     {
+        // `run` would refuse such a scenario, too.
+        catalogue::one(scenario)?;
         return Err(UsageError(format!(
             "shrink needs a failure file; create one with `detcd-sim run {} --seed {seed}`",
             runner::quoted(scenario)

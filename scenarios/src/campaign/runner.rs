@@ -188,7 +188,7 @@ pub fn replay_command(path: &str) -> String {
 
 /// Quotes `path` for a POSIX shell, if it contains special characters.
 pub fn quoted(path: &str) -> String {
-    let plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+:@".contains(c));
+    let plain = path.chars().all(|c| c.is_alphanumeric() || "/._-+:@,=".contains(c)) && !path.is_empty();
     if plain { path.to_string() } else { format!("'{}'", path.replace('\'', "'\\''")) }
 }
 

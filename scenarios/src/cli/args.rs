@@ -280,12 +280,17 @@ impl Default for RunArgs {
 /// The default directory for failure files, relative to the working directory.
 pub const DEFAULT_OUT: &str = "target/failures";
 
-/// Parses a simulated time, given as a whole number of milliseconds.
+/// Parses a simulated time, given in milliseconds or with a unit.
 ///
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("expected a whole number of milliseconds from 0 to {}", u64::MAX))
+    let form = || format!("expected a whole number of milliseconds from 0 to {}, or a time such as 5s", u64::MAX);
+    text.parse().ok().or_else(|| duration_ms(text)).ok_or_else(form)
+}
+
+fn duration_ms(text: &str) -> Option<u64> {
+    detcd_sim::scenario::parse_duration_us(text).filter(|us| us % 1_000 == 0).map(|us| us / 1_000)
 }
 
 /// Parses a non-zero duration with a unit: `500ms`, `60s`, `10m` or `2h`.
@@ -293,18 +298,8 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Returns a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let form = || "expected a whole number with a unit, such as 500ms, 60s, 10m or 2h".to_string();
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?;
-    let (number, unit) = text.split_at(unit_at);
-    let number: u64 = number.parse().map_err(|_| form())?;
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(form()),
-    };
-    let time = number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(form)?;
+    let time = duration_ms(text).ok_or("expected a number with a unit, such as 500ms, 60s, 10m or 2h")?;
+    let time = Duration::from_millis(time);
     if time.is_zero() { Err("the duration must be at least 1ms".into()) } else { Ok(time) }
 }
 
@@ -346,8 +341,9 @@ mod tests {
     fn times_have_units() {
         assert_eq!(parse_duration("60s"), Ok(Duration::from_secs(60)));
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
+        assert_eq!((parse_ms("1500"), parse_ms("1.5s")), (Ok(1_500), Ok(1_500)));
         assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["60", "s", "", "-1s", "1.5s", "1d", "99999999999999999999s"] {
+        for wrong in ["60", "s", "", "-1s", "1.5ms", "1d", "99999999999999999999s"] {
             assert!(parse_duration(wrong).is_err(), "{wrong:?} is no time");
         }
     }

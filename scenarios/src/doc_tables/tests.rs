@@ -66,8 +66,8 @@ fn the_tables_are_those_of_the_code() {
 
 /// Returns the allowed fields that the parser lists when it rejects the unknown field in `text`.
 fn fields_there(text: &str) -> Vec<String> {
-    let error = Scenario::parse("x.toml", text).expect_err("it has an unknown field").to_string();
-    let (_, fields) = error.split_once("expected one of").expect("it is told what there is");
+    let errors = Scenario::parse_with_all_errors("x.toml", text).expect_err("it has an unknown field");
+    let (_, fields) = errors.iter().find_map(|it| it.what.split_once("expected one of")).expect("a list of fields");
     fields.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 

@@ -56,10 +56,7 @@ fn a_seed_that_is_no_number_is_refused() {
     let line = refused(folder.path(), &["run", "--seed", "-1"]);
     assert!(line.contains("'-1' for '--seed <N>'") && line.contains("a seed is a number from 0 to "), "{line}");
     let line = refused(folder.path(), &["run", "--for", "-5s"]);
-    assert!(
-        line.contains("'-5s' for '--for <TIME>'") && line.contains("expected a whole number with a unit"),
-        "{line}"
-    );
+    assert!(line.contains("'-5s' for '--for <TIME>'") && line.contains("expected a number with a unit"), "{line}");
     assert!(refused(folder.path(), &["run", "--seeds", "1..x"]).contains("0..200"));
 }
 

@@ -1,14 +1,22 @@
 //! Validates what the types of a scenario cannot express: the range of each number, and which fields may be combined.
 //! Every accepted value lets a run terminate, so a failing run is never the scenario's fault.
 
-use super::section::check;
+use super::section::out_of_range;
 use super::{
-    ClockSpec, DiskSpec, Group, KnobSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec, ReleaseSpec, Scenario, Span,
-    UserSpec,
+    ClockSpec, DiskSpec, FaultSpec, Field, Group, KnobSpec, LinkSpec, LockSpec, MemberSpec, NODES_MAX, NetworkSpec,
+    OperatorSpec, OverloadSpec, ReleaseSpec, Scenario, Span, UserSpec,
 };
 
 /// A validation error: the name of the offending field, and the message.
 pub(super) type Broken = (&'static str, String);
+
+/// A validation error, with the index of its fault if it is about one.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub fault: Option<usize>,
+    pub field: &'static str,
+    pub what: String,
+}
 
 pub(super) const MINUTE_MS: u64 = 60_000;
 pub(super) const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -20,109 +28,125 @@ pub(super) const GIB: u64 = 1 << 30;
 const OPS_MAX: u64 = 10_000_000;
 
 impl Scenario {
-    pub(super) fn check(&self) -> Result<(), Broken> {
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let mut errors: Vec<Broken> = out_of_range(self.numeric_fields()).collect();
+        let mut relations = self.check_top_level();
+        relations.extend(self.knobs.as_ref().and_then(|knobs| knobs.check().err()));
+        relations.extend(self.check_server().err());
+        // A relation between fields says nothing new about a number that is out of range.
+        relations.retain(|(_, what)| !errors.iter().any(|(field, _)| what.contains(&format!("`{field}`"))));
+        errors.extend([relations, self.check_links(), self.check_settings()].concat());
+        let mut problems = Vec::from_iter(errors.into_iter().map(|(field, what)| Problem { fault: None, field, what }));
+        let mut names: Vec<&str> = self.racks.keys().map(String::as_str).collect();
+        for (index, fault) in self.faults.iter().flatten().enumerate() {
+            let (mut errors, end_ms) = (fault.problems(), self.phases.faults_ms.max);
+            if fault.at_ms.iter().flatten().any(|at_ms| *at_ms >= end_ms) {
+                errors.push(("at_ms", format!("`at_ms` must be before the end of the fault phase ({end_ms} ms)")));
+            }
+            errors.extend(self.check_level_of(fault).err());
+            errors.extend(self.check_names(fault, &mut names));
+            problems.extend(errors.into_iter().map(|(field, what)| Problem { fault: Some(index), field, what }));
+        }
+        problems
+    }
+
+    fn numeric_fields(&self) -> Vec<Field> {
+        let mut fields = self.phases.fields();
+        fields.extend(self.users.iter().flat_map(UserSpec::fields));
+        fields.extend(self.members.iter().flat_map(MemberSpec::fields));
+        fields.extend(self.network.iter().flat_map(NetworkSpec::fields));
+        fields.extend(self.links.iter().flat_map(LinkSpec::fields));
+        fields.extend(self.disk.iter().flat_map(DiskSpec::fields));
+        fields.extend(self.clock.iter().flat_map(ClockSpec::fields));
+        fields.extend(self.knobs.iter().flat_map(KnobSpec::fields));
+        fields.extend(self.releases.iter().flat_map(ReleaseSpec::fields));
+        if let Some(workload) = &self.workload {
+            fields.extend(workload.fields());
+            fields.extend(workload.locks.iter().flat_map(LockSpec::fields));
+        }
+        if let Some(server) = &self.server {
+            fields.extend(server.fields());
+            fields.extend(server.operator.iter().flat_map(OperatorSpec::fields));
+            fields.extend(server.overload.iter().flat_map(OverloadSpec::fields));
+        }
+        fields
+    }
+
+    fn check_top_level(&self) -> Vec<Broken> {
+        let mut errors = Vec::new();
         let name_ok = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if self.name.is_empty() || !self.name.chars().all(name_ok) {
-            return Err(("name", "`name` must consist of lowercase letters, digits and hyphens".into()));
+            errors.push(("name", "`name` must consist of letters, digits and hyphens".into()));
         }
         if self.nodes.min < 1 || self.nodes.max > NODES_MAX {
-            return Err(("nodes", format!("`nodes` must be between 1 and {NODES_MAX}")));
+            errors.push(("nodes", format!("`nodes` must be between 1 and {NODES_MAX}")));
         }
-        if self.only.as_ref().is_some_and(|only| only.until_ms <= only.from_ms || only.until_ms > HOUR_MS + DAY_MS) {
-            return Err((
-                "until_ms",
-                format!("`until_ms` must be greater than `from_ms` and at most {}", HOUR_MS + DAY_MS),
-            ));
+        let until_max = HOUR_MS + DAY_MS;
+        if self.only.as_ref().is_some_and(|only| only.until_ms <= only.from_ms || only.until_ms > until_max) {
+            errors.push(("until_ms", format!("`until_ms` must be greater than `from_ms` and at most {until_max}")));
         }
         if self.drills && (self.swarm || self.faults.is_some()) {
-            return Err(("drills", "`drills` cannot be combined with `swarm` or `faults`".into()));
+            errors.push(("drills", "`drills` cannot be combined with `swarm` or `faults`".into()));
         }
-        check(self.phases.fields())?;
-        check(self.users.iter().flat_map(UserSpec::fields))?;
-        check(self.members.iter().flat_map(MemberSpec::fields))?;
-        check(self.network.iter().flat_map(NetworkSpec::fields))?;
-        check(self.disk.iter().flat_map(DiskSpec::fields))?;
-        check(self.clock.iter().flat_map(ClockSpec::fields))?;
-        self.knobs.as_ref().map_or(Ok(()), KnobSpec::check)?;
-        if let Some(workload) = &self.workload {
-            check(workload.fields())?;
-            check(workload.locks.iter().flat_map(LockSpec::fields))?;
-        }
-        let (begins, ends) = (self.phases.warmup_ms.max, self.phases.faults_ms.max);
+        let time_ms = self.phases.warmup_ms.max.saturating_add(self.phases.faults_ms.max);
         let rate = self.workload.as_ref().map_or(0, |workload| workload.ops_per_second.max);
-        if rate.saturating_mul(begins + ends) / 1_000 > OPS_MAX {
-            return Err((
-                "ops_per_second",
-                format!("`ops_per_second` is too high: a run has at most {OPS_MAX} operations"),
-            ));
+        if time_ms <= until_max && rate.saturating_mul(time_ms) / 1_000 > OPS_MAX {
+            let what = format!("`ops_per_second` is too high: a run has at most {OPS_MAX} operations");
+            errors.push(("ops_per_second", what));
         }
-        for fault in self.faults.iter().flatten() {
-            fault.check()?;
-            let end_ms = self.phases.faults_ms.max;
-            if fault.at_ms.iter().flatten().any(|at_ms| *at_ms >= end_ms) {
-                return Err(("at_ms", format!("`at_ms` must be before the end of the fault phase ({end_ms} ms)")));
+        let machines = self.machines_max();
+        for (name, rack) in &self.racks {
+            if !is_name(name) || !rack.iter().all(|word| Group::parse(word).is_some_and(|it| self.has_machine(&it))) {
+                let what = format!("rack `{name}` must have a valid, unreserved name and list only m1 to m{machines}");
+                errors.push(("racks", what));
             }
         }
-        self.check_links()?;
-        self.check_level()?;
-        self.check_server()?;
-        check(self.releases.iter().flat_map(ReleaseSpec::fields))?;
-        self.check_names()
+        errors
     }
 
     /// Returns the largest number of machines in a run: the initial members and those that may join.
     pub fn machines_max(&self) -> u64 {
-        self.nodes.max + self.members.as_ref().map_or(0, |members| members.joins.max)
+        self.nodes.max.saturating_add(self.members.as_ref().map_or(0, |members| members.joins.max))
     }
 
-    /// Checks that the names of racks and faults are unique, and defined before they are used.
-    fn check_names(&self) -> Result<(), Broken> {
-        let machines = self.machines_max();
-        let is_name = |name: &str| matches!(Group::parse(name), Some(Group::Named(_)));
-        let exists = |group: &Group| matches!(group, Group::Machine(machine) if machine.number() <= machines);
-        for (name, rack) in &self.racks {
-            if !is_name(name) || !rack.iter().all(|word| Group::parse(word).as_ref().is_some_and(exists)) {
-                return Err((
-                    "racks",
-                    format!("rack `{name}` must have a valid, unreserved name and list only m1 to m{machines}"),
-                ));
-            }
-        }
-        let mut names: Vec<&str> = self.racks.keys().map(String::as_str).collect();
-        for fault in self.faults.iter().flatten() {
-            if let Some(after) = fault.after.as_ref().filter(|it| !names[self.racks.len()..].contains(&&*it.fault)) {
-                return Err(("after", format!("no fault above this one is named `{}`", after.fault)));
-            }
-            match fault.name.as_deref() {
-                Some(name) if !is_name(name) || names.contains(&name) => {
-                    return Err((
-                        "name",
-                        format!("name `{name}` is taken, or is not made of lowercase letters, digits and hyphens"),
-                    ));
-                }
-                name => names.extend(name),
-            }
-            for (field, place) in
-                [("place", Some(&fault.place)), ("to", fault.to.as_ref()), ("via", fault.via.as_ref())]
-            {
-                for group in place.iter().flat_map(|place| place.of.iter().chain(&place.but)) {
-                    let word = match group {
-                        Group::Machine(machine) if !exists(group) => machine.to_string(),
-                        Group::Named(name) if !names.contains(&name.as_str()) => name.clone(),
-                        _ => continue,
-                    };
-                    let known = [&["any", "leader", "follower"], &names[..]].concat().join(", ");
-                    return Err((field, format!("there is no `{word}`; there are {known}, and m1 to m{machines}")));
-                }
-            }
-        }
-        Ok(())
+    fn has_machine(&self, group: &Group) -> bool {
+        matches!(group, Group::Machine(machine) if machine.number() <= self.machines_max())
     }
+
+    /// Checks that `fault` uses only the `names` of racks and earlier faults, and adds its own, which must be new.
+    fn check_names<'a>(&self, fault: &'a FaultSpec, names: &mut Vec<&'a str>) -> Vec<Broken> {
+        let mut errors = Vec::new();
+        if let Some(after) = fault.after.as_ref().filter(|it| !names[self.racks.len()..].contains(&&*it.fault)) {
+            errors.push(("after", format!("no fault above this one is named `{}`", after.fault)));
+        }
+        match fault.name.as_deref() {
+            Some(name) if !is_name(name) || names.contains(&name) => {
+                errors.push(("name", format!("name `{name}` is taken, or is not made of letters, digits and hyphens")));
+            }
+            name => names.extend(name),
+        }
+        for (field, place) in [("place", Some(&fault.place)), ("to", fault.to.as_ref()), ("via", fault.via.as_ref())] {
+            for group in place.iter().flat_map(|place| place.of.iter().chain(&place.but)) {
+                let word = match group {
+                    Group::Machine(machine) if !self.has_machine(group) => machine.to_string(),
+                    Group::Named(name) if !names.contains(&name.as_str()) => name.clone(),
+                    _ => continue,
+                };
+                let (known, last) =
+                    ([&["any", "leader", "follower"], &names[..]].concat().join(", "), self.machines_max());
+                errors.push((field, format!("there is no `{word}`; there are {known}, and m1 to m{last}")));
+            }
+        }
+        errors
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    matches!(Group::parse(name), Some(Group::Named(_)))
 }
 
 impl KnobSpec {
     fn check(&self) -> Result<(), Broken> {
-        check(self.fields())?;
         // Omitted knobs have etcd's defaults.
         let heartbeat = self.heartbeat_interval_ms.unwrap_or(Span::fixed(100));
         if self.election_timeout_ms.unwrap_or(Span::fixed(1_000)).min <= heartbeat.max {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::machine::MachineId;
+
 /// The fields that a scenario may spell differently, each with its alias.
 const ALIASES: [(&str, &str); 3] =
     [("guests_permille", "non_root_permille"), ("racks", "regions"), ("seeking_permille", "auto_promote_permille")];
@@ -18,11 +20,10 @@ pub struct ScenarioError {
 }
 
 impl ScenarioError {
-    /// Converts an error of the TOML parser.
-    pub(super) fn of_toml(file: &str, text: &str, error: &toml::de::Error) -> ScenarioError {
-        let offset = error.span().map_or(0, |span| span.start);
-        let words: Vec<&str> = error.message().split_whitespace().collect();
-        ScenarioError { file: file.into(), line: line_at(text, offset), what: words.join(" ") }
+    /// Creates the error for what is at `offset` in `text`.
+    pub(super) fn at(file: &str, text: &str, offset: usize, what: &str) -> ScenarioError {
+        let words: Vec<&str> = what.split_whitespace().collect();
+        ScenarioError { file: file.into(), line: line_at(text, offset), what: with_suggestion(words.join(" ")) }
     }
 
     /// Creates the error for an invalid value of `field`, and finds the line of that field in `text`.
@@ -47,8 +48,31 @@ impl ScenarioError {
         let lines = text.lines().zip(1..).filter(|(line, _)| names_field(line, field));
         let best = lines.min_by_key(|(line, _)| (!line.contains(quoted), !starts_with_field(line, field)));
         let line = best.map_or(1, |(_, number)| number);
-        ScenarioError { file: file.into(), line, what }
+        ScenarioError { file: file.into(), line, what: with_suggestion(what) }
     }
+}
+
+/// Returns the candidate that `typed` most likely stands for, if any is close.
+pub fn closest<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let distance = |name: &str| {
+        let lacks_unit = name.rsplit_once('_').is_some_and(|(stem, _)| stem == typed);
+        if lacks_unit { 1 } else { strsim::damerau_levenshtein(typed, name) }
+    };
+    let distances = candidates.into_iter().map(|name| (distance(name), name));
+    distances.filter(|(distance, _)| *distance <= typed.len().div_ceil(4)).min().map(|(_, name)| name)
+}
+
+/// Adds the likeliest choice to a message that quotes an unknown name and then lists the known ones.
+fn with_suggestion(what: String) -> String {
+    let parts = what.split_once("`, expected ").or_else(|| what.split_once("`; there are "));
+    let suggestion = parts.and_then(|(before, known)| {
+        let words = known.split([' ', ',', '`']).filter(|word| !["", "one", "of", "or", "and"].contains(word));
+        let typed = before.rsplit('`').next()?;
+        closest(typed, words.filter(|word| *word != "to" || known.contains("`to`")))
+            .filter(|_| typed.parse::<MachineId>().is_err())
+            .map(|name| format!("; did you mean `{name}`?"))
+    });
+    what + &suggestion.unwrap_or_default()
 }
 
 /// The number of the line that the byte at `offset` is in, counted from 1.

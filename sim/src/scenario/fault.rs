@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::bounds::Broken;
 use super::levels::Level;
 use super::{After, Count, Cue, FaultTarget, Group, Span};
 use crate::disk::Damage;
@@ -141,7 +142,7 @@ kinds! {
     LostReply = "lost-reply";
     /// For programs. Watch streams end with "server stopped", and new ones wait until the fault ends.
     WatchCut = "watch-cut";
-    /// For programs. Like `watch-cut`, but all history is compacted before the watches can resume.
+    /// For programs. Like `watch-cut`, but all members compact their history before the watches can resume.
     WatchCompact = "watch-compact";
     /// For programs. Lease keepalives are not processed until the fault ends.
     WithheldKeepalives = "withheld-keepalives";
@@ -153,6 +154,11 @@ kinds! {
     ProgramPause = "program-pause";
     /// For programs in Rust tests. One of the programs crashes. It starts again when the fault ends.
     ProgramCrash = "program-crash";
+    /// For programs. The next call during the fault, other than a keepalive, has no effect and is answered with
+    /// "request timed out". `place` limits this to one member.
+    LostRequest = "lost-request";
+    /// For programs. All leases end at once, as if their holders had been paused for their TTL.
+    LeaseExpiry = "lease-expiry";
 }
 
 impl FaultKind {
@@ -201,7 +207,7 @@ impl FaultKind {
 
     /// Returns whether this kind takes effect instantly and so has no duration.
     pub fn is_instant(self) -> bool {
-        matches!(self, FaultKind::ClockStep | FaultKind::KeyChange | FaultKind::LeaderChange)
+        matches!(self, FaultKind::ClockStep | FaultKind::KeyChange | FaultKind::LeaderChange | FaultKind::LeaseExpiry)
     }
 }
 
@@ -286,9 +292,9 @@ impl FaultSpec {
 
     /// Returns whether this fault affects the whole cluster rather than chosen members.
     pub fn affects_all(&self) -> bool {
-        use FaultKind::{Delay, Loss, LostReply, WatchCompact, WatchCut, WithheldKeepalives};
+        use FaultKind::{Delay, Loss, LostReply, LostRequest, WatchCompact, WatchCut, WithheldKeepalives};
         match self.kind {
-            Loss | Delay | LostReply | WatchCut | WatchCompact | WithheldKeepalives => {
+            Loss | Delay | LostReply | LostRequest | WatchCut | WatchCompact | WithheldKeepalives => {
                 self.place == FaultTarget::default()
             }
             _ => self.takes_no_place(),
@@ -296,8 +302,8 @@ impl FaultSpec {
     }
 
     fn takes_no_place(&self) -> bool {
-        use FaultKind::{FastForward, PowerLoss, ProgramCrash, ProgramPause, Ring};
-        matches!(self.kind, Ring | PowerLoss | FastForward | ProgramPause | ProgramCrash)
+        use FaultKind::{FastForward, LeaseExpiry, PowerLoss, ProgramCrash, ProgramPause, Ring};
+        matches!(self.kind, Ring | PowerLoss | FastForward | LeaseExpiry | ProgramPause | ProgramCrash)
     }
 
     /// Returns the field that makes this fault wait for an event in the cluster, with its wording for a message. Only
@@ -336,47 +342,48 @@ impl FaultSpec {
     /// # Errors
     /// Returns the offending field and the message.
     pub fn check(&self) -> Result<(), (&'static str, String)> {
-        let name = self.kind.name();
-        self.check_places()?;
+        self.problems().into_iter().next().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn problems(&self) -> Vec<Broken> {
+        let (name, mut errors) = (self.kind.name(), Vec::from_iter(self.check_places().err()));
         if self.after.is_some() && self.when.is_some() {
-            return Err(("when", "a fault cannot have both `after` and `when`".into()));
+            errors.push(("when", "a fault cannot have both `after` and `when`".into()));
         }
         if self.after.is_some() && (self.per_minute.is_some() || self.at_ms.as_ref().is_some_and(|at| at.len() != 1)) {
-            return Err((
-                "after",
-                "a fault with `after` cannot have `per_minute`, and `at_ms` must be one delay if it is set".into(),
-            ));
+            let what = "a fault with `after` cannot have `per_minute`, and `at_ms` must be one delay if it is set";
+            errors.push(("after", what.into()));
         }
         if self.after.is_none() && self.per_minute.is_some() == self.at_ms.is_some() {
-            return Err(("kind", format!("fault `{name}` requires exactly one of `per_minute` and `at_ms`")));
+            errors.push(("kind", format!("fault `{name}` requires exactly one of `per_minute` and `at_ms`")));
         }
         match (self.kind.is_instant(), &self.duration_ms) {
-            (true, Some(_)) => return Err(("duration_ms", format!("fault `{name}` takes no `duration_ms`"))),
-            (false, None) => return Err(("kind", format!("fault `{name}` requires `duration_ms`"))),
+            (true, Some(_)) => errors.push(("duration_ms", format!("fault `{name}` takes no `duration_ms`"))),
+            (false, None) => errors.push(("kind", format!("fault `{name}` requires `duration_ms`"))),
             _ => {}
         }
-        if let Some(flap_ms) = &self.flap_ms {
-            if !self.kind.cuts_links() {
-                return Err(("flap_ms", format!("fault `{name}` takes no `flap_ms`")));
+        match self.flap_ms {
+            Some(_) if !self.kind.cuts_links() => {
+                errors.push(("flap_ms", format!("fault `{name}` takes no `flap_ms`")))
             }
-            if flap_ms.min < 1 {
-                return Err(("flap_ms", "`flap_ms` must be at least 1".into()));
-            }
+            Some(span) if span.min < 1 => errors.push(("flap_ms", "`flap_ms` must be at least 1".into())),
+            _ => {}
         }
         if self.per_minute.is_some_and(|span| span.max > PER_MINUTE_MAX) {
-            return Err(("per_minute", format!("`per_minute` must be between 0 and {PER_MINUTE_MAX}")));
+            errors.push(("per_minute", format!("`per_minute` must be between 0 and {PER_MINUTE_MAX}")));
         }
         if self.duration_ms.is_some_and(|span| span.max > DURATION_MS_MAX) {
-            return Err(("duration_ms", format!("`duration_ms` must be between 0 and {DURATION_MS_MAX}")));
+            errors.push(("duration_ms", format!("`duration_ms` must be between 0 and {DURATION_MS_MAX}")));
         }
         match (self.kind.strengths(), &self.strength) {
-            (None, None) => Ok(()),
-            (None, Some(_)) => Err(("strength", format!("fault `{name}` takes no `strength`"))),
-            (Some(takes), Some(span)) if takes.contains(&span.min) && takes.contains(&span.max) => Ok(()),
+            (None, None) => {}
+            (None, Some(_)) => errors.push(("strength", format!("fault `{name}` takes no `strength`"))),
+            (Some(takes), Some(span)) if takes.contains(&span.min) && takes.contains(&span.max) => {}
             (Some(takes), _) => {
                 let (least, most) = takes.into_inner();
-                Err(("strength", format!("fault `{name}` requires a `strength` between {least} and {most}")))
+                errors.push(("strength", format!("fault `{name}` requires a `strength` between {least} and {most}")));
             }
         }
+        errors
     }
 }

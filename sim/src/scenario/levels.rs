@@ -78,6 +78,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Faults(&[LeaderChange, LostReply, WatchCut, WatchCompact]),                 [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Faults(&[WithheldKeepalives, StaleMember, FastForward]),                    [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Faults(&[ProgramPause, ProgramCrash]),                                      [NO,  NO,  NO,  YES, OUT, YES, NO ]),
+    (Faults(&[LostRequest, LeaseExpiry]),                                        [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (WaitingFaults,                                                              [YES, YES, NO,  NO,  OUT, OUT, OUT]),
 
     (Settings(&["[releases]"]),                                                  [NO,  YES, NO,  NO,  NO,  NO,  NO ]),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{Broken, MINUTE_US};
-use super::section::{check, section};
+use super::section::section;
 use super::{Field, Scenario, Span};
 use crate::machine::MachineId;
 
@@ -32,22 +32,19 @@ section! {
 
 impl Scenario {
     /// Checks that links and clients name only machines and regions that exist.
-    pub(super) fn check_links(&self) -> Result<(), Broken> {
-        let machines = self.machines_max();
+    pub(super) fn check_links(&self) -> Vec<Broken> {
+        let (machines, mut errors) = (self.machines_max(), Vec::new());
         let regions = self.racks.keys().map(|name| format!("{name}, ")).collect::<String>();
-        for link in &self.links {
-            check(link.fields())?;
-            for (field, end) in [("from", &link.from), ("to", &link.to)] {
-                let is_machine = end.parse().is_ok_and(|machine: MachineId| machine.number() <= machines);
-                if end != "any" && !is_machine && !self.racks.contains_key(end) {
-                    return Err((field, format!("there is no `{end}`; there are any, {regions}and m1 to m{machines}")));
-                }
+        for (field, end) in self.links.iter().flat_map(|link| [("from", &link.from), ("to", &link.to)]) {
+            let is_machine = end.parse().is_ok_and(|machine: MachineId| machine.number() <= machines);
+            if end != "any" && !is_machine && !self.racks.contains_key(end) {
+                errors.push((field, format!("there is no `{end}`; there are any, {regions}and m1 to m{machines}")));
             }
         }
-        let mut placed = self.workload.iter().flat_map(|workload| &workload.regions);
-        match placed.find(|region| !self.racks.contains_key(*region)) {
-            Some(region) => Err(("regions", format!("there is no region `{region}`; list it under `[regions]`"))),
-            None => Ok(()),
+        let placed = self.workload.iter().flat_map(|workload| &workload.regions);
+        for region in placed.filter(|region| !self.racks.contains_key(*region)) {
+            errors.push(("regions", format!("there is no region `{region}`; list it under `[regions]`")));
         }
+        errors
     }
 }

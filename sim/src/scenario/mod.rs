@@ -2,6 +2,7 @@
 //! Unknown fields are rejected. See [`Scenario::parse`].
 
 mod bounds;
+mod duration;
 mod error;
 mod fault;
 mod knobs;
@@ -12,13 +13,17 @@ mod only;
 mod operator;
 mod overload;
 mod place;
+mod read;
 mod releases;
 mod section;
 mod server;
 mod span;
 mod warnings;
 
+pub use duration::parse_duration_us;
 pub use error::ScenarioError;
+#[doc(hidden)]
+pub use error::closest;
 pub use fault::{FaultKind, FaultSpec, When};
 #[cfg(test)]
 pub(crate) use knobs::CHUNK_BYTES_MIN;
@@ -385,47 +390,11 @@ section! {
     }
 }
 
-impl Scenario {
-    /// Parses and validates a scenario. `file_name` is only used in error messages.
-    ///
-    /// # Errors
-    /// Returns the first error in `text`, with its line number and the values that are allowed.
-    pub fn parse(file_name: &str, text: &str) -> Result<Scenario, ScenarioError> {
-        let mut scenario: Scenario =
-            toml::from_str(text).map_err(|error| ScenarioError::of_toml(file_name, text, &error))?;
-        scenario.check().map_err(|(field, what)| ScenarioError::of_field(file_name, text, field, what))?;
-        if let Some(WorkloadSpec { mix, .. }) = &mut scenario.workload
-            && let Some((others, named)) = mix.others.take().zip(mix_in(text))
-        {
-            let weight = |name: &str| (name.to_string(), named.get(name).cloned().unwrap_or(others.into()));
-            let all: toml::Table = mix.fields().iter().map(|field| weight(field.name)).collect();
-            *mix = Mix { others: None, ..all.try_into().expect("these numbers were read before") };
-        }
-        Ok(scenario)
-    }
-}
-
 impl Expect {
     /// Returns the upper bounds alone.
     pub fn upper_bounds(&self) -> Expect {
         Expect { ops: 0, faults: 0, fault_kinds: 0, leader_changes: 0, sim_ms: 0, marks: Vec::new(), ..*self }
     }
-}
-
-impl Mix {
-    /// Returns the nonzero default weights, such as `get = 20`, that apply because the mix in the scenario `text` omits
-    /// them. The list is empty if the scenario has no mix or sets `others`.
-    pub fn added_to(text: &str) -> Vec<String> {
-        let Some(named) = mix_in(text).filter(|named| !named.contains_key("others")) else { return Vec::new() };
-        let unnamed = Mix::default().fields().into_iter().filter(|field| !named.contains_key(field.name));
-        unnamed
-            .filter_map(|field| Some(format!("{} = {}", field.name, field.span.filter(|it| it.min > 0)?.min)))
-            .collect()
-    }
-}
-
-fn mix_in(text: &str) -> Option<toml::Table> {
-    text.parse::<toml::Table>().ok()?.get("workload")?.get("mix")?.as_table().cloned()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
-use super::section::{Value, check, choices, section};
+use super::section::{Value, choices, section};
 use super::{FaultKind, Field, Scenario};
 
 choices! {
@@ -78,7 +78,6 @@ const FAULTS: [FaultKind; 3] = [FaultKind::Restart, FaultKind::Crash, FaultKind:
 impl OperatorSpec {
     /// Validates the section, and the parts of `scenario` that it excludes.
     pub(super) fn check(&self, scenario: &Scenario) -> Result<(), Broken> {
-        check(self.fields())?;
         if self.procedures.is_empty() {
             return Err(("procedures", "`procedures` must name at least one procedure".into()));
         }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
-use super::section::{Value, check, choices, section};
+use super::section::{Value, choices, section};
 use super::{Field, Scenario, Span};
 
 choices! {
@@ -45,7 +45,6 @@ impl Value for Option<OverloadSpec> {}
 impl OverloadSpec {
     /// Validates the section, and the parts of `scenario` that it excludes.
     pub(super) fn check(&self, scenario: &Scenario) -> Result<(), Broken> {
-        check(self.fields())?;
         if self.loads.is_empty() {
             return Err(("loads", "`loads` must name at least one load".into()));
         }

@@ -18,16 +18,13 @@ pub struct Field {
     pub takes: Option<RangeInclusive<u64>>,
 }
 
-/// Checks that the value of each field is within its valid range.
-pub(super) fn check(fields: impl IntoIterator<Item = Field>) -> Result<(), Broken> {
-    for Field { name, span, takes, .. } in fields {
-        if let (Some(span), Some(takes)) = (span, &takes)
-            && !(takes.contains(&span.min) && takes.contains(&span.max))
-        {
-            return Err((name, format!("`{name}` must be between {} and {}", takes.start(), takes.end())));
-        }
-    }
-    Ok(())
+/// Returns an error for each field whose value is outside its valid range.
+pub(super) fn out_of_range(fields: impl IntoIterator<Item = Field>) -> impl Iterator<Item = Broken> {
+    fields.into_iter().filter_map(|Field { name, span, takes, .. }| {
+        let (span, takes) = span.zip(takes)?;
+        let is_valid = takes.contains(&span.min) && takes.contains(&span.max);
+        (!is_valid).then(|| (name, format!("`{name}` must be between {} and {}", takes.start(), takes.end())))
+    })
 }
 
 /// A type that a field of a section can have.

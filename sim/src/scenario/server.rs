@@ -7,7 +7,7 @@ use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use serde::{Deserialize, Serialize};
 
 use super::bounds::Broken;
-use super::section::{check, section};
+use super::section::section;
 use super::{Field, OperatorSpec, OverloadSpec, Scenario, Span};
 
 section! {
@@ -73,7 +73,7 @@ impl Scenario {
     /// Returns the smallest `memory_budget_bytes` with which a member serves one value of the workload. It refuses a
     /// response of more than half the budget.
     pub fn memory_budget_bytes_min(&self) -> u64 {
-        self.workload.as_ref().map_or(0, |load| 2 * (load.value_bytes.max + (32 << 10)))
+        self.workload.as_ref().map_or(0, |load| load.value_bytes.max.saturating_add(32 << 10).saturating_mul(2))
     }
 
     /// At the server level, moves the election timeout and then the heartbeat interval into the range of the flags.
@@ -90,7 +90,6 @@ impl Scenario {
     /// Validates the `[server]` section.
     pub(super) fn check_server(&self) -> Result<(), Broken> {
         let Some(server) = &self.server else { return Ok(()) };
-        check(server.fields())?;
         server.operator.iter().try_for_each(|operator| operator.check(self))?;
         server.overload.iter().try_for_each(|overload| overload.check(self))?;
         let needed = self.memory_budget_bytes_min();

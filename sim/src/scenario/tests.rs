@@ -187,3 +187,98 @@ fn an_alias_is_read_like_its_field_and_written_under_the_released_name() {
         assert!(both.contains("duplicate field"), "{both}");
     }
 }
+
+#[test]
+fn a_scenario_as_people_type_it_reads_like_the_strict_one() {
+    let typed = r#"
+Name = "Mine"
+why = "Case Matters Here."
+nodes = 3
+phases.FAULTS_MS = "1m 30s"
+network.delay_min_us = { min = "1.5ms", max = 2000 }
+regions = { East = "M1" }
+workload = { regions = "EAST", lease_ttl_s = "1m", Mix = { Put = 7, others = 0 } }
+links = { from = "East", latency_us = "5 ms" }
+[faults]
+kind = "Crash"
+place = "All Followers"
+at_ms = "2s"
+duration_ms = "5S"
+"#;
+    let strict = r#"
+name = "mine"
+why = "Case Matters Here."
+nodes = 3
+phases.faults_ms = 90000
+network.delay_min_us = { min = 1500, max = 2000 }
+racks = { east = ["m1"] }
+workload = { regions = ["east"], lease_ttl_s = 60, mix = { put = 7, others = 0 } }
+links = [{ from = "east", latency_us = 5000 }]
+faults = [{ kind = "crash", place = "all followers", at_ms = [2000], duration_ms = 5000 }]
+"#;
+    let scenario = Scenario::parse("", strict).expect("strict");
+    assert_eq!(Scenario::parse("", typed).as_ref(), Ok(&scenario));
+    let mix = scenario.workload.expect("given").mix;
+    assert_eq!((mix.put, mix.get), (7, 0));
+    let fault = FaultSpec::parse("{ kind = 'Lost-Reply', duration_ms = '1s' }").expect("a fault");
+    assert_eq!((fault.kind, fault.duration_ms), (FaultKind::LostReply, Some(Span::fixed(1_000))));
+}
+
+#[test]
+fn all_errors_come_at_once_in_file_order_and_none_follows_from_another() {
+    let text = r#"nmae = "a"
+why = "b"
+nodes = 3
+[phases]
+faults_ms = "1 fortnight"
+[[faults]]
+kind = "crash"
+duration = "5s"
+at_ms = "1m"
+place = "leder"
+[[faults]]
+kind = "isolat"
+flap_ms = { min = 1, mux = 2 }
+[[faults]]
+kind = "loss"
+per_minute = 9999
+duration_ms = "1500us"
+strength = 0
+[network]
+loss_permille = 2000
+tail_permille = 2000
+"#;
+    let errors = Scenario::parse_with_all_errors("", text).expect_err("invalid");
+    let expected = [
+        (1, "did you mean `name`?"),
+        (5, "`faults_ms` must be a whole number of ms"),
+        (8, "did you mean `duration_ms`?"),
+        (10, "did you mean `leader`?"),
+        (12, "did you mean `isolate`?"),
+        (13, "did you mean `max`?"),
+        (16, "`per_minute` must be between"),
+        (17, "`duration_ms` must be a whole number of ms"),
+        (18, "requires a `strength`"),
+        (20, "`loss_permille` must be between"),
+        (21, "`tail_permille` must be between"),
+    ];
+    assert_eq!(errors.len(), expected.len(), "{errors:#?}");
+    for (error, (line, what)) in errors.iter().zip(expected) {
+        assert!(error.line == line && error.what.contains(what), "{error}");
+    }
+    assert_eq!(Scenario::parse_with_all_errors("", "").expect_err("empty").len(), 3);
+}
+
+#[test]
+fn no_deleted_or_retyped_line_makes_the_parser_panic_or_fail_silently() {
+    let lines: Vec<&str> = GOOD.lines().collect();
+    for index in 0..lines.len() {
+        let field = lines[index].split(" = ").next().unwrap_or_default();
+        for value in ["'5s'", "'x'", "[]", "[[1]]", "{}", "[{}]", "{ min = 'x' }", "1.5", "18446744073709551615"] {
+            let line = if lines[index].contains(" = ") { format!("{field} = {value}") } else { String::new() };
+            let text = [&lines[..index], &[line.as_str()], &lines[index + 1..]].concat().join("\n");
+            let errors = Scenario::parse_with_all_errors("", &text).err();
+            assert!(errors.as_ref().is_none_or(|errors| !errors.is_empty()), "{text}");
+        }
+    }
+}

@@ -38,30 +38,39 @@ impl Scenario {
         self.level_and_section().0
     }
 
-    /// Rejects what the scenario's level does not support.
-    pub(in crate::scenario) fn check_level(&self) -> Result<(), Broken> {
-        let (level, section) = self.level_and_section();
-        let unsupported =
-            |field, what: &str| Err((field, format!("{what} is not supported with a `[{section}]` section")));
-        for fault in self.faults.iter().flatten() {
-            let (kind, name) = (fault.kind, fault.kind.name());
-            match fault.waits_for() {
-                _ if !level.supports(kind) && !Level::Core.supports(kind) => {
-                    let needed = if Level::Server.supports(kind) { "server" } else { "program" };
-                    return Err(("kind", format!("fault `{name}` requires a `[{needed}]` section")));
-                }
-                _ if !level.supports(kind) => return unsupported("kind", &format!("fault `{name}`")),
-                Some((field, what)) if !level.supports_waiting() => return unsupported(field, what),
-                _ => {}
+    /// Rejects a fault that the scenario's level does not support.
+    pub(in crate::scenario) fn check_level_of(&self, fault: &FaultSpec) -> Result<(), Broken> {
+        let ((level, section), kind, name) = (self.level_and_section(), fault.kind, fault.kind.name());
+        match fault.waits_for() {
+            _ if !level.supports(kind) && !Level::Core.supports(kind) => {
+                let needed = match Level::Server.supports(kind) {
+                    true => "a `[server]` section for `detcd-sim run`, or `[program]` for `detcd-sim serve`",
+                    false => "a `[program]` section, and `detcd-sim serve` or a Rust test",
+                };
+                let instead = if section.is_empty() { String::new() } else { format!("; remove `[{section}]`") };
+                Err(("kind", format!("fault `{name}` requires {needed}{instead}")))
             }
+            _ if !level.supports(kind) => Err(self.unsupported("kind", &format!("fault `{name}`"))),
+            Some((field, what)) if !level.supports_waiting() => Err(self.unsupported(field, what)),
+            _ => Ok(()),
         }
-        match self.settings().into_iter().find(|(setting, _)| level.support_of(setting) == Support::Rejected) {
-            Some((setting, field)) if setting == SEVERAL_REGIONS => {
-                unsupported(field, "more than one region of clients")
-            }
-            Some((_, field)) => unsupported(field, &format!("`{field}`")),
-            None => Ok(()),
-        }
+    }
+
+    /// Rejects the sections and fields that the scenario's level does not support.
+    pub(in crate::scenario) fn check_settings(&self) -> Vec<Broken> {
+        let is_rejected = |setting: &str| self.level().support_of(setting) == Support::Rejected;
+        // The fields of a rejected section need no error of their own.
+        let is_implied = |setting: &str| setting.split_once('.').is_some_and(|it| is_rejected(&format!("[{}]", it.0)));
+        let rejected = self.settings().into_iter().filter(|(setting, _)| is_rejected(setting) && !is_implied(setting));
+        let error = |(setting, field): (String, _)| match setting.as_str() {
+            SEVERAL_REGIONS => self.unsupported(field, "more than one region of clients"),
+            _ => self.unsupported(field, &format!("`{field}`")),
+        };
+        rejected.map(error).collect()
+    }
+
+    fn unsupported(&self, field: &'static str, what: &str) -> Broken {
+        (field, format!("{what} is not supported with a `[{}]` section", self.level_and_section().1))
     }
 
     /// Returns the sections and fields that the scenario uses, each with its name in the table and its key in the file.

@@ -44,8 +44,14 @@ fn each_setting_of_the_table_is_one_that_a_scenario_can_use() {
 fn a_level_rejects_what_it_cannot_do() {
     let fault = |fields: &str| format!("faults = [{{ {fields}, at_ms = [1], duration_ms = 1 }}]\n");
     for (text, error) in [
-        (fault("kind = 'wrong-dns'"), "fault `wrong-dns` requires a `[server]` section"),
-        (fault("kind = 'watch-cut'") + "[server]", "fault `watch-cut` requires a `[program]` section"),
+        (
+            fault("kind = 'wrong-dns'"),
+            "fault `wrong-dns` requires a `[server]` section for `detcd-sim run`, or `[program]` for `detcd-sim serve`",
+        ),
+        (
+            fault("kind = 'watch-cut'") + "[server]",
+            "fault `watch-cut` requires a `[program]` section, and `detcd-sim serve` or a Rust test; remove `[server]`",
+        ),
         (fault("kind = 'wipe'") + "[server]", "fault `wipe` is not supported with a `[server]` section"),
         (fault("kind = 'low-memory'") + "[program]", "fault `low-memory` is not supported with a `[program]` section"),
         (fault("kind = 'crash', when = 'join'") + "[server]", "`when` is not supported with a `[server]` section"),
@@ -73,7 +79,7 @@ fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
 fn what_is_left_for_a_program_is_a_valid_scenario() {
     let scenario = Scenario { swarm: false, releases: None, server: None, ..unchecked(EVERYTHING) };
     let (reduced, left_out) = scenario.for_program("");
-    assert_eq!(reduced.check(), Ok(()));
+    assert_eq!(reduced.problems(), []);
     let expected = "[expect] bounds, [members], [users], all but the first region of clients, damaged_members_max, \
         duplicate_permille, minority_left_behind_permille, snapshot_scale";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
@@ -95,7 +101,7 @@ fn a_fault_is_left_out_with_its_trigger_or_its_only_target_and_otherwise_stays()
     );
     assert_eq!(Level::Real.left_out(&unchecked(text)).templates, Level::Serve.left_out(&unchecked(text)).templates);
     let (reduced, _) = unchecked(text).for_program("");
-    assert_eq!(reduced.check(), Ok(()));
+    assert_eq!(reduced.problems(), []);
     let kept = "faults = [
         { kind = 'restart', place = 'm1', at_ms = [0], duration_ms = 1 },
         { kind = 'bridge', to = 'all members', at_ms = [0], duration_ms = 1 }]";
