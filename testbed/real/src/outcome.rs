@@ -32,6 +32,8 @@ pub struct Outcome {
     checked: CheckReport,
     ending: Option<Ending>,
     is_interrupted: bool,
+    /// Why the run has tested nothing, if the scenario declares faults and none took place.
+    inconclusive: Option<&'static str>,
     /// Where the files are, if they were kept.
     directory: Option<PathBuf>,
 }
@@ -81,13 +83,17 @@ impl Outcome {
         let run = run.checked_against(&Expect { marks: Vec::new(), ..source.scenario.expect.clone() });
         history.ending = history.ending.or(ending_of(&run));
         let (checked, ending) = (history.checked.clone(), history.ending.clone());
-        let outcome = Outcome { setup, run, checked, ending, is_interrupted, directory: None };
+        let has_faults = source.scenario.settled(setup.seed).faults.is_some_and(|faults| !faults.is_empty());
+        let inconclusive = (has_faults && run.faults.is_empty() && ending.is_none() && !is_interrupted)
+            .then_some("inconclusive: none of the scenario's faults took place");
+        let outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive, directory: None };
         if !keep && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
             let removed = std::fs::remove_dir_all(&directory);
             return removed.map(|()| outcome).map_err(|error| UsageError(format!("{}: {error}", directory.display())));
         }
         let mut run = Observed { scenario: source.toml.clone(), ..Observed::of_history(outcome.title(), history) };
-        run.warning = run.warning.into_iter().chain(outcome.left_out()).reduce(|one, other| format!("{one}; {other}"));
+        let warnings = run.warning.into_iter().chain(inconclusive.map(String::from)).chain(outcome.left_out());
+        run.warning = warnings.reduce(|one, other| format!("{one}; {other}"));
         write_report(&[Origin::Observed(Box::new(run))], &directory.join(REPORT))?;
         Ok(Outcome { directory: Some(directory), ..outcome })
     }
@@ -99,6 +105,7 @@ impl Outcome {
     pub fn exit_status(&self) -> u8 {
         match self.verdict() {
             Verdict::Ok if self.is_interrupted => EXIT_INTERRUPTED,
+            Verdict::Ok if self.inconclusive.is_some() => EXIT_NOT_JUDGED,
             Verdict::Ok => self.checked.exit_status(),
             verdict => verdict.exit_status(),
         }
@@ -128,7 +135,7 @@ impl Outcome {
 
     pub fn json(&self) -> String {
         let Outcome { setup, run, checked, ending, .. } = self;
-        let detail = ending.as_ref().map(|it| &it.detail).or(checked.detail.as_ref());
+        let detail = ending.as_ref().map(|it| &*it.detail).or(checked.detail.as_deref()).or(self.inconclusive);
         let all = json!({
             "scenario": run.scenario, "seed": setup.seed, "server": setup.program.to_string_lossy(),
             "flags": setup.flags, "left_out": setup.left_out, "verdict": self.word(),
@@ -145,6 +152,7 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.title(), self.ending.as_ref().map_or(self.word().into(), describe))?;
         if self.ending.is_none() {
+            self.inconclusive.iter().try_for_each(|why| writeln!(f, "  {why}"))?;
             writeln!(f, "  {}", self.checked.to_string().trim_start_matches("ok: "))?;
             self.run.shortfalls.iter().try_for_each(|what| writeln!(f, "  less than expected: {what}"))?;
         }

@@ -44,15 +44,29 @@ fn links_and_partitions_apply_to_both_peer_protocols() {
         links = [{ from = 'site', to = 'site', latency_us = 20000 }]
         faults = [{ kind = 'one-way-cut', place = 'all follower', to = 'leader', at_ms = [0], duration_ms = 2500 }]";
     for server in [launch::detcd()].into_iter().chain(etcd::peer("relays between etcd members")) {
-        let directory = tempdir().expect("a directory");
         // On a busy machine, the fault may fall into an election, and then has no link to cut.
-        let mut runs = (0..5).map(|_| result(&mut real(directory.path(), &server, scenario), 0));
-        let run = runs.find(|run| run["faults"] != json!({})).expect("the fault is injected");
+        let attempt = |_| {
+            let directory = tempdir().expect("a directory");
+            let output = real(directory.path(), &server, scenario).output().expect("it starts");
+            (output.status.code() != Some(4)).then_some((directory, output))
+        };
+        let (directory, output) = (0..5).find_map(attempt).expect("the fault is injected");
+        assert!(output.status.success(), "{output:?}");
+        let run: Value = serde_json::from_slice(&output.stdout).expect("one line of JSON");
         assert!(run["impact"]["write_latency_us"]["p50"].as_u64() >= Some(40_000), "{run}");
         assert!(run["impact"]["faults"][0]["write_outage_ms"].as_u64() >= Some(300), "{run}");
         assert!(run["by_key"].is_null(), "{run}");
         assert_eq!(directory.path().read_dir().expect("readable").count(), 1, "only the scenario is left");
     }
+}
+
+#[test]
+fn a_run_without_any_of_its_faults_is_inconclusive() {
+    let (directory, calm) = (tempdir().expect("a directory"), "nodes = 1\nphases = { warmup_ms = 0, faults_ms = 500 }");
+    let scenario = format!("{calm}\nfaults = {{ kind = 'sync-stall', at_ms = 0, duration_ms = 100 }}");
+    let run = result(&mut real(directory.path(), &launch::detcd(), &scenario), 4);
+    assert!(run["verdict"] == "not-judged" && run["detail"].to_string().contains("inconclusive"), "{run}");
+    result(&mut real(directory.path(), &launch::detcd(), calm), 0);
 }
 
 #[test]
