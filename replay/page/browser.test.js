@@ -1,21 +1,9 @@
 // Tests an HTML report in a real browser. The script `check` runs this file.
 
 import assert from "node:assert/strict";
-import { env } from "node:process";
-import { after, afterEach, test } from "node:test";
-import { pathToFileURL } from "node:url";
+import { test } from "node:test";
 
-import { chromium } from "playwright-core";
-
-const browser = await chromium.launch({ executablePath: env.CHROMIUM });
-const page = await browser.newPage({ viewport: { width: 1440, height: 1100 } });
-const [url, complaints] = [pathToFileURL(env.REPORT).href, []];
-page.on("pageerror", (error) => complaints.push(error));
-page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
-page.on("request", (request) => request.url() !== url && complaints.push(request.url()));
-await page.goto(url);
-afterEach(() => assert.deepEqual(complaints, []));
-after(() => browser.close());
+import { page } from "./opened.js";
 
 const picture = () => page.$eval("canvas", (canvas) => canvas.toDataURL());
 const selected = () => page.textContent("#event h2");

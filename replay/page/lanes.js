@@ -35,13 +35,15 @@ export class Lanes {
     const of = (/** @type {RegExp} */ kinds) => run.operations.filter((span) => kinds.test(span.kind));
     const faults = packed(run.faults, 5);
     const clients = [packed(of(/way/), 2), packed(of(/answered|refused|unknown/), 6), packed(of(/watcher/), 2)].flat();
-    this.top = AXIS + faults.length * BAR + 4;
-    this.bottom = this.top + run.members.length * LANE;
+    // A user's program comes above the members.
+    const [top, ofMembers] = [AXIS + faults.length * BAR + 4, run.members.length * LANE];
+    const ofClients = Math.max(clients.length, 1) * BAR + 4;
+    [this.top, this.clients] = run.program ? [top + ofClients, top] : [top, top + ofMembers];
     this.rows = [
       ...faults.map((spans, row) => ({ spans, y: AXIS + row * BAR })),
-      ...clients.map((spans, row) => ({ spans, y: this.bottom + row * BAR })),
+      ...clients.map((spans, row) => ({ spans, y: this.clients + row * BAR })),
     ];
-    this.height = this.bottom + Math.max(clients.length, 1) * BAR;
+    this.height = top + ofMembers + ofClients;
     canvas.style.height = `${this.height}px`;
     /** @type {Map<number | null, number>} Where the ends of spans are. */
     this.ends = new Map();
@@ -85,7 +87,7 @@ export class Lanes {
   y(event) {
     const lane = this.run.lane[event];
     if (lane !== null) return this.top + lane * LANE + (this.run.kind[event] === "disk" ? 35 : 16);
-    return this.ends.get(event) ?? (this.run.kind[event] === "fault" ? AXIS : this.bottom + 7);
+    return this.ends.get(event) ?? (this.run.kind[event] === "fault" ? AXIS : this.clients + 7);
   }
 
   inSight() {
@@ -106,7 +108,9 @@ export class Lanes {
 
   /** @param {number} from @param {number} span */
   show(from, span) {
-    const [first, last] = [this.run.at[0], this.run.at[this.run.at.length - 1]];
+    // The warm-up before a program's first call would dwarf a short test.
+    const { at, program, operations } = this.run;
+    const [first, last] = [at[(program && operations[0]?.from) ?? 0], at[at.length - 1]];
     this.span = Math.max(Math.min(span, (last - first) * 1.04), 20);
     this.from = Math.max(Math.min(from, last - this.span * 0.97), first - this.span * 0.01);
     this.draw();
@@ -183,7 +187,7 @@ export class Lanes {
     this.line([this.x(this.selected), AXIS, this.x(this.selected), this.y(this.selected)], 4);
     pen.clearRect(0, 0, LEFT, this.height);
     if (run.faults.length) this.text("faults", 0, AXIS + 7, "ink");
-    this.text("clients", 0, this.bottom + 7, "ink");
+    this.text(run.program ? "your calls" : "clients", 0, this.clients + 7, "ink");
     run.members.forEach(({ name }, lane) => {
       const y = this.top + lane * LANE;
       this.text(name, 0, y + 8, "ink");

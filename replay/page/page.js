@@ -79,7 +79,8 @@ function showRun(run) {
   showImpact(run);
   list();
   lanes.span = Infinity;
-  if (run.ending) focus(decisiveEvent(run) ?? steps.at(-1) ?? last);
+  if (run.program) select(steps.at(-1));
+  else if (run.ending) focus(decisiveEvent(run) ?? steps.at(-1) ?? last);
   else select();
 }
 

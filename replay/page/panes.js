@@ -27,19 +27,26 @@ export const link = (run, event, text, word = "") =>
 
 /** @param {Run} run */
 export function showVerdict(run) {
-  const { ending } = run;
+  const { ending, program } = run;
   const verdict = ending ? `${ending.checker} violated at ${Math.floor(ending.at_ns / 1000) / 1000} ms` : run.said;
-  document.title = verdict;
+  document.title = (program && run.headline) ?? verdict;
   byId("verdict").textContent = run.headline ?? verdict;
-  byId("invariant").textContent = ending && `${verdict}. Invariant: ${run.invariant}`;
+  byId("invariant").textContent = program ? "" : ending && `${verdict}. Invariant: ${run.invariant}`;
   byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
   byId("warning").hidden = !run.warning;
   byId("warning").textContent = `Warning: ${run.warning}`;
   byId("about").hidden = !run.scenario;
   byId("scenario").textContent = run.scenario;
-  byId("sides").hidden = byId("violation").hidden = !ending;
+  byId("violation").hidden = !ending;
+  byId("sides").hidden = !ending && !program;
+  byId("program").hidden = !program;
+  byId("command").textContent = `$ ${program?.command}`;
+  byId("output").textContent = program?.output ?? "";
+  byId("output").scrollTop = byId("output").scrollHeight;
+  byId("about-story").textContent = program ? "What the faults did to your calls" : "What happened";
+  byId("notes").replaceChildren(...(program?.notes ?? []).map((note) => make("p", "", note)));
   const rows = run.story.map(([event, members, text, part]) => {
-    const cells = [when(run, event), members.replaceAll(",", " "), text];
+    const cells = [when(run, event), program && members === "--" ? "" : members.replaceAll(",", " "), text];
     const spans = cells.map((cell, column) => make("span", column ? "" : "faint", cell));
     return leadingTo(event, make("button", `link ${part}`, ...spans));
   });
@@ -47,9 +54,11 @@ export function showVerdict(run) {
 }
 
 /** @param {Run} run */
-export function showImpact({ impact, knobs, ending, at }) {
+export function showImpact({ impact, knobs, ending, at, program }) {
   /** @type {(tag: string, ...cells: (string | number)[]) => HTMLElement} */
   const row = (tag, ...cells) => make("tr", "", ...cells.map((cell) => make(tag, "", `${cell}`)));
+  // The members see only a part of a program's latencies and errors.
+  byId("impact").hidden = !!program && ending?.checker !== "expect";
   byId("impact").toggleAttribute("open", !ending || ending.checker === "expect");
   byId("outages").textContent =
     `Impact on clients: no write for up to ${impact.write_outage_ms} ms, no read for up to ` +

@@ -13,6 +13,7 @@
  * @property {string} title
  * @property {string} said
  * @property {string | null} warning
+ * @property {{command: string, output: string, notes: string[]} | null} program  If a user's program was tested.
  * @property {string} scenario
  * @property {string | null} knobs
  * @property {Outages & Latencies & Losses & {faults: FaultImpact[]}} impact

@@ -37,7 +37,7 @@ const INVARIANTS: [(&str, &str); 57] = [
     ("log-matching", "Logs that share an entry are identical up to it, and every leader has all committed entries."),
     ("memory", "A member buffers no more for its clients than its memory budget allows."),
     ("members", "Membership changes one member at a time, all members agree on it, and no change costs the quorum."),
-    ("mistakes", "A client repeats no committed write, resumes watches without a gap, and fences its locks."),
+    ("mistakes", "A client repeats no committed write, resumes watches without a gap, and minds its leases."),
     ("no-halt", "A member recovers from any crash. It halts if its disk fails, and only then."),
     ("no-panic", "No input makes a member panic."),
     ("permissions", "A request is authorized if and only if the caller's roles allow it at that moment."),
@@ -81,13 +81,22 @@ pub(crate) struct Evidence {
 
 impl Evidence {
     pub fn of(timeline: &Timeline) -> Evidence {
-        let Some(ending) = &timeline.ending else { return Evidence::default() };
-        let invariant = INVARIANTS.iter().find(|(checker, _)| *checker == ending.checker);
+        let checker = timeline.ending.as_ref().map(|ending| ending.checker.as_str());
+        let invariant = INVARIANTS.iter().find(|(name, _)| Some(*name) == checker);
         let invariant =
             invariant.map_or("The simulator itself runs without an internal error.", |(_, invariant)| invariant);
-        // A failed assertion in a user's program names no operation, so use the first warning about the program.
-        let warning = timeline.lines.iter().find_map(|line| line.text.strip_prefix(detcd_sim::facts::WARNING));
-        let detail = if ending.checker == "program" { warning.unwrap_or_default() } else { &ending.detail };
+        let blames_members = checker.is_some_and(|checker| checker != "program" && checker != "mistakes");
+        if let Some(program) = timeline.program.as_ref().filter(|_| !blames_members) {
+            let story = Vec::from_iter(program.story.iter().map(|(at, text)| Row::of_program(timeline, *at, text)));
+            return Evidence {
+                invariant,
+                data_path: story.iter().map(|row| row.event).collect(),
+                story,
+                named: [].into(),
+            };
+        }
+        let Some(ending) = &timeline.ending else { return Evidence::default() };
+        let detail = &ending.detail;
         let mut named = named_in(detail);
         named.extend(story::words(detail).filter_map(|word| timeline.ids.subjects.get(word).cloned()));
         let rows = story::rows(timeline, ending, &mut named);

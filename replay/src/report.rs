@@ -8,6 +8,7 @@ use std::path::Path;
 
 use detcd_scenarios::output_file::check_replaceable;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::report::TraceLine;
 use serde_json::{Value, json};
 
 use crate::args::{BISECT_RUNS, ReportArgs};
@@ -17,6 +18,8 @@ use crate::intervals::{Interval, intervals};
 use crate::moments::{COLUMNS, Span, cells, written};
 use crate::origin::Origin;
 use crate::pair;
+#[doc(hidden)]
+pub use crate::timeline::ProgramRun;
 use crate::timeline::{Timeline, is_key_event};
 
 const PAGE: &str = include_str!("../page/page.html");
@@ -58,7 +61,22 @@ pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
 /// # Errors
 /// Fails like [`report`].
 pub fn write_report(runs: &[Origin], html: &Path) -> Result<(), UsageError> {
-    let timelines = runs.iter().map(|run| Ok((run.name(), Timeline::of(run, None)?)));
+    write_timelines(runs.iter().map(|run| Ok((run.name(), Timeline::of(run, None)?))), html)
+}
+
+/// Like [`write_report`], for runs of a user's program.
+#[doc(hidden)]
+pub fn write_program_report(runs: Vec<(Origin, ProgramRun)>, html: &Path) -> Result<(), UsageError> {
+    let timeline = |(run, program): (Origin, ProgramRun)| {
+        Ok((program.name, Timeline { program: Some(program), ..Timeline::of(&run, None)? }))
+    };
+    write_timelines(runs.into_iter().map(timeline), html)
+}
+
+fn write_timelines<'a>(
+    timelines: impl Iterator<Item = Result<(&'a str, Timeline), UsageError>>,
+    html: &Path,
+) -> Result<(), UsageError> {
     let page = page(&timelines.collect::<Result<Vec<_>, UsageError>>()?, None);
     let written = check_output_path(html).and_then(|()| write(html, &page, false));
     written.map_err(|error| UsageError(format!("{}: {error}", html.display())))
@@ -114,7 +132,11 @@ fn data(timeline: &Timeline, curve: Option<Curve>) -> String {
     let short = |text: String| timeline.ids.shorten(&text);
     let writes = moments.writes.iter().map(|(at, event)| (at, written(event)));
     let writes: Value = writes.map(|(at, (key, value))| json!([at, [short(key), value.map(short)]])).collect();
-    let outline = (0..lines.len()).filter(|at| is_key_event(&lines[*at]) || data_path.contains(at));
+    let program = timeline.program.as_ref();
+    let is_of_members = |line: &TraceLine| program.is_some() && line.machine.is_some() && line.facts.kind != "fault";
+    let is_listed = |at: &usize| is_key_event(&lines[*at]) && !is_of_members(&lines[*at]) || data_path.contains(at);
+    let outline = (0..lines.len()).filter(is_listed);
+    let headline = program.and_then(|it| it.headline.clone()).or(timeline.ending.clone().map(|it| it.detail));
     let all = json!({
         "title": timeline.title, "said": timeline.said, "ending": timeline.ending, "first": lines[0].event,
         "invariant": invariant, "story": story, "way": data_path, "curve": curve.map(|it| it.json(timeline)),
@@ -127,7 +149,8 @@ fn data(timeline: &Timeline, curve: Option<Curve>) -> String {
         "columns": COLUMNS, "members": moments.members.iter().map(member).collect::<Value>(),
         "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": timeline.warning,
         "lost": lost.collect::<Value>(), "impact": timeline.impact, "knobs": timeline.knobs,
-        "writes": writes, "headline": timeline.ending.clone().map(|it| short(it.detail)),
+        "writes": writes, "headline": headline.map(short),
+        "program": program.map(|it| json!({"command": it.command, "output": it.output, "notes": it.notes})),
     });
     all.to_string()
 }

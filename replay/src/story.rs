@@ -53,6 +53,14 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// Returns a row about a user's program, for its event at the time `at`.
+    pub fn of_program(timeline: &Timeline, at: u64, text: &str) -> Row {
+        let first = timeline.lines.partition_point(|line| line.at < at).min(timeline.lines.len() - 1);
+        let is_own = |line: &TraceLine| line.at == at && !line.facts.history.is_empty();
+        let event = first + timeline.lines[first..].iter().position(is_own).unwrap_or(0);
+        Row { event, members: Vec::new(), text: timeline.ids.shorten(text), part: Part::Main, changes_cluster: false }
+    }
+
     pub fn place(&self) -> String {
         let names: Vec<_> = self.members.iter().map(MachineId::to_string).collect();
         if names.is_empty() { "--".into() } else { names.join(",") }

@@ -44,6 +44,24 @@ pub(crate) struct Timeline {
     pub impact: Impact,
     /// The knobs that the seed drew, formatted for display. Only a simulated run has them.
     pub knobs: Option<String>,
+    pub program: Option<ProgramRun>,
+}
+
+/// What a report of a user's program opens with.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct ProgramRun {
+    /// The label of the run's tab.
+    pub name: &'static str,
+    /// The headline, if it is not the violation's message.
+    pub headline: Option<String>,
+    pub command: String,
+    /// The end of the command's output.
+    pub output: String,
+    /// What the faults did to the program's calls, each with its time in nanoseconds.
+    pub story: Vec<(u64, String)>,
+    /// Further lines, such as warnings and the command that repeats the run.
+    pub notes: Vec<String>,
 }
 
 impl Timeline {
@@ -114,6 +132,7 @@ impl Timeline {
             ids,
             impact,
             knobs,
+            program: None,
         })
     }
 
