@@ -47,7 +47,10 @@ impl Cluster {
     pub fn new(world: &Arc<World>) -> Rc<Cluster> {
         let cluster = Rc::new(Cluster {
             world: Arc::clone(world),
-            ca: Authority::new(100, world.settings.ca_key, world.settings.has_intermediate_ca),
+            ca: match world.settings.has_tls && world.settings.is_for_program {
+                true => Authority::for_real_clients(),
+                false => Authority::new(100, world.settings.ca_key, world.settings.has_intermediate_ca),
+            },
             is_supervised: true.into(),
         });
         world.plan.nodes.machines().for_each(|machine| cluster.provision(machine));

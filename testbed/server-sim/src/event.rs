@@ -9,7 +9,7 @@ use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Note, StoreView};
 use detcd_sim::check::ViolationKind;
 use detcd_sim::faults::Episode;
-use detcd_sim::history::{HistoryEvent, Nanos, WatcherId};
+use detcd_sim::history::{HistoryEvent, Nanos, OpId, WatcherId};
 use detcd_sim::machine::MachineId;
 
 use crate::check::promises::Seen;
@@ -24,6 +24,8 @@ pub(crate) enum Event {
     Served(MachineId, HistoryEvent, Option<Status>),
     /// A fault has ended this watcher of a user's program.
     WatchBroken(WatcherId),
+    /// The fault with this index has hit this operation of a user's program.
+    Struck(usize, OpId),
     /// A line that a user's program logged, or a description of what happened to it or what the operator does.
     Noted(String),
     /// A service may execute these requests for a client, at most once each and at any later time.

@@ -140,7 +140,8 @@ fn security(world: &World, machine: MachineId) -> Vec<String> {
     }
     for (side, crl) in [("", "client-crl-file"), ("peer-", "peer-crl-file")] {
         let files = ["cert-file=/own.crt", "key-file=/own.key", "trusted-ca-file=/ca.crt", "client-cert-auth"];
-        flags.extend(files.map(|flag| format!("--{side}{flag}")).into_iter().chain([format!("--{crl}=/ca.crl")]));
+        let all = files.map(|flag| format!("--{side}{flag}")).into_iter().chain([format!("--{crl}=/ca.crl")]);
+        flags.extend(all.take(if side.is_empty() && !settings.requires_client_certs { 2 } else { usize::MAX }));
     }
     if settings.has_allowed_hosts() {
         let hosts: Vec<String> = world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect();

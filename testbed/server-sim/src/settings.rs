@@ -10,6 +10,7 @@ use detcd_sim::scenario::{Load, ServerSpec, Span};
 use crate::host::memory::LIMIT_BYTES;
 use crate::overload;
 use crate::pki::KeyKind;
+use crate::program::users::User;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -19,7 +20,11 @@ pub(crate) struct Settings {
     /// The real address of each member under `serve`, which it advertises to clients.
     pub real_addresses: Vec<SocketAddr>,
     pub request_bytes_max: Option<u32>,
+    /// The users of a program's cluster, root first. Without any, authentication is off.
+    pub users: Vec<User>,
     pub has_tls: bool,
+    /// Whether clients need a certificate if there is TLS.
+    pub requires_client_certs: bool,
     pub has_intermediate_ca: bool,
     /// The key type of the root CA. `leaf_key` is that of the members and clients.
     pub ca_key: KeyKind,
@@ -62,7 +67,9 @@ impl Settings {
             is_for_program,
             real_addresses: Vec::new(),
             request_bytes_max: None,
+            users: Vec::new(),
             has_tls: has(0, spec.tls_permille),
+            requires_client_certs: true,
             has_intermediate_ca: has(12, 400),
             ca_key: if has(13, 300) { KeyKind::draw(nth(draw, 14)) } else { KeyKind::Ed25519 },
             // Only these key types have signatures of a fixed length, which determinism requires.
@@ -104,7 +111,7 @@ impl Settings {
 
     /// Returns whether the members accept only certificates for the hosts of the run.
     pub fn has_allowed_hosts(&self) -> bool {
-        permille(nth(self.draw, 16), 300)
+        !self.is_for_program && permille(nth(self.draw, 16), 300)
     }
 
     pub fn scheme(&self) -> &'static str {

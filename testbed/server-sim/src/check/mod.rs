@@ -6,6 +6,7 @@
 //! operator, `promises` replaces the checkers that assume one cluster. Under overload, the checkers are with the loads
 //! in `overload`; the history is not kept, because it would pin every record.
 
+mod encounters;
 mod mistakes;
 pub(crate) mod promises;
 mod store;
@@ -30,12 +31,16 @@ use detcd_sim::report::Costs;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
+use self::encounters::Encounters;
+pub(crate) use self::encounters::{Account, seconds};
 use self::mistakes::Mistakes;
+pub(crate) use self::mistakes::WARNINGS;
 use self::promises::Promises;
 use self::store::Store;
 pub(crate) use self::store::{apply_events, restored_view};
 use crate::event::Event;
 use crate::flags::{ORIGINAL, peer_url};
+use crate::program::tap::FaultKey;
 use crate::world::{MS, World};
 
 /// The first operation and client ID for the requests that the Lock and Election services make on behalf of clients.
@@ -48,10 +53,10 @@ pub(crate) struct Checkers<'a> {
     /// `None` unless the run has an operator.
     promises: Option<Promises>,
     is_overloaded: bool,
-    /// Finds typical mistakes of clients. `None` unless the client is a user's program.
-    mistakes: Option<Mistakes>,
+    /// `None` unless the client is a user's program.
+    program: Option<(Mistakes, Encounters)>,
     /// The mistakes that the program has made.
-    pub warnings: Vec<String>,
+    warnings: Vec<String>,
     /// Whether such a mistake fails the run.
     pub denies_warnings: bool,
     /// Set whenever data arrives at the clients' host.
@@ -68,7 +73,7 @@ pub(crate) struct Checkers<'a> {
     messages: u64,
     message_bytes: u64,
     /// The number and kind of each fault, by its index in the plan and its target.
-    faults: BTreeMap<(usize, Option<MachineId>), (usize, &'static str)>,
+    faults: BTreeMap<FaultKey, (usize, &'static str)>,
     marks: BTreeMap<&'static str, u64>,
 }
 
@@ -111,7 +116,7 @@ impl<'a> Checkers<'a> {
             record: Record::new(options, sink),
             history: has_history.then(|| StreamingChecker::new(&header)),
             promises: has_operator.then(Promises::default),
-            mistakes: world.settings.is_for_program.then(Mistakes::default),
+            program: world.settings.is_for_program.then(Default::default),
             warnings: Vec::new(),
             denies_warnings: false,
             has_client_input: false,
@@ -134,6 +139,16 @@ impl<'a> Checkers<'a> {
         self.violation.is_some()
     }
 
+    /// Turns off the warnings with these names, from [`WARNINGS`].
+    pub fn allow(&mut self, names: &[String]) {
+        self.program.iter_mut().for_each(|(mistakes, _)| mistakes.allowed = names.to_vec());
+    }
+
+    /// Returns the warnings about the user's program, and what it has met.
+    pub fn findings(&self) -> (Vec<String>, Account) {
+        (self.warnings.clone(), self.program.as_ref().map(|(_, encounters)| encounters.account()).unwrap_or_default())
+    }
+
     /// Returns the events of each revision, from revision 2 on.
     pub fn revisions(&self) -> &[Arc<[mvccpb::Event]>] {
         &self.store.revisions
@@ -152,7 +167,7 @@ impl<'a> Checkers<'a> {
     }
 
     fn warn(&mut self, now: Nanos) -> Result<(), Violation> {
-        for warning in self.mistakes.as_mut().map(|mistakes| mistakes.take_found(now)).unwrap_or_default() {
+        for warning in self.program.as_mut().map(|(mistakes, _)| mistakes.take_found(now)).unwrap_or_default() {
             // Leave out the pending log lines, so that the event's text starts with `WARNING`.
             self.record.begin(now, tag::PROGRAM, None);
             self.record.say(|| format!("{WARNING}{warning}"));
@@ -164,7 +179,10 @@ impl<'a> Checkers<'a> {
 
     fn begin(&mut self, now: Nanos, tag: u8, machine: Option<MachineId>) {
         self.record.begin(now, tag, machine);
-        self.logged.drain(..).for_each(|line| self.record.say(|| line));
+        // The calls and faults of a user's program stand alone in its report.
+        if self.program.is_none() || tag == tag::WAKEUP {
+            self.logged.drain(..).for_each(|line| self.record.say(|| line));
+        }
     }
 
     fn check(&mut self, now: Nanos, event: Event) -> Result<(), Violation> {
@@ -177,13 +195,17 @@ impl<'a> Checkers<'a> {
                 self.record.number(machine.word());
                 self.record.say(|| status.map_or(format!("at {machine}"), |it| format!("{machine}: {}", it.message())));
             }
-            Event::WatchBroken(watcher) => self.mistakes.iter_mut().for_each(|it| it.break_watch(watcher)),
+            Event::WatchBroken(watcher) => self.program.iter_mut().for_each(|(mistakes, encounters)| {
+                mistakes.break_watch(now, watcher);
+                encounters.break_watch(now, watcher);
+            }),
+            Event::Struck(index, op) => self.program.iter_mut().for_each(|(_, it)| it.strike(index, op)),
             Event::Noted(text) => {
                 self.record.begin(now, tag::PROGRAM, None);
                 self.record.bytes(text.as_bytes());
                 self.record.say(|| text);
             }
-            Event::Delivered { to, .. } if self.mistakes.is_some() => self.has_client_input |= to.is_none(),
+            Event::Delivered { to, .. } if self.program.is_some() => self.has_client_input |= to.is_none(),
             Event::Delegated(requests) => requests.into_iter().try_for_each(|it| self.delegate(now, it))?,
             Event::Delivered { to, bytes } => {
                 self.begin(now, tag::FRAME, to);
@@ -215,10 +237,7 @@ impl<'a> Checkers<'a> {
                 self.check_ready(machine, asked_at, claim).map_err(violation("readiness"))?
             }
             Event::Fault { index, fault, machine, is_active, cut } => {
-                self.begin(now, tag::FAULT_START, machine);
-                let next = (self.faults.len(), fault.kind.name());
-                let (number, _) = *self.faults.entry((index, machine)).or_insert(next);
-                self.fault(now, number, &fault, is_active, cut);
+                self.fault(now, (index, machine), &fault, is_active, cut)
             }
             Event::Acquired(key) => self.store.check_owner(&key).map_err(violation("locks"))?,
             Event::BackedUp { file, not_before } => {
@@ -228,7 +247,7 @@ impl<'a> Checkers<'a> {
                 self.store.check_keys(revision, keys).map_err(violation("recovery"))?
             }
             Event::HistoryEnded => {
-                self.mistakes.iter_mut().for_each(Mistakes::end);
+                self.program.iter_mut().for_each(|(mistakes, _)| mistakes.end(now));
                 self.history.take().map_or(Ok(()), |mut history| history.end())?
             }
             Event::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
@@ -245,14 +264,24 @@ impl<'a> Checkers<'a> {
         Ok(())
     }
 
-    fn fault(&mut self, now: Nanos, index: usize, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
+    fn fault(&mut self, now: Nanos, key: FaultKey, fault: &Episode, is_active: bool, cut: Vec<(MachineId, MachineId)>) {
         let Episode { id, kind, .. } = *fault;
+        self.begin(now, tag::FAULT_START, key.1);
+        let next = (self.faults.len(), kind.name());
+        let (index, _) = *self.faults.entry(key).or_insert(next);
+        if let Some((mistakes, encounters)) = &mut self.program {
+            mistakes.fault(now, kind, is_active);
+            encounters.fault(now, key.0, *fault, key.1, is_active);
+        }
         self.promises.iter_mut().filter(|_| kind != FaultKind::Delay).for_each(|it| it.disturbed_at = now);
         self.record.number(id);
+        // The author of a program has no use for a fault's number.
+        let is_for_program = self.program.is_some();
+        let name = || if is_for_program { kind.name().into() } else { format!("{} (number {id})", kind.name()) };
         self.record.say(|| match is_active {
-            true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {} (number {id})", kind.name()),
-            true => format!("FAULT {} (number {id}) for {} ms", kind.name(), (fault.end - fault.start) / MS),
-            false => format!("fault {} (number {id}) ends", kind.name()),
+            true if fault.end == Nanos::MAX || kind.is_instant() => format!("FAULT {}", name()),
+            true => format!("FAULT {} for {} ms", name(), (fault.end - fault.start) / MS),
+            false => format!("fault {} ends", name()),
         });
         if !cut.is_empty() {
             self.record.say(|| describe::cut(&cut));
@@ -282,8 +311,10 @@ impl<'a> Checkers<'a> {
         self.record.notes(notes, &names);
         self.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
         for note in notes {
-            if let Note::Mark(mark) = note {
-                *self.marks.entry(mark).or_default() += 1;
+            match note {
+                Note::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
+                Note::LeaseGone { lease, .. } => self.program.iter_mut().for_each(|(_, it)| it.end_lease(now, lease.0)),
+                _ => {}
             }
         }
         if status.role == Role::Leader && status.term > self.newest_term {
@@ -352,9 +383,12 @@ impl<'a> Checkers<'a> {
 
     fn append(&mut self, at: Nanos, what: What) -> Result<(), Violation> {
         if let What::History(event) = &what
-            && (self.history.is_some() || self.mistakes.is_some() || self.promises.is_some() || self.is_overloaded)
+            && (self.history.is_some() || self.program.is_some() || self.promises.is_some() || self.is_overloaded)
         {
-            self.mistakes.iter_mut().for_each(|mistakes| mistakes.observe(at, event));
+            if let Some((mistakes, encounters)) = &mut self.program {
+                mistakes.observe(at, event);
+                encounters.observe(at, event);
+            }
             self.record.history(at, event);
         }
         self.history.as_mut().map_or(Ok(()), |history| history.take(&Line { at, what }))

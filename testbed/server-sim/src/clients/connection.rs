@@ -50,8 +50,9 @@ impl Clients {
     /// Connects to a member, as root if the run has users. `draw` chooses the options of the client.
     pub async fn connect(&self, machine: MachineId, draw: u64) -> Option<Connection> {
         let mut connection = self.connect_anonymously(machine, draw, &self.tls).await?;
-        if self.world().plan.users.is_some() {
-            let login = within(self.timeout(), connection.client.update_user(Some(users::root()))).await?;
+        let of_program = self.world().settings.users.first().map(|root| (root.name.clone(), root.password.clone()));
+        if let Some(root) = of_program.or(self.world().plan.users.is_some().then(users::root)) {
+            let login = within(self.timeout(), connection.client.update_user(Some(root))).await?;
             login
                 .or_else(|error| (errors::status_of(&error) == Some(Status::AuthNotEnabled)).then_some(()).ok_or(()))
                 .ok()?;

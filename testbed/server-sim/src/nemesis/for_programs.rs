@@ -1,11 +1,17 @@
 //! The faults that are aimed at a user's program.
 
+use std::rc::Rc;
+
 use detcd_sim::scenario::FaultKind;
 use etcd_client::{Client, Error};
 
+use super::Nemesis;
 use super::strike::StrikeTask;
 use crate::event::Event;
-use crate::world::{SECOND, within};
+use crate::world::{SECOND, World, within};
+
+/// A key that another client writes and deletes, so that a compaction passes the program's last write.
+const SCRATCH_KEY: &str = "detcd-sim/watch-compact";
 
 impl StrikeTask {
     pub async fn strike_program(&self) {
@@ -13,7 +19,11 @@ impl StrikeTask {
         let (key, kind) = ((strike.number, strike.target()), strike.fault.kind);
         if kind == FaultKind::LeaderChange {
             let successor = world.lock().machines[strike.machine].status.map_or(0, |status| status.member.0);
-            self.ask_leader(async |mut client| client.move_leader(successor).await.map(drop)).await;
+            self.operate(async |mut client| client.move_leader(successor).await.map(drop)).await;
+            return self.nemesis.end(strike);
+        }
+        if kind == FaultKind::LeaseExpiry {
+            self.operate(revoke_leases).await;
             return self.nemesis.end(strike);
         }
         world.tap.start(key, kind, strike.fault.draw);
@@ -21,37 +31,82 @@ impl StrikeTask {
         tokio::select! {
             biased;
             () = self.ended.cancelled() => {}
-            // A lost reply ends its fault.
+            // A lost request or reply ends its fault.
             () = world.tap.until(|| !world.tap.lock().faults.contains_key(&key)) => self.nemesis.end(strike),
         }
         if kind == FaultKind::WatchCompact {
-            self.ask_leader(compact).await;
+            self.operate(async |client| compact(world, client).await).await;
         }
         world.tap.end(key);
         self.nemesis.pace();
     }
 
-    /// Makes an operator's call. It fails without a leader, or if the program has enabled authentication.
-    async fn ask_leader(&self, call: impl AsyncFnOnce(Client) -> Result<(), Error>) {
+    async fn operate(&self, call: impl AsyncFnOnce(Client) -> Result<(), Error>) {
+        if let Err(text) = self.nemesis.ask_leader(self.strike.fault.kind, call).await {
+            self.nemesis.errors.borrow_mut().insert(self.strike.fault.id, text);
+        }
+    }
+}
+
+impl Nemesis {
+    /// Does the operator's part of the faults that are tied to calls.
+    pub async fn serve_call_faults(self: Rc<Self>) {
         let world = self.world();
-        let attempt = async { Some(call(self.nemesis.operator.connect(world.leader()?, 0).await?.client).await) };
+        loop {
+            world.tap.until(|| !world.tap.lock().for_operator.is_empty()).await;
+            let (kind, _done) = world.tap.lock().for_operator.pop_front().expect("there is one");
+            let call = async |mut client: Client| {
+                if kind == FaultKind::LeaseExpiry {
+                    return revoke_leases(client).await;
+                }
+                client.put(SCRATCH_KEY, "", None).await?;
+                client.delete(SCRATCH_KEY, None).await?;
+                compact(world, client).await
+            };
+            let _ = self.ask_leader(kind, call).await;
+        }
+    }
+
+    /// Makes an operator's call for a fault, and notes its failure in the trace. It fails without a leader, or if the
+    /// program itself has enabled authentication.
+    async fn ask_leader(
+        &self,
+        kind: FaultKind,
+        call: impl AsyncFnOnce(Client) -> Result<(), Error>,
+    ) -> Result<(), String> {
+        let world = self.world();
+        let attempt = async { Some(call(self.operator.connect(world.leader()?, 0).await?.client).await) };
         let why = match within(2 * SECOND, attempt).await.flatten() {
-            Some(Ok(())) => return,
+            Some(Ok(())) => return Ok(()),
             Some(Err(Error::GRpcStatus(status))) => status.message().into(),
             Some(Err(error)) => error.to_string(),
             None => "no leader has answered".into(),
         };
-        let text = format!("fault {} failed: {why}", self.strike.fault.kind.name());
-        self.nemesis.errors.borrow_mut().insert(self.strike.fault.id, text.clone());
-        world.emit(Event::Noted(text));
+        let text = format!("fault {} failed: {why}", kind.name());
+        world.emit(Event::Noted(text.clone()));
+        Err(text)
     }
 }
 
-async fn compact(mut client: Client) -> Result<(), Error> {
+/// Compacts all history, and waits for all running members. One that is partitioned or paused gets a second.
+async fn compact(world: &World, mut client: Client) -> Result<(), Error> {
     let revision = client.status().await?.header().map_or(0, |header| header.revision());
     match client.compact(revision, None).await {
         // Nothing was written since the last compaction.
-        Err(Error::GRpcStatus(status)) if status.code() == tonic::Code::OutOfRange => Ok(()),
-        result => result.map(drop),
+        Err(Error::GRpcStatus(status)) if status.code() == tonic::Code::OutOfRange => {}
+        result => _ = result?,
     }
+    let is_done = || world.lock().machines.iter().all(|it| it.process.is_none() || it.view.compacted() >= revision);
+    world.wait_until(world.now() + SECOND, is_done).await;
+    Ok(())
+}
+
+async fn revoke_leases(mut client: Client) -> Result<(), Error> {
+    for lease in client.leases().await?.leases() {
+        match client.lease_revoke(lease.id()).await {
+            Err(Error::GRpcStatus(status)) if status.code() == tonic::Code::NotFound => {}
+            result => _ = result?,
+        }
+    }
+    Ok(())
 }

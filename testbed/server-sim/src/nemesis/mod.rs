@@ -157,6 +157,7 @@ impl Nemesis {
     /// Ends all faults, cancels the planned ones, and waits until the cluster is healthy.
     pub async fn heal(self: &Rc<Self>) -> Result<(), String> {
         let world = self.world();
+        world.tap.lock().calls.heal();
         let changes = self.driver.borrow_mut().heal(world.now(), is_healable);
         self.make(changes);
         let has_faults = || self.schedule().active().next().is_some() || !self.tasks.borrow().is_empty();

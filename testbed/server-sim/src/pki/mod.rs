@@ -37,6 +37,8 @@ pub(crate) struct Authority {
     root: CertifiedIssuer<'static, Key>,
     /// Issues the certificates, if the root does not. It may only certify names in the zone `sim`, under its policy.
     intermediate: Option<CertifiedIssuer<'static, Key>>,
+    /// Whether its certificates are also valid by the real clock, and for the loopback address.
+    is_for_real_clients: bool,
 }
 
 /// Whom a certificate is for.
@@ -111,6 +113,10 @@ fn date(at: Nanos) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + EPOCH + Duration::from_nanos(at)
 }
 
+fn this_century() -> (OffsetDateTime, OffsetDateTime) {
+    (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(2100, 1, 1))
+}
+
 fn params(number: u8, hosts: Vec<String>) -> CertificateParams {
     let mut params = CertificateParams::new(hosts).expect("these are host names");
     params.distinguished_name = DistinguishedName::new();
@@ -158,7 +164,15 @@ impl Authority {
             let key = Key::new(KeyKind::Ed25519, number + 10);
             CertifiedIssuer::signed_by(intermediate_params(number + 10), key, &root).expect("valid parameters")
         });
-        Authority { root, intermediate }
+        Authority { root, intermediate, is_for_real_clients: false }
+    }
+
+    /// Creates the CA of `serve`. Its key is on P-256, which all TLS libraries support.
+    pub fn for_real_clients() -> Authority {
+        let mut root = ca_params(100, BasicConstraints::Unconstrained);
+        (root.not_before, root.not_after) = this_century();
+        let root = CertifiedIssuer::self_signed(root, Key::new(KeyKind::P256, 100)).expect("valid parameters");
+        Authority { root, intermediate: None, is_for_real_clients: true }
     }
 
     pub fn pem(&self) -> String {
@@ -205,6 +219,12 @@ impl Authority {
     fn leaf_params(&self, subject: &Subject) -> CertificateParams {
         let mut params = params(subject.number, vec![subject.host.clone()]);
         subject.user.iter().for_each(|user| params.distinguished_name.push(DnType::CommonName, user.as_str()));
+        if self.is_for_real_clients {
+            (params.not_before, params.not_after) = this_century();
+            params.subject_alt_names.push(SanType::DnsName("localhost".try_into().expect("ASCII")));
+            params.subject_alt_names.push(SanType::IpAddress(std::net::Ipv4Addr::LOCALHOST.into()));
+            params.use_authority_key_identifier_extension = true;
+        }
         if self.intermediate.is_some() {
             // The extensions that a company's PKI usually adds.
             let text = |text: &str| text.try_into().expect("ASCII");

@@ -1,9 +1,11 @@
 //! What `serve` and Rust tests share: a cluster whose only client is a user's program.
 
+pub(crate) mod call_faults;
 pub(crate) mod demand;
 pub(crate) mod operations;
 pub(crate) mod scenario;
 pub(crate) mod tap;
+pub(crate) mod users;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,6 +15,7 @@ use std::time::Duration;
 
 use detcd_scenarios::extension::Extension;
 use detcd_sim::Scenario;
+use detcd_sim::check::ViolationKind;
 use detcd_sim::history::ClientId;
 use detcd_sim::machine::MachineId;
 
@@ -21,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
 use crate::nemesis::Nemesis;
-use crate::world::{MS, SECOND, World};
+use crate::world::{MS, SECOND, World, within};
 
 pub(crate) const DEFAULT_SCENARIO: &str = "clients";
 /// TCP keepalive, by which a client notices that a member has lost power.
@@ -36,7 +39,11 @@ pub(crate) const EXTENSION: Extension =
 /// Starts the cluster and its faults, and waits until the program can start: at the end of the warm-up, or else as soon
 /// as the cluster is healthy, but no later than the first fault.
 pub(crate) async fn warm_up(world: &Arc<World>, scenario: &Scenario) -> Rc<Nemesis> {
-    let nemesis = Nemesis::start(&Clients::new(&Cluster::start(world)));
+    let operator = Clients::new(&Cluster::start(world));
+    let nemesis = Nemesis::start(&operator);
+    if within(world.plan.converge_within_ns, users::enable_auth(&operator)).await.is_none() {
+        world.fail(ViolationKind::Liveness, "convergence", "failed to create the users".into());
+    }
     world.sleep_until(scenario.phases.warmup_ms.min.saturating_sub(1) * MS).await;
     let first_fault = world.plan.faults.first().map_or(world.plan.converge_within_ns, |fault| fault.start);
     world.wait_until(first_fault, || world.is_healthy()).await;

@@ -1,5 +1,6 @@
 //! What a request may do to the keys, and whether it has changed any.
 
+use detcd_core::KeyRange;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
@@ -19,6 +20,17 @@ pub(crate) fn operations(request: &Request) -> Vec<Op> {
         Request::Txn(txn) => of_txn(txn),
         _ => Vec::new(),
     }
+}
+
+/// Returns the keys of each of the [`operations`], and whether it writes them.
+pub(crate) fn key_ranges(request: &Request) -> Vec<(KeyRange, bool)> {
+    let keys = |operation| match operation {
+        Op::RequestRange(range) => Some((KeyRange::new(&range.key, &range.range_end), false)),
+        Op::RequestPut(put) => Some((KeyRange::new(&put.key, &Default::default()), true)),
+        Op::RequestDeleteRange(delete) => Some((KeyRange::new(&delete.key, &delete.range_end), true)),
+        Op::RequestTxn(_) => None,
+    };
+    operations(request).into_iter().filter_map(keys).collect()
 }
 
 /// Returns the revision that a put, deletion or transaction has created, if it changed a key.

@@ -1,23 +1,32 @@
 //! Intercepts the calls of a user's program inside the members. It records them, and injects the faults that are aimed
 //! at clients.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use detcd::environment::{Interceptor, Reply, WatchInterceptor};
-use detcd_core::api::{Request, Status};
-use detcd_core::proto::etcdserverpb::{WatchRequest, watch_request::RequestUnion};
+use detcd_core::KeyRange;
+use detcd_core::api::read::execute;
+use detcd_core::api::{ReadRequest, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::{RangeRequest, WatchRequest, watch_request::RequestUnion};
+use detcd_core::types::{LeaseId, Revision};
 use detcd_core::watch::WatchMessage;
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{ClientId, HistoryEvent, OpId, Outcome, WatcherId, says_nothing_was_done};
 use detcd_sim::machine::MachineId;
-use detcd_sim::scenario::FaultKind::{self, ConnectionReset, LostReply, WatchCompact, WatchCut, WithheldKeepalives};
+use detcd_sim::scenario::FaultKind::{self, *};
+use detcd_sim::scenario::FaultSpec;
 use futures_util::future::BoxFuture;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
-use super::operations::written_revision;
+use super::call_faults::{CallFaults, CallName};
+use super::operations::{key_ranges, operations, written_revision};
 use crate::event::Event;
 use crate::world::World;
+
+/// The numbers and IDs of the faults that are tied to calls start here, above those of faults on demand.
+const FIRST_OF_CALLS: u32 = 2_000_000_000;
 
 /// The number of a strike, and its machine unless it affects all.
 pub(crate) type FaultKey = (usize, Option<MachineId>);
@@ -36,6 +45,15 @@ pub(crate) struct TapState {
     pub faults: BTreeMap<FaultKey, (FaultKind, u64)>,
     /// The member that served the latest serializable read.
     pub serializable_at: Option<MachineId>,
+    pub calls: CallFaults,
+    /// The faults of calls that need the operator, each with the channel that it drops when it is done.
+    pub for_operator: VecDeque<(FaultKind, oneshot::Sender<()>)>,
+    /// The keys of the program's open watchers.
+    watched: BTreeMap<WatcherId, KeyRange>,
+    /// The leases to which the program has attached keys.
+    leases: BTreeSet<i64>,
+    /// The newest revision that each member has shown to the program.
+    shown: BTreeMap<MachineId, Revision>,
     /// The last number that was given to an operation or watcher.
     number: u64,
 }
@@ -96,14 +114,144 @@ impl Caller {
     fn record(&self, event: HistoryEvent) {
         self.world.emit(Event::Served(self.machine, event, None));
     }
+
+    /// Notes the revision of a response's header. Some RPCs leave it 0.
+    fn show(&self, revision: Revision) {
+        let mut state = self.world.tap.lock();
+        let shown = state.shown.entry(self.machine).or_insert(1);
+        *shown = revision.max(*shown);
+    }
+}
+
+/// A fault that is tied to a call. It ends when it is dropped.
+struct CallStrike<'a> {
+    world: &'a World,
+    key: FaultKey,
+    fault: Episode,
+}
+
+impl<'a> CallStrike<'a> {
+    fn start(world: &'a World, kind: FaultKind, machine: Option<MachineId>) -> CallStrike<'a> {
+        let id = u64::from(FIRST_OF_CALLS) + world.tap.new_number();
+        let fault = Episode::on_demand(&FaultSpec::new(kind, Default::default()), id, world.now(), 0);
+        let strike = CallStrike { world, key: (id as usize, machine), fault };
+        strike.report(true);
+        if matches!(kind, WatchCut | WatchCompact) {
+            world.tap.start(strike.key, kind, 0);
+        }
+        strike
+    }
+
+    fn report(&self, is_active: bool) {
+        let CallStrike { world, key: (index, machine), fault } = *self;
+        world.emit(Event::Fault { index, fault, machine, is_active, cut: Vec::new() });
+    }
+
+    /// Waits until the operator has done its part of the fault.
+    async fn finish(self) {
+        if matches!(self.fault.kind, WatchCompact | LeaseExpiry) {
+            let (sender, done) = oneshot::channel();
+            self.world.tap.lock().for_operator.push_back((self.fault.kind, sender));
+            self.world.tap.changed.notify_waiters();
+            let _ = done.await;
+        }
+    }
+}
+
+impl Drop for CallStrike<'_> {
+    fn drop(&mut self) {
+        self.world.tap.end(self.key);
+        self.report(false);
+    }
 }
 
 /// Records the end of an operation when it is dropped, also if the client cancels it or the member dies.
 struct Operation<'a> {
     caller: &'a Caller,
     op: OpId,
+    name: CallName,
+    request: Request,
     outcome: Outcome,
     status: Option<Status>,
+}
+
+impl<'a> Operation<'a> {
+    /// Offers the call to the faults of this kind that are tied to calls, and starts one if it is due.
+    fn offer(&self, kind: FaultKind) -> Option<CallStrike<'a>> {
+        let Caller { world, machine, .. } = self.caller;
+        let strikes = world.tap.lock().calls.strikes(kind, self.name, &self.request);
+        let strike = strikes.then(|| CallStrike::start(world, kind, (kind == StaleMember).then_some(*machine)))?;
+        if matches!(kind, LostReply | LostRequest | StaleMember) {
+            world.emit(Event::Struck(strike.key.0, self.op));
+        }
+        Some(strike)
+    }
+
+    /// Returns whether a timed fault of this kind is active. It then counts as having hit the call.
+    fn meets(&self, kind: FaultKind) -> Option<FaultKey> {
+        self.caller.fault(&[kind]).inspect(|key| self.caller.world.emit(Event::Struck(key.0, self.op)))
+    }
+
+    /// Like [`Operation::meets`], for a fault that ends when it has hit a call.
+    fn uses_up(&self, kind: FaultKind) -> bool {
+        self.meets(kind).map(|key| self.caller.world.tap.end(key)).is_some()
+    }
+
+    async fn perform(&self, reply: Reply<'_>) -> Result<Response, Status> {
+        let Caller { world, machine, .. } = self.caller;
+        if matches!(self.request, Request::LeaseKeepAlive(_)) {
+            self.meets(WithheldKeepalives);
+            world.tap.until(|| self.caller.fault(&[WithheldKeepalives]).is_none()).await;
+        } else if self.uses_up(LostRequest) || self.offer(LostRequest).is_some() {
+            return Err(Status::Timeout);
+        }
+        let cut = [WatchCompact, WatchCut].into_iter().filter(|_| self.is_watched()).find_map(|kind| self.offer(kind));
+        let response = reply.await?;
+        if let Some(cut) = cut {
+            cut.finish().await;
+        }
+        if self.may_hold_leases()
+            && let Some(expiry) = self.offer(LeaseExpiry)
+        {
+            expiry.finish().await;
+        }
+        let has_written = written_revision(&response).is_some();
+        let has_effect = has_written || self.request.is_write() && operations(&self.request).is_empty();
+        if has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some() {
+            return Err(Status::Timeout);
+        }
+        let stale = self.stale(&response, *machine).filter(|_| self.offer(StaleMember).is_some());
+        Ok(stale.unwrap_or(response))
+    }
+
+    fn is_watched(&self) -> bool {
+        let (ranges, state) = (key_ranges(&self.request), self.caller.world.tap.lock());
+        let overlaps = |a: &KeyRange, b: &KeyRange| a.contains(b.start()) || b.contains(a.start());
+        ranges.iter().any(|(keys, is_write)| *is_write && state.watched.values().any(|it| overlaps(it, keys)))
+    }
+
+    /// Returns whether a lease to which the program has attached a key still exists.
+    fn may_hold_leases(&self) -> bool {
+        let Caller { world, machine, .. } = self.caller;
+        let (view, leases) = (world.lock().machines[*machine].view.clone(), &mut world.tap.lock().leases);
+        let puts = operations(&self.request).into_iter();
+        leases.extend(puts.filter_map(|it| if let Op::RequestPut(put) = it { Some(put.lease) } else { None }));
+        leases.retain(|id| view.lease_ttl_s(LeaseId(*id)).is_some());
+        !leases.is_empty()
+    }
+
+    /// Returns what a serializable read would get if its member had been partitioned since it last answered the
+    /// program, unless that is `fresh`.
+    fn stale(&self, fresh: &Response, machine: MachineId) -> Option<Response> {
+        let (Request::Range(range), Response::Range(fresh)) = (&self.request, fresh) else { return None };
+        let world = &self.caller.world;
+        let view = (range.serializable && range.revision == 0).then(|| world.lock().machines[machine].view.clone())?;
+        let revision = world.tap.lock().shown.get(&machine).copied().unwrap_or(1).max(view.compacted());
+        let request = ReadRequest::Range(RangeRequest { revision, ..range.clone() });
+        let mut stale = execute(&view, &request, fresh.header?).ok()?;
+        stale.header_mut().as_mut()?.revision = revision;
+        matches!(&stale, Response::Range(it) if (&it.kvs, it.count) != (&fresh.kvs, fresh.count)).then_some(stale)
+    }
 }
 
 impl Drop for Operation<'_> {
@@ -117,19 +265,16 @@ impl Drop for Operation<'_> {
 impl Interceptor for Caller {
     fn call(self: Box<Self>, request: Request, reply: Reply<'_>) -> Reply<'_> {
         Box::pin(async move {
-            let (tap, is_keepalive) = (&self.world.tap, matches!(request, Request::LeaseKeepAlive(_)));
+            let tap = &self.world.tap;
             if matches!(&request, Request::Range(range) if range.serializable) {
                 tap.lock().serializable_at = Some(self.machine);
             }
             let op = OpId(tap.new_number());
-            self.record(HistoryEvent::Invoke { op, client: self.client, request });
-            let mut operation = Operation { caller: &self, op, outcome: Outcome::Unknown, status: None };
-            tap.until(|| !is_keepalive || self.fault(&[WithheldKeepalives]).is_none()).await;
-            let mut result = reply.await;
-            if let Some(fault) = result.as_ref().ok().and_then(written_revision).and(self.fault(&[LostReply])) {
-                tap.end(fault);
-                result = Err(Status::Timeout);
-            }
+            let name = tap.lock().calls.name(&request);
+            self.record(HistoryEvent::Invoke { op, client: self.client, request: request.clone() });
+            let mut operation = Operation { caller: &self, op, name, request, outcome: Outcome::Unknown, status: None };
+            let result = operation.perform(reply).await;
+            result.iter().filter_map(Response::header).for_each(|header| self.show(header.revision));
             match &result {
                 Ok(response) => operation.outcome = Outcome::Ok(response.clone()),
                 Err(status) if says_nothing_was_done(*status) => operation.outcome = Outcome::Failed(*status),
@@ -175,6 +320,11 @@ impl WatchStream {
             || state.tcp.traps.iter().any(is_reset)
     }
 
+    fn end(&self, watcher: WatcherId) {
+        self.caller.world.tap.lock().watched.remove(&watcher);
+        self.caller.record(HistoryEvent::WatchEnd { watcher });
+    }
+
     async fn until_cut_is(&self, is_active: bool) {
         self.caller.world.tap.until(|| self.caller.fault(&[WatchCut, WatchCompact]).is_some() == is_active).await;
     }
@@ -187,6 +337,7 @@ impl WatchInterceptor for WatchStream {
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
                 let (watcher, client) = (WatcherId(self.caller.world.tap.new_number()), self.caller.client);
                 self.watchers().requested.push_back(watcher);
+                self.caller.world.tap.lock().watched.insert(watcher, KeyRange::new(&create.key, &create.range_end));
                 self.caller.record(HistoryEvent::WatchOpen { watcher, client, request: create.clone() });
             }
         })
@@ -198,8 +349,9 @@ impl WatchInterceptor for WatchStream {
             if head.created { watchers.requested.pop_front() } else { watchers.created.remove(&head.watch_id) };
         let Some(watcher) = watcher else { return };
         self.caller.record(HistoryEvent::WatchReceive { watcher, response: response.clone().into_response() });
+        head.header.iter().for_each(|header| self.caller.show(header.revision));
         match head.canceled {
-            true => self.caller.record(HistoryEvent::WatchEnd { watcher }),
+            true => self.end(watcher),
             false => _ = watchers.created.insert(head.watch_id, watcher),
         }
     }
@@ -221,7 +373,7 @@ impl Drop for WatchStream {
             if is_broken {
                 world.emit(Event::WatchBroken(watcher));
             }
-            self.caller.record(HistoryEvent::WatchEnd { watcher });
+            self.end(watcher);
         }
     }
 }

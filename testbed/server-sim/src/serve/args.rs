@@ -5,20 +5,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use clap::{Args, Parser};
+use clap::{Args, Parser, ValueEnum};
 use detcd_scenarios::campaign::seeds::{SeedRange, parse_seed, parse_seeds};
 use detcd_scenarios::cli::args::{DEFAULT_OUT, parse_duration};
+use detcd_scenarios::usage::UsageError;
 use detcd_sim::scenario::FaultKind;
 use detcd_sim::scenario::levels::Level;
 
-use crate::program::DEFAULT_SCENARIO;
+use super::selection::Selection;
+use crate::check::WARNINGS;
+use crate::program::users::User;
+use crate::program::{DEFAULT_SCENARIO, call_faults};
+
+/// The longest fault phase that a scenario may have.
+const FOREVER: Duration = Duration::from_secs(86_400);
 
 /// Tests your program against a simulated, faulty cluster.
 #[derive(Debug, Parser)]
 #[command(name = "detcd-sim", bin_name = "detcd-sim", version, arg_required_else_help = false)]
 pub(super) enum Cli {
     /// Serve a simulated, faulty cluster on loopback ports, and optionally run your program against it
-    Serve(ServeArgs),
+    Serve(Box<ServeArgs>),
     /// Inject a fault into the cluster of a running `serve`
     Fault(FaultArgs),
 }
@@ -34,34 +41,123 @@ pub(super) struct ServeArgs {
     /// Run the command on a new cluster for each seed from A (inclusive) to B (exclusive), until it fails
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, requires = "command")]
     pub seeds: Option<SeedRange>,
-    /// How long the scenario injects faults, such as 90s or 10m (default: its faults_ms). Then the cluster is healthy
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    /// For short tests: run the command without faults, and then once for each of its calls and each fault that fits
+    /// it. These faults replace the scenario's
+    #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    #[arg(value_parser = call_faults::KINDS.map(FaultKind::name), ignore_case = true, requires = "command")]
+    #[arg(conflicts_with_all = ["only", "faults_for"])]
+    pub each_call: Option<Vec<String>>,
+    /// Stop --each-call after this many reruns of a seed. Each sort of call is tried once before any is tried again
+    #[arg(long, value_name = "N", requires = "each_call", value_parser = clap::value_parser!(u32).range(1..))]
+    pub max_runs: Option<u32>,
+    /// Inject only these faults, such as lost-reply@put:3 or crash@3412ms, and do not shrink. A failure prints them
+    #[arg(long, value_name = "FAULTS")]
+    pub only: Option<Selection>,
+    /// How long the scenario injects faults, such as 90s, or `forever`, which is a day (default: its faults_ms)
+    #[arg(long, value_name = "TIME", value_parser = parse_fault_time)]
     pub faults_for: Option<Duration>,
+    /// Stop a command that still runs after this long, report it as hanging, and exit with 124
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "command")]
+    pub timeout: Option<Duration>,
+    /// How long to rerun a failing command with fewer faults
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "3m", requires = "command")]
+    pub shrink_for: Duration,
+    /// Do not rerun a failing command
+    #[arg(long, conflicts_with = "shrink_for")]
+    pub no_shrink: bool,
+    /// Fail on a warning, such as a repeated write. Implies --deny-inconclusive
+    #[arg(long)]
+    pub deny_warnings: bool,
+    /// Turn off this warning
+    #[arg(long, value_name = "WARNING", value_parser = WARNINGS, value_delimiter = ',', ignore_case = true)]
+    pub allow: Vec<String>,
+    /// Exit with 4 if the program met a fault in none of the runs
+    #[arg(long, requires = "command")]
+    pub deny_inconclusive: bool,
     /// Port of the first member. The other members and the control API get the next ones (default: free ports)
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_500))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_500), help_heading = "Cluster")]
     pub port: Option<u16>,
     /// The members' limit on the size of a request (default: 1.5 MiB)
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..1 << 30))]
+    #[arg(help_heading = "Cluster")]
     pub max_request_bytes: Option<u32>,
-    /// Fail on a repeated write, a watch gap or an unfenced write, instead of warning
-    #[arg(long)]
-    pub deny_warnings: bool,
-    /// Do not print faults as they start and end
-    #[arg(long)]
+    /// Serve TLS. DETCD_CACERT is the CA's file, and with `mutual`, DETCD_CERT and DETCD_KEY are the client's
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, default_missing_value = "server")]
+    #[arg(ignore_case = true, help_heading = "Cluster")]
+    pub tls: Option<Tls>,
+    /// Enable authentication, and add a user who may read and write the keys with PREFIX (default: all). DETCD_USER has
+    /// the first. Unless it is given, root has the password `root`
+    #[arg(long, value_name = "NAME:PASSWORD[:PREFIX]", help_heading = "Cluster")]
+    pub user: Vec<User>,
+    /// Do not set ETCDCTL_ENDPOINTS and the like, beside which etcdctl refuses flags such as --endpoints
+    #[arg(long, help_heading = "Cluster")]
+    pub no_etcdctl_env: bool,
+    /// Do not print faults as they start and end, nor the reruns that pass
+    #[arg(long, help_heading = "Output")]
     pub quiet: bool,
-    /// Directory for the report of a run that fails or has warnings
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT, requires = "command")]
+    /// Directory for the report of a run that fails, hangs, is stopped or has warnings
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_OUT, help_heading = "Output")]
     pub out: PathBuf,
+    /// Also write a report for a run that passes or has no command
+    #[arg(long, help_heading = "Output")]
+    pub keep: bool,
+    /// Print the results as one line of JSON. The command's stdout goes to stderr
+    #[arg(long, requires = "command", help_heading = "Output")]
+    pub json: bool,
+    /// Write the results as JUnit XML
+    #[arg(long, value_name = "FILE", requires = "command", help_heading = "Output")]
+    pub junit: Option<PathBuf>,
+    /// Give the command the terminal instead of pipes. The report then lacks its output
+    #[arg(long, requires = "command", conflicts_with_all = ["json", "driven"], help_heading = "Output")]
+    pub no_capture: bool,
+    /// For test frameworks: request each run on stdout, and read its result from stdin. COMMAND is only displayed
+    #[arg(long, requires = "command", help_heading = "Output")]
+    pub driven: bool,
     /// Program to run with ETCD_ENDPOINTS, ETCDCTL_ENDPOINTS, DETCD_CONTROL and DETCD_SEED set. Without one, these are
     /// printed, and the cluster serves until Ctrl-C
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Tls {
+    /// Only the members have certificates
+    Server,
+    /// Clients need one, too
+    Mutual,
+}
+
+fn parse_fault_time(text: &str) -> Result<Duration, String> {
+    let time = if text.eq_ignore_ascii_case("forever") { Ok(FOREVER) } else { parse_duration(text) };
+    time.ok().filter(|time| *time <= FOREVER).ok_or("expected a time from 1ms to 24h, such as 90s, or `forever`".into())
+}
+
+impl ServeArgs {
+    /// Lowers the case of names. A driver's flags are in a test's source, so the environment can override them.
+    pub fn resolve(mut self) -> Result<ServeArgs, UsageError> {
+        self.allow.iter_mut().chain(self.each_call.iter_mut().flatten()).for_each(|name| name.make_ascii_lowercase());
+        if !self.keep && self.command.is_empty() && self.out.as_os_str() != DEFAULT_OUT {
+            return Err(UsageError("--out requires a command or --keep".into()));
+        }
+        let variable = |name| std::env::var(name).ok().filter(|_| self.driven);
+        let (seeds, only) = (variable("DETCD_SEEDS"), variable("DETCD_ONLY"));
+        let invalid = |name: &'static str| move |why| UsageError(format!("{name}: {why}"));
+        match seeds {
+            Some(text) if text.contains("..") => self.seeds = Some(parse_seeds(&text).map_err(invalid("DETCD_SEEDS"))?),
+            Some(text) => (self.seed, self.seeds) = (parse_seed(&text).map_err(invalid("DETCD_SEEDS"))?, None),
+            None => {}
+        }
+        if let Some(text) = only {
+            (self.only, self.each_call) = (Some(text.parse().map_err(invalid("DETCD_ONLY"))?), None);
+        }
+        Ok(self)
+    }
+}
+
 #[derive(Args, Debug)]
 pub(super) struct FaultArgs {
-    /// Kind of fault, `heal` or `status`
-    #[arg(value_parser = kinds())]
+    /// Kind of fault, `begin`, `heal` or `status`
+    #[arg(value_parser = kinds(), ignore_case = true)]
     pub kind: String,
     /// Target, such as leader, follower, m2 or "all followers" (default: any member; all for faults aimed at clients)
     pub place: Option<String>,
@@ -81,6 +177,7 @@ pub(super) struct FaultArgs {
 
 fn kinds() -> PossibleValuesParser {
     let others = [
+        ("begin", "Marks the end of a test's setup: --each-call injects no faults into earlier calls."),
         ("heal", "Ends all faults, cancels the scenario's remaining ones, and waits until all members are ready."),
         ("status", "Prints the members and the active faults."),
     ];

@@ -14,7 +14,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
 
 use super::args::FaultArgs;
@@ -43,23 +43,30 @@ async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Val
     match (request.method(), request.uri().path()) {
         _ if request.headers().contains_key(ORIGIN) => Err((StatusCode::FORBIDDEN, "web pages have no access".into())),
         (&Method::GET, "/status") => Ok(status(nemesis)),
+        (&Method::POST, "/begin") => {
+            nemesis.world().tap.lock().calls.begin();
+            Ok(status(nemesis))
+        }
         (&Method::POST, "/heal") => nemesis.heal().await.map(|()| status(nemesis)).map_err(conflict),
         (&Method::POST, "/fault") => {
             let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await;
             let body = body.map_err(|error| invalid(error.to_string()))?.to_bytes();
-            let fault: FaultSpec = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
+            let mut fields: Map<_, _> = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
+            fields.retain(|_, value| !value.is_null());
+            let table = toml::Value::try_from(fields).map_err(|error| invalid(error.to_string()))?;
+            let fault = FaultSpec::parse(&table.to_string()).map_err(invalid)?;
             demand::check(&fault, Level::Serve).map_err(invalid)?;
             let struck = nemesis.inject(&fault).await.map_err(conflict)?;
             Ok(json!({ "members": struck.iter().map(ToString::to_string).collect::<Value>() }))
         }
-        _ => Err((StatusCode::NOT_FOUND, "expected GET /status, POST /fault or POST /heal".into())),
+        _ => Err((StatusCode::NOT_FOUND, "expected GET /status, or POST /fault, /begin or /heal".into())),
     }
 }
 
 fn status(nemesis: &Nemesis) -> Value {
     let (world, schedule) = (nemesis.world(), nemesis.schedule());
     let member = |machine: MachineId| {
-        let endpoint = format!("http://{}", world.settings.real_addresses[machine.place()]);
+        let endpoint = format!("{}://{}", world.settings.scheme(), world.settings.real_addresses[machine.place()]);
         json!({ "name": machine.to_string(), "endpoint": endpoint, "ready": world.lock().machines[machine].is_ready })
     };
     let faults = schedule.active().map(|strike| {
@@ -79,13 +86,15 @@ pub(super) fn fault(
 ) -> Result<Value, UsageError> {
     let url = control.or_else(|| std::env::var(VARIABLE).ok());
     let url = url.ok_or_else(|| UsageError(format!("set {VARIABLE} or --control to the URL that `serve` prints")))?;
-    let duration_ms = duration.map(|duration| duration.as_millis() as u64);
+    let (kind, duration_ms) = (kind.to_ascii_lowercase(), duration.map(|duration| duration.as_millis() as u64));
     let mut body = json!({ "kind": kind, "place": place, "to": to, "duration_ms": duration_ms, "strength": strength });
     let fields = body.as_object_mut().expect("an object");
     fields.retain(|_, value| !value.is_null());
     let request = match kind.as_str() {
-        "heal" | "status" if fields.len() > 1 => return Err(UsageError(format!("`{kind}` takes only --control"))),
-        "heal" => Request::post("/heal").body(String::new()),
+        "begin" | "heal" | "status" if fields.len() > 1 => {
+            return Err(UsageError(format!("`{kind}` takes only --control")));
+        }
+        "begin" | "heal" => Request::post(format!("/{kind}")).body(String::new()),
         "status" => Request::get("/status").body(String::new()),
         _ => Request::post("/fault").body(body.to_string()),
     };

@@ -3,44 +3,41 @@
 mod args;
 mod command;
 mod control;
+mod environment;
+mod findings;
 mod ports;
+mod results;
+mod run;
+mod selection;
+mod shrink;
+mod verdict;
 
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::rc::Rc;
 
-use detcd_replay::origin::{Observed, Origin};
-use detcd_replay::report::write_report;
-use detcd_scenarios::campaign::runner::{describe, ending_of};
-use detcd_scenarios::catalogue::{self, Source};
+use detcd_scenarios::campaign::runner::quoted;
+use detcd_scenarios::catalogue;
 use detcd_scenarios::usage::{self, UsageError};
-use detcd_sim::check::ViolationKind;
-use detcd_sim::facts::WARNING;
-use detcd_sim::record::Sink;
 use detcd_sim::scenario::Span;
-use detcd_sim::{RunOptions, RunReport, Scenario, TraceLine};
-use tokio::runtime::Builder;
+use serde_json::json;
 
 use self::args::{Cli, ServeArgs};
 use self::command::Interrupt;
-use self::ports::Ports;
-use crate::event::Event;
+use self::findings::Findings;
+use self::results::{Case, Results};
+use self::run::{Run, Trial};
+use self::selection::{FaultName, Selection};
+use self::verdict::Verdict;
 use crate::program::scenario::adapt;
-use crate::program::{CHECKER, DEFAULT_SCENARIO, EXTENSION, summary, warm_up};
-use crate::run::{Simulation, paused_runtime};
-use crate::settings::Settings;
-use crate::world::{MS, sleep};
-
-/// The maximum number of events in a report. Earlier ones are dropped.
-const EVENTS_MAX: usize = 300_000;
+use crate::program::{DEFAULT_SCENARIO, EXTENSION};
 
 /// Runs the subcommand on the process's command line.
 pub fn main() -> ExitCode {
     EXTENSION.install();
     let done = match usage::parse() {
-        Ok(Cli::Serve(args)) => serve(&args),
+        Ok(Cli::Serve(args)) => args.resolve().and_then(|args| serve(&args)),
         Ok(Cli::Fault(args)) => control::fault(args).map(|it| u8::from(writeln!(io::stdout(), "{it}").is_err())),
         Err(status) => return status,
     };
@@ -53,103 +50,94 @@ fn say(line: impl Display) {
 }
 
 fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
-    let (mut scenario, interrupt) = (catalogue::one(&args.scenario)?.scenario, Interrupt::catch());
+    let (mut scenario, interrupt) = (catalogue::one(&args.scenario)?.scenario, &Interrupt::catch());
     if let Some(time) = args.faults_for {
         scenario.phases.faults_ms = Span::fixed(time.as_millis() as u64);
     }
-    let mut reported = Default::default();
+    let (mut results, mut reported) = (Results { args, cases: Vec::new() }, Default::default());
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {
         let (source, left_out) = adapt(&scenario, seed, "")?;
-        if args.scenario != DEFAULT_SCENARIO {
+        if !args.scenario.eq_ignore_ascii_case(DEFAULT_SCENARIO) {
             left_out.difference(&reported).for_each(|what| say(format!("left out {what}")));
         }
         reported = left_out;
-        let status = serve_seed(args, source, seed, &interrupt)?;
-        match interrupt.status().unwrap_or(status) {
-            0 => {}
-            status => return Ok(status),
+        let declares_faults = scenario.settled(seed).faults.is_some_and(|faults| !faults.is_empty());
+        let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
+        let (source, timeout) = (Rc::new(source), args.timeout);
+        let trial = Trial { args, interrupt, source, declares_faults, seed, only, is_rerun: false, timeout };
+        if !serve_seed(trial, &mut results)? || interrupt.status().is_some() {
+            break;
         }
     }
-    Ok(0)
-}
-
-/// Serves one cluster, prints its results, and returns the exit status.
-fn serve_seed(args: &ServeArgs, source: Source, seed: u64, interrupt: &Interrupt) -> Result<u8, UsageError> {
-    let mut lines = VecDeque::new();
-    let mut sink = |line: &TraceLine| {
-        narrate(line, args.quiet);
-        if !args.command.is_empty() {
-            lines.drain(..lines.len() / EVENTS_MAX);
-            lines.push_back(line.clone());
-        }
-    };
-    let (report, warnings, status) = simulate(args, &source.scenario, seed, interrupt, &mut sink)?;
-    let (ending, title) = (ending_of(&report), format!("{} (seed {seed})", report.scenario));
-    let verdict = ending.as_ref().map_or(if interrupt.status().is_some() { "stopped" } else { "ok" }.into(), describe);
-    let (calls, faults) = (report.ops, report.fault_count());
-    say(format!("{title}: {verdict} (successful calls: {calls}, faults: {faults}, warnings: {})", warnings.len()));
-    let status = status.max(ending.is_some().into());
-    if !lines.is_empty() && (ending.is_some() || !warnings.is_empty()) {
-        let html = args.out.join(format!("serve-{}-{seed}.html", report.scenario));
-        let run = Observed { title, scenario: source.toml, lines: lines.into(), ending, warning: summary(&warnings) };
-        let _ = std::fs::create_dir_all(&args.out);
-        match write_report(&[Origin::Observed(Box::new(run))], &html) {
-            Ok(()) => say(format!("report: {}", html.display())),
-            Err(error) => say(format!("failed to write the report: {error}")),
-        }
+    if results.cases.len() > 1 || args.each_call.is_some() {
+        say(results.summary());
+    }
+    let status = interrupt.status().unwrap_or(results.status());
+    if args.json || args.driven {
+        let _ = writeln!(io::stdout(), "{}", results.json(status));
+    }
+    if let Some(path) = &args.junit {
+        let written = path.parent().map_or(Ok(()), std::fs::create_dir_all).and(std::fs::write(path, results.junit()));
+        written.map_err(|error| UsageError(format!("--junit {}: {error}", path.display())))?;
     }
     Ok(status)
 }
 
-/// Prints warnings and faults as they happen.
-fn narrate(line: &TraceLine, is_quiet: bool) {
-    if line.facts.kind == "program" {
-        let warning = line.text.trim_start_matches(WARNING);
-        say(format!("{:>6} ms  warning: {warning}", line.at / MS));
-    } else if let Some((_, kind, is_active)) = line.facts.fault.filter(|_| !is_quiet) {
-        let machine = line.machine.map(|machine| format!(" {machine}")).unwrap_or_default();
-        say(format!("{:>6} ms  {}{machine} {}", line.at / MS, kind.name(), if is_active { "starts" } else { "ends" }));
+/// Makes the runs of one seed, and returns whether all have passed.
+fn serve_seed(trial: Trial<'_>, results: &mut Results<'_>) -> Result<bool, UsageError> {
+    let (args, run) = (trial.args, trial.run()?);
+    let is_wanted =
+        |kind: &str| args.each_call.as_ref().is_some_and(|it| it.is_empty() || it.iter().any(|it| it == kind));
+    let wanted = run.fitting.iter().filter(|fault| is_wanted(fault.kind.name()));
+    let trials = Vec::from_iter(wanted.map(|fault| Trial::again(&run, &[FaultName::OfCall(*fault)])));
+    if !conclude(run, results)? {
+        return Ok(false);
     }
-}
-
-/// Runs the cluster until the command exits. Also returns the program's mistakes and its exit status.
-fn simulate(
-    args: &ServeArgs,
-    scenario: &Scenario,
-    seed: u64,
-    interrupt: &Interrupt,
-    sink: Sink<'_>,
-) -> Result<(RunReport, Vec<String>, u8), UsageError> {
-    let runtime = paused_runtime(Builder::new_current_thread().enable_io());
-    let _context = runtime.enter();
-    let ports = runtime.block_on(Ports::bind(scenario.nodes.min as u16, args.port))?;
-    let (variables, mut status) = (ports.variables(seed), 0);
-    let settings = Settings {
-        real_addresses: ports.addresses(),
-        request_bytes_max: args.max_request_bytes,
-        ..Settings::draw(scenario, seed)
-    };
-    let mut simulation = Simulation::new(scenario, seed, settings, &RunOptions::default(), Some(sink));
-    simulation.checkers.denies_warnings = args.deny_warnings;
-    let world = Arc::clone(&simulation.world);
-    if let Some(nemesis) = simulation.run_until(&runtime, warm_up(&world, scenario)) {
-        nemesis.use_real_clock();
-        ports.serve(nemesis);
-        if args.command.is_empty() {
-            variables.iter().for_each(|(name, value)| drop(writeln!(io::stdout(), "export {name}={value}")));
-            simulation.run_until(&runtime, interrupt.wait());
-        } else {
-            let mut child = command::start(&args.command, &variables)?;
-            let exit = simulation.run_until(&runtime, command::wait(&mut child, interrupt));
-            runtime.block_on(command::stop(&mut child));
-            world.emit(Event::HistoryEnded);
-            if let Some(exit) = exit.filter(|exit| !exit.success() && interrupt.status().is_none()) {
-                status = command::code(exit);
-                world.fail(ViolationKind::Safety, CHECKER, format!("the command ended with {exit}"));
-            }
-            simulation.run_until(&runtime, sleep(0));
+    let count = args.max_runs.map_or(trials.len(), |most| trials.len().min(most as usize));
+    if count > 0 {
+        say(format!("rerunning the command with {count} of the {} faults that fit its calls", trials.len()));
+    }
+    for trial in trials.into_iter().take(count) {
+        if !conclude(trial.run()?, results)? {
+            return Ok(false);
         }
     }
-    let warnings = std::mem::take(&mut simulation.checkers.warnings);
-    Ok((simulation.checkers.report(scenario, seed, &world), warnings, status))
+    Ok(true)
+}
+
+/// Prints the result of a run, shrinks and reports it if need be, and returns whether it has passed.
+fn conclude(run: Run<'_>, results: &mut Results<'_>) -> Result<bool, UsageError> {
+    let (args, mut case) = (results.args, Case::of(&run));
+    let has_passed = matches!(case.verdict, Verdict::Ok | Verdict::Inconclusive(_));
+    if !has_passed || !args.quiet || !run.trial.is_rerun {
+        say(format!("{}: {} ({})", run.title(), case.verdict, run.counts()));
+    }
+    // A seed has one report: that of a failure, or else of the first run with warnings, or else of the first run.
+    let kept = results.cases.iter().rfind(|it| it.report.is_some() && it.json["seed"] == run.trial.seed);
+    let has_first_warnings = !run.warnings.is_empty() && kept.is_none_or(|it| it.json["warnings"][0].is_null());
+    let is_explained = !has_passed || has_first_warnings || args.keep && kept.is_none();
+    if !is_explained || run.lines.is_empty() {
+        run.warnings.iter().filter(|_| run.trial.is_rerun).for_each(|warning| say(format!("warning: {warning}")));
+        run.outlasted_faults().into_iter().for_each(say);
+        results.cases.push(case);
+        return Ok(has_passed);
+    }
+    let faults = run.trial.only.clone().map_or(run.started.clone(), |only| only.0);
+    let mut findings = Findings { run, shrunk: None };
+    // Written before shrinking, too, in case this process is killed.
+    case.report = findings.write_report();
+    let may_shrink = !args.no_shrink && args.only.is_none() && !args.command.is_empty() && findings.run.can_go_on();
+    if may_shrink && !has_passed && !faults.is_empty() {
+        let shrunk = shrink::shrink(&findings.run, faults)?;
+        case.json["shrunk"] =
+            json!({ "only": shrunk.faults.to_string(), "failed": shrunk.failed, "runs": shrunk.runs });
+        findings.shrunk = Some(shrunk);
+        case.report = findings.write_report();
+    }
+    case.json["again"] = json!(findings.repeat());
+    case.explanation = findings.lines();
+    case.explanation.extend(case.report.iter().map(|report| format!("report: {}", report.display())));
+    case.explanation.iter().for_each(say);
+    results.cases.push(case);
+    Ok(has_passed)
 }

@@ -42,15 +42,8 @@ impl Ports {
         self.members.iter().map(address).collect()
     }
 
-    /// Returns the environment variables by which a program finds the cluster.
-    pub fn variables(&self, seed: u64) -> [(&'static str, String); 4] {
-        let endpoints = self.addresses().iter().map(|it| format!("http://{it}")).collect::<Vec<_>>().join(",");
-        [
-            ("ETCD_ENDPOINTS", endpoints.clone()),
-            ("ETCDCTL_ENDPOINTS", endpoints),
-            (control::VARIABLE, format!("http://{}", address(&self.control))),
-            ("DETCD_SEED", seed.to_string()),
-        ]
+    pub fn control_address(&self) -> SocketAddr {
+        address(&self.control)
     }
 
     pub fn serve(self, nemesis: Rc<Nemesis>) {

@@ -4,13 +4,14 @@ use std::fmt;
 use std::path::PathBuf;
 
 use detcd_replay::origin::{Origin, Simulated};
-use detcd_replay::report::write_report;
+use detcd_replay::report::{ProgramRun, write_program_report};
 use detcd_replay::shrink::smaller_within;
-use detcd_scenarios::campaign::runner::{describe_checker_violation, differs_when_repeated, quoted, simulate};
+use detcd_scenarios::campaign::runner::{describe_checker_violation, differs_when_repeated, quoted};
 use detcd_scenarios::catalogue::Source;
 use detcd_sim::{RunOptions, RunReport};
 
-use super::Test;
+use super::{Outcome, Test};
+use crate::check::Account;
 use crate::program::summary;
 
 /// A failed run of a [`Test`]. It displays as a message with the commands that reproduce it.
@@ -29,6 +30,8 @@ pub struct Failure {
     pub divergence: Option<String>,
     /// The faults of the shrunk run.
     pub faults: Vec<String>,
+    /// What those faults did to the test's calls.
+    pub story: Vec<String>,
     /// The scenario file and the seed of the shrunk run.
     pub shrunk: Option<(PathBuf, u64)>,
     /// The HTML report.
@@ -36,7 +39,13 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(super) fn examine(test: &Test, source: Source, run: &RunReport, warnings: Vec<String>) -> Failure {
+    pub(super) fn examine(
+        test: &Test,
+        source: Source,
+        run: &RunReport,
+        warnings: Vec<String>,
+        account: Account,
+    ) -> Failure {
         let (seed, digest) = (run.seed, run.digest.to_string());
         let violation = run.verdict.violation().map(describe_checker_violation).expect("the run has failed");
         let divergence = differs_when_repeated(&source, seed, run);
@@ -44,23 +53,31 @@ impl Failure {
         let mut failure = Failure { seed, digest, violation, warnings, divergence, ..Failure::default() };
         if failure.divergence.is_none() {
             let full = Simulated { source, seed, options: RunOptions::default(), warning: None };
-            if let Err(error) = failure.shrink_and_report(test, full) {
+            if let Err(error) = failure.shrink_and_report(test, full, &account) {
                 eprintln!("failed to write the report to {}: {error}", test.out.display());
             }
         }
         failure
     }
 
-    fn shrink_and_report(&mut self, test: &Test, full: Simulated) -> Result<(), Box<dyn std::error::Error>> {
+    fn shrink_and_report(&mut self, test: &Test, full: Simulated, account: &Account) -> Outcome {
         let shrunk = smaller_within(&full, test.shrink_runs).ok_or("the shrunk scenario is invalid")?;
-        let faults = simulate(&shrunk.source, shrunk.seed, &shrunk.options).impact.faults.into_iter();
+        let (run, _, shrunk_account) = super::run::run(&shrunk.source.scenario, shrunk.seed, &shrunk.options, None);
+        self.story = shrunk_account.story.iter().map(|sentence| sentence.text.clone()).collect();
+        let faults = run.impact.faults.into_iter();
         self.faults = faults.map(|it| it.machine.map_or(it.kind.clone(), |at| format!("{} {at}", it.kind))).collect();
         std::fs::create_dir_all(&test.out)?;
         let stem = std::path::absolute(test.out.join(format!("{}-{}", test.name, self.seed)))?;
         let (scenario, html) = (stem.with_extension("shrunk.toml"), stem.with_extension("html"));
         std::fs::write(&scenario, &shrunk.source.toml)?;
         self.shrunk = Some((scenario, shrunk.seed));
-        write_report(&[shrunk, full].map(|run| Origin::Simulated(Box::new(run))), &html)?;
+        let runs =
+            [("Shrunk run", shrunk, &shrunk_account), ("Full run", full, account)].map(|(name, run, account)| {
+                let command = format!("DETCD_SEEDS={} cargo test", self.seed);
+                let program = ProgramRun { name, command, story: account.rows(), ..ProgramRun::default() };
+                (Origin::Simulated(Box::new(run)), program)
+            });
+        write_program_report(runs.into(), &html)?;
         self.report = Some(html);
         Ok(())
     }
@@ -87,6 +104,7 @@ impl fmt::Display for Failure {
                 quoted(&scenario.to_string_lossy())
             )?;
         }
+        self.story.iter().try_for_each(|sentence| write!(f, "\n  effect:  {sentence}"))?;
         self.report.iter().try_for_each(|report| write!(f, "\n  report:  {}", report.display()))
     }
 }

@@ -22,6 +22,7 @@ pub use self::keys::Keys;
 pub(crate) use self::run::run_registered;
 use self::run::{Body, register};
 pub use self::sim::{Program, Sim};
+use crate::check::WARNINGS;
 use crate::program::scenario::adapt;
 use crate::program::{DEFAULT_SCENARIO, EXTENSION, summary};
 
@@ -47,6 +48,7 @@ pub struct Test {
     scenario: String,
     seeds: Range<u64>,
     denies_warnings: bool,
+    allowed: Vec<String>,
     shrink_runs: u64,
     out: PathBuf,
 }
@@ -59,6 +61,7 @@ impl Test {
             scenario: DEFAULT_SCENARIO.into(),
             seeds: 0..20,
             denies_warnings: false,
+            allowed: Vec::new(),
             shrink_runs: 50,
             out: DEFAULT_OUT.into(),
         }
@@ -74,9 +77,19 @@ impl Test {
         Test { seeds, ..self }
     }
 
-    /// Makes a repeated write, a watch gap or an unfenced write a failure instead of a warning.
+    /// Makes each warning, such as a repeated write or a watch gap, a failure.
     pub fn deny_warnings(self) -> Test {
         Test { denies_warnings: true, ..self }
+    }
+
+    /// Turns off one warning, such as `repeated-write`.
+    ///
+    /// # Panics
+    /// If there is no such warning.
+    pub fn allow(mut self, warning: &str) -> Test {
+        assert!(WARNINGS.contains(&warning), "there is no warning `{warning}`; expected: {}", WARNINGS.join(", "));
+        self.allowed.push(warning.into());
+        self
     }
 
     /// Limits the number of runs for shrinking a failure. The default is 50.
@@ -114,7 +127,8 @@ impl Test {
             let body = Arc::clone(&body);
             Box::pin(async move { body(Sim(())).await }) as _
         });
-        let test = Test { name: register(&self.name, Body { main, denies_warnings: self.denies_warnings }), ..self };
+        let body = Body { main, denies_warnings: self.denies_warnings, allowed: self.allowed.clone() };
+        let test = Test { name: register(&self.name, body), ..self };
         test.search().unwrap_or_else(|error| panic!("{}: {error}", test.name))
     }
 
@@ -137,9 +151,9 @@ impl Test {
                 .iter()
                 .filter(|_| seed == seeds.start)
                 .for_each(|what| eprintln!("{}: left out {what}", self.name));
-            let (report, warnings) = run::run(&source.scenario, seed, &RunOptions::default(), None);
+            let (report, warnings, account) = run::run(&source.scenario, seed, &RunOptions::default(), None);
             if report.verdict != Verdict::Ok {
-                return Ok(Some(Failure::examine(self, source, &report, warnings)));
+                return Ok(Some(Failure::examine(self, source, &report, warnings, account)));
             }
             summary(&warnings).iter().for_each(|text| eprintln!("{} (seed {seed}): warning: {text}", self.name));
         }

@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::Outcome;
 use super::guests::{Guests, fail};
+use crate::check::Account;
 use crate::event::Event;
 use crate::program::warm_up;
 use crate::run::{Simulation, drive, paused_runtime};
@@ -28,6 +29,7 @@ const TICK: Nanos = 5 * MS;
 pub(super) struct Body {
     pub main: Arc<dyn Fn() -> LocalBoxFuture<'static, Outcome> + Send + Sync>,
     pub denies_warnings: bool,
+    pub allowed: Vec<String>,
 }
 
 /// The tests of this process. The shrinker and the report find one by the name in its scenario.
@@ -51,19 +53,20 @@ pub(crate) fn run_registered(
     run(scenario, seed, options, sink).0
 }
 
-/// Runs the test that `scenario` names, and also returns the mistakes that it has made.
+/// Runs the test that `scenario` names, and also returns the warnings about it and what it has met.
 pub(super) fn run(
     scenario: &Scenario,
     seed: u64,
     options: &RunOptions,
     sink: Option<Sink<'_>>,
-) -> (RunReport, Vec<String>) {
+) -> (RunReport, Vec<String>, Account) {
     let name = &scenario.program.as_ref().expect("a scenario for a program").test;
-    let Body { main, denies_warnings } = TESTS.lock().unwrap_or_else(PoisonError::into_inner)[name].clone();
+    let Body { main, denies_warnings, allowed } = TESTS.lock().unwrap_or_else(PoisonError::into_inner)[name].clone();
     let runtime = paused_runtime(&mut Builder::new_current_thread());
     let _context = runtime.enter();
     let mut simulation = Simulation::new(scenario, seed, Settings::draw(scenario, seed), options, sink);
     simulation.checkers.denies_warnings = denies_warnings;
+    simulation.checkers.allow(&allowed);
     let world = Arc::clone(&simulation.world);
     if let Some(nemesis) = simulation.run_until(&runtime, warm_up(&world, scenario)) {
         let guests = Guests::new(nemesis);
@@ -82,8 +85,8 @@ pub(super) fn run(
         }
         guests.stop();
     }
-    let warnings = std::mem::take(&mut simulation.checkers.warnings);
-    (simulation.checkers.report(scenario, seed, &world), warnings)
+    let (warnings, account) = simulation.checkers.findings();
+    (simulation.checkers.report(scenario, seed, &world), warnings, account)
 }
 
 /// Runs the cluster for at least a millisecond, until the guests are due. Returns false if the run has ended.

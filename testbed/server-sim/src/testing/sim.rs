@@ -93,7 +93,7 @@ impl Sim {
     /// # Errors
     /// Fails if the fault is invalid or has no target.
     pub async fn fault(self, fields: &str) -> Outcome {
-        let fault: FaultSpec = format!("{{ {fields} }}").parse::<toml::Value>()?.try_into()?;
+        let fault = FaultSpec::parse(&format!("{{ {fields} }}"))?;
         demand::check(&fault, Level::RustTest)?;
         on_cluster(async move |nemesis| nemesis.inject(&fault).await.map(drop)).await
     }

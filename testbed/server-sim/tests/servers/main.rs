@@ -3,5 +3,6 @@
 mod operator;
 mod overload;
 mod programs;
+mod reruns;
 mod runs;
 mod serve;

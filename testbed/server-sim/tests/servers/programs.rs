@@ -164,7 +164,7 @@ fn only_a_watch_that_skips_events_without_a_read_has_a_gap() {
 #[test]
 fn only_an_unconditional_write_after_a_lost_lock_is_unfenced() {
     let run = |kind: &'static str, is_fenced: bool| {
-        healthy().find_failure(async move |sim| {
+        healthy().allow("expired-holder").find_failure(async move |sim| {
             let mut client = sim.client().await;
             let lease = client.lease_grant(2, None).await?.id();
             let (mut keeper, _responses) = client.lease_keep_alive(lease).await?;
@@ -183,6 +183,69 @@ fn only_an_unconditional_write_after_a_lost_lock_is_unfenced() {
     assert_says(run("withheld-keepalives", false), "unfenced write");
     assert_says(run("fast-forward", false), "unfenced write");
     assert!(run("withheld-keepalives", true).is_none() && run("watch-cut", false).is_none());
+}
+
+#[test]
+fn only_a_watch_that_has_had_time_to_resume_and_misses_a_change_is_dead() {
+    let run = |test: Test, key: &'static str, seconds: u32| {
+        test.find_failure(async move |sim| {
+            let mut client = sim.client().await;
+            let mut watch = client.watch("k", None).await?;
+            watch.message().await?;
+            sim.fault("kind = 'watch-cut', duration_ms = '100ms'").await?;
+            while watch.message().await.is_ok() {}
+            client.put(key, "v", None).await?;
+            sleep(seconds * SECOND).await;
+            Ok(())
+        })
+    };
+    assert_says(run(healthy(), "k", 4), "dead watch: watcher 1 ended and was never resumed");
+    assert!(run(healthy(), "k", 1).is_none() && run(healthy(), "other", 4).is_none());
+    assert!(run(healthy().allow("dead-watch"), "k", 4).is_none());
+}
+
+#[test]
+fn a_watch_that_was_resumed_before_its_member_saw_it_end_has_no_gap() {
+    healthy().run(async |sim| {
+        let (endpoints, from) = (sim.endpoints(), |revision| Some(WatchOptions::new().with_start_revision(revision)));
+        let mut stalled = sim.connect(&endpoints[..1], None).await?.watch("k", from(2)).await?;
+        stalled.message().await?;
+        sim.fault("kind = 'isolate', place = 'm1'").await?;
+        let mut client = sim.connect(&endpoints[1..2], None).await?;
+        sleep(5 * SECOND).await;
+        let mut resumed = client.watch("k", from(2)).await?;
+        client.put("k", "v", None).await?;
+        while resumed.message().await?.ok_or("no response")?.events().is_empty() {}
+        drop((stalled, resumed));
+        sleep(SECOND).await;
+        client.watch("k", from(3)).await?.message().await?;
+        sleep(2 * SECOND).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn only_a_holder_that_ignores_the_expiry_of_its_lease_gets_a_warning() {
+    let run = |ignores: bool| {
+        healthy().find_failure(async move |sim| {
+            let mut client = sim.client().await;
+            let lease = client.lease_grant(20, None).await?.id();
+            client.put("k", "v", Some(PutOptions::new().with_lease(lease))).await?;
+            let (mut keeper, mut responses) = client.lease_keep_alive(lease).await?;
+            sim.fault("kind = 'lease-expiry'").await?;
+            for _ in 0..3 {
+                keeper.keep_alive().await?;
+                assert_eq!(responses.message().await?.ok_or("no response")?.ttl(), 0);
+                sleep(SECOND).await;
+                if !ignores {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    };
+    assert_says(run(true), "expired holder");
+    assert!(run(false).is_none());
 }
 
 #[test]

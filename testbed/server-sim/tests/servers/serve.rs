@@ -17,7 +17,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String) {
 fn the_command_runs_for_each_seed_until_it_fails_and_leaves_a_report() {
     let out = tempfile::tempdir().expect("a directory");
     let script = r#"echo "ran $DETCD_SEED at $ETCD_ENDPOINTS"; "$0" fault pause m2; [ $DETCD_SEED -lt 4 ] || exit 7"#;
-    let flags = ["serve", "--seeds", "3..9", "--out", &out.path().to_string_lossy()];
+    let flags = ["serve", "--seeds", "3..9", "--no-shrink", "--out", &out.path().to_string_lossy()];
     let (status, text) = run(&[&flags[..], &["--", "sh", "-c", script, PROGRAM]].concat());
     assert_eq!(status, Some(7), "{text}");
     assert!(text.contains("ran 3 at http://127.0.0.1:") && text.contains("ran 4") && !text.contains("ran 5"), "{text}");
@@ -33,11 +33,64 @@ fn mistakes_on_the_command_line_and_omitted_faults_are_named() {
         ("serve -- ./missing", 64, "failed to run ./missing"),
         ("serve nothing", 64, "clients, healthy"),
         ("serve emptied-disks -- true", 0, "left out fault `wipe`"),
+        ("serve --only crash@1ms -- true", 64, "crash@1ms is not planned"),
+        ("serve --only crash@put:1 -- true", 64, "such as lost-reply@put:1"),
+        ("serve --allow gaps -- true", 64, "watch-gap"),
+        ("serve --user me -- true", 64, "NAME:PASSWORD"),
         ("fault heal", 64, "DETCD_CONTROL"),
     ] {
         let (actual, text) = run(&line.split(' ').collect::<Vec<_>>());
         assert!(actual == Some(status) && text.contains(expected), "{line}: {text}");
     }
+}
+
+#[test]
+fn a_run_that_has_tested_nothing_is_inconclusive_unless_its_scenario_has_no_faults() {
+    for (line, status, expected) in [
+        ("serve --faults-for forever -- true", 0, "inconclusive: the program made no call"),
+        ("serve --deny-inconclusive -- echo (cached)", 4, "-count=1"),
+        ("serve --deny-warnings --seeds 0..2 -- true", 4, "(runs: 2, inconclusive: 2)"),
+        ("serve Healthy --deny-warnings -- true", 0, ": ok ("),
+    ] {
+        let (actual, text) = run(&line.split(' ').collect::<Vec<_>>());
+        assert!(actual == Some(status) && text.contains(expected), "{line}: {text}");
+    }
+}
+
+#[test]
+fn a_hang_and_a_signal_leave_a_report_json_and_junit_xml() {
+    for (flag, last, status, verdict, element) in [
+        ("--timeout=2s", "exec sleep 100", 124, "failed", "<failure message=\"failed: the command hangs"),
+        ("--quiet", "kill $PPID; exec sleep 100", 143, "stopped", "<error message=\"stopped"),
+    ] {
+        let (out, script) = (tempfile::tempdir().expect("a directory"), format!("echo last words $((6 * 7)); {last}"));
+        let mut command = Command::new(PROGRAM);
+        command.args(["serve", "healthy", flag, "--json", "--junit=a/junit.xml", "--out=.", "--", "sh", "-c", &script]);
+        let output = command.current_dir(&out).output().expect("it starts");
+        let json: Value = serde_json::from_slice(&output.stdout).expect("only JSON");
+        assert!(output.status.code() == Some(status) && json["verdict"] == verdict, "{output:?}");
+        let read = |name: &str| std::fs::read_to_string(out.path().join(name)).expect("a file");
+        assert!(read(json["runs"][0]["report"].as_str().expect("a path")).contains("last words 42"));
+        assert!(read("a/junit.xml").contains(element), "{}", read("a/junit.xml"));
+    }
+}
+
+#[test]
+fn a_process_that_the_command_leaves_behind_is_stopped() {
+    let mut command = Command::new(PROGRAM);
+    // `output` would wait for this process, which has inherited the pipes.
+    command.args(["serve", "healthy", "--no-capture", "--", "sh", "-c", "trap '' TERM; (sleep 60; echo alive) &"]);
+    let output = command.output().expect("it starts");
+    assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
+}
+
+#[test]
+fn the_variables_of_etcdctl_can_be_left_out() {
+    let script = "echo \"[$ETCDCTL_ENDPOINTS$ETCDCTL_USER$ETCDCTL_CACERT] $DETCD_USER\"; cat $DETCD_CACERT $DETCD_KEY";
+    let (status, text) =
+        run(&["serve", "healthy", "--no-etcdctl-env", "--tls=mutual", "--user=a:b", "--", "sh", "-c", script]);
+    assert!(status == Some(0) && text.contains("[] a:b"), "{text}");
+    assert!(text.contains("BEGIN CERTIFICATE") && text.contains("PRIVATE KEY"), "{text}");
 }
 
 #[tokio::test]

@@ -1,0 +1,305 @@
+//! Records what a user's program has met: its calls, watches and leases, and the faults that reached them.
+
+mod story;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use detcd_core::KeyRange;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::mvccpb::Event;
+use detcd_core::types::Revision;
+use detcd_sim::faults::Episode;
+use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::FaultKind::{self, *};
+
+use self::story::Sentence;
+pub(crate) use self::story::seconds;
+use crate::world::SECOND;
+
+/// How many calls are kept for the story. `serve` may run for days.
+const CALLS_MAX: usize = 100_000;
+/// How long after its end a fault may still be the cause of an error, because of elections and reconnects.
+const AFTERMATH: Nanos = 3 * SECOND;
+
+struct Call {
+    at: Nanos,
+    request: Request,
+    /// The newest revision when the request arrived.
+    after: Revision,
+    end: Option<(Nanos, Outcome)>,
+    /// The index of the fault that was aimed at it.
+    struck_by: Option<usize>,
+}
+
+struct Watch {
+    at: Nanos,
+    keys: KeyRange,
+    /// The revision that the client asked for, or 0.
+    from: Revision,
+    /// The first revision that it could have received, and the first that it has not.
+    first: Revision,
+    next: Revision,
+    /// When a fault or a compaction ended it, and in the latter case the compacted revision.
+    broken: Option<(Nanos, Option<Revision>)>,
+}
+
+#[derive(Default)]
+struct Lease {
+    keys: BTreeSet<Bytes>,
+    is_revoked: bool,
+    ended_at: Option<Nanos>,
+}
+
+struct Fault {
+    episode: Episode,
+    machine: Option<MachineId>,
+    from: Nanos,
+    to: Option<Nanos>,
+    has_struck: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Encounters {
+    calls: BTreeMap<OpId, Call>,
+    watches: BTreeMap<WatcherId, Watch>,
+    leases: BTreeMap<i64, Lease>,
+    faults: BTreeMap<usize, Fault>,
+    revisions: BTreeMap<Revision, (Nanos, Arc<[Event]>)>,
+    /// The time of the program's last contact with a member.
+    contact: Option<Nanos>,
+    /// The number of its unanswered calls and open watches.
+    open: i64,
+    tally: Tally,
+}
+
+/// How often the program met each effect of a fault.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub replies_lost: u64,
+    pub requests_lost: u64,
+    /// The other calls that ended without a definite outcome during a fault.
+    pub calls_failed: u64,
+    pub watches_cut: u64,
+    pub watches_compacted: u64,
+    pub leases_expired: u64,
+    pub stale_reads: u64,
+}
+
+impl Tally {
+    pub fn named(&self) -> [(&'static str, u64); 7] {
+        [
+            ("replies lost", self.replies_lost),
+            ("requests lost", self.requests_lost),
+            ("calls failed", self.calls_failed),
+            ("watches cut", self.watches_cut),
+            ("watches compacted", self.watches_compacted),
+            ("leases expired", self.leases_expired),
+            ("stale reads", self.stale_reads),
+        ]
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = self.named().into_iter().filter(|it| it.1 > 0).map(|(name, count)| format!("{name}: {count}"));
+        f.write_str(&Vec::from_iter(parts).join(", "))
+    }
+}
+
+/// What a program has met in a run.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    pub has_called: bool,
+    pub tally: Tally,
+    /// What the faults did to the program's calls, in order of time. It fits on a screen.
+    pub story: Vec<Sentence>,
+    /// The faults that started, those that are most likely to have harmed the program first.
+    pub faults: Vec<Episode>,
+    /// How many of those, from the first on, reached the program.
+    pub faults_met: usize,
+}
+
+impl Account {
+    /// Returns the story as a report takes it.
+    pub fn rows(&self) -> Vec<(Nanos, String)> {
+        self.story.iter().map(|sentence| (sentence.at, sentence.text.clone())).collect()
+    }
+}
+
+/// Returns whether a fault of this kind has no effect unless it hits a call, a watch or a lease.
+fn is_aimed(kind: FaultKind) -> bool {
+    matches!(kind, LostReply | LostRequest | WatchCut | WatchCompact | WithheldKeepalives | LeaseExpiry)
+}
+
+impl Encounters {
+    fn revision(&self) -> Revision {
+        self.revisions.last_key_value().map_or(1, |(revision, _)| *revision)
+    }
+
+    pub fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
+        match event {
+            HistoryEvent::Revision { revision, events } => return self.apply(now, *revision, events),
+            HistoryEvent::Compaction { .. } => return,
+            HistoryEvent::Invoke { op, request, .. } => {
+                if let Request::LeaseRevoke(revoke) = request {
+                    self.leases.entry(revoke.id).or_default().is_revoked = true;
+                }
+                let call =
+                    Call { at: now, request: request.clone(), after: self.revision(), end: None, struck_by: None };
+                self.calls.insert(*op, call);
+                if self.calls.len() > CALLS_MAX {
+                    self.calls.pop_first();
+                }
+            }
+            HistoryEvent::Return { op, outcome } => self.complete(now, *op, outcome),
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                let (keys, from) = (KeyRange::new(&request.key, &request.range_end), request.start_revision);
+                let first = if from > 0 { from } else { self.revision() + 1 };
+                self.watches.insert(*watcher, Watch { at: now, keys, from, first, next: first, broken: None });
+            }
+            HistoryEvent::WatchReceive { watcher, response } => {
+                let Some(watch) = self.watches.get_mut(watcher) else { return };
+                let last = response.events.iter().flat_map(|event| &event.kv).next_back();
+                watch.next = last.map_or(watch.next, |kv| kv.mod_revision + 1);
+                if response.compact_revision > 0 {
+                    watch.broken = Some((now, Some(response.compact_revision)));
+                    self.tally.watches_compacted += 1;
+                }
+            }
+            HistoryEvent::WatchEnd { .. } => {}
+        }
+        self.contact = Some(now);
+        self.open += match event {
+            HistoryEvent::Invoke { .. } | HistoryEvent::WatchOpen { .. } => 1,
+            HistoryEvent::Return { .. } | HistoryEvent::WatchEnd { .. } => -1,
+            _ => 0,
+        };
+    }
+
+    fn apply(&mut self, now: Nanos, revision: Revision, events: &Arc<[Event]>) {
+        for kv in events.iter().flat_map(|event| &event.kv) {
+            if kv.version != 1 {
+                let alive = self.leases.values_mut().filter(|lease| lease.ended_at.is_none());
+                alive.for_each(|lease| _ = lease.keys.remove(&kv.key));
+            }
+            if kv.lease != 0 {
+                self.leases.entry(kv.lease).or_default().keys.insert(kv.key.clone());
+            }
+        }
+        self.revisions.insert(revision, (now, Arc::clone(events)));
+    }
+
+    fn complete(&mut self, now: Nanos, op: OpId, outcome: &Outcome) {
+        let Some(mut call) = self.calls.remove(&op) else { return };
+        let mut outcome = outcome.clone();
+        // The story needs only the header of a read, which may be large.
+        if let Outcome::Ok(Response::Range(range)) = &mut outcome {
+            range.kvs = Vec::new();
+        }
+        let has_failed = outcome == Outcome::Unknown && call.struck_by.is_none();
+        call.end = Some((now, outcome));
+        self.tally.calls_failed += u64::from(has_failed && self.cluster_fault_near(call.at, now).is_some());
+        self.tally.stale_reads += u64::from(self.missed_by(&call).is_some());
+        self.calls.insert(op, call);
+    }
+
+    pub fn fault(&mut self, now: Nanos, index: usize, episode: Episode, machine: Option<MachineId>, is_active: bool) {
+        let fault = Fault { episode, machine, from: now, to: None, has_struck: false };
+        let has_struck = self.faults.get(&index).is_some_and(|fault| self.is_met(fault));
+        let fault = self.faults.entry(index).or_insert(fault);
+        (fault.to, fault.has_struck) = ((!is_active).then_some(now), has_struck);
+    }
+
+    /// Returns whether a fault has hit the program, or has affected the members while it had a call or a watch open.
+    fn is_met(&self, fault: &Fault) -> bool {
+        let overlaps = fault.to.is_none() && (self.open > 0 || self.contact >= Some(fault.from));
+        fault.has_struck || overlaps && !is_aimed(fault.episode.kind)
+    }
+
+    /// Notes that the fault with this index has hit an operation.
+    pub fn strike(&mut self, index: usize, op: OpId) {
+        let Some((fault, call)) = self.faults.get_mut(&index).zip(self.calls.get_mut(&op)) else { return };
+        (fault.has_struck, call.struck_by) = (true, Some(index));
+        self.tally.replies_lost += u64::from(fault.episode.kind == LostReply);
+        self.tally.requests_lost += u64::from(fault.episode.kind == LostRequest);
+    }
+
+    pub fn break_watch(&mut self, now: Nanos, watcher: WatcherId) {
+        let Some(watch) = self.watches.get_mut(&watcher) else { return };
+        watch.broken = Some((now, None));
+        self.tally.watches_cut += 1;
+        self.strike_with(&[WatchCut, WatchCompact]);
+    }
+
+    /// Notes that a member has removed a lease. Call it before the revision that deletes the keys.
+    pub fn end_lease(&mut self, now: Nanos, id: i64) {
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.ended_at.is_none()) else { return };
+        lease.ended_at = Some(now);
+        if lease.is_revoked || lease.keys.is_empty() {
+            self.leases.remove(&id);
+        } else {
+            self.tally.leases_expired += 1;
+            self.strike_with(&[LeaseExpiry]);
+        }
+    }
+
+    fn strike_with(&mut self, kinds: &[FaultKind]) {
+        let active = self.faults.values_mut().filter(|it| it.to.is_none() && kinds.contains(&it.episode.kind));
+        active.for_each(|fault| fault.has_struck = true);
+    }
+
+    /// Returns the index of the likeliest cause of what happened between `from` and `to`: a fault of one of these
+    /// `kinds`, or else one that affects the members.
+    fn fault_near(&self, from: Nanos, to: Nanos, kinds: &[FaultKind]) -> Option<usize> {
+        let is_near = |it: &Fault| it.from <= to && it.to.is_none_or(|end| from <= end + AFTERMATH);
+        let near = self.faults.iter().filter(|(_, it)| is_near(it));
+        let fitting = near.filter(|(_, it)| kinds.contains(&it.episode.kind) || !is_aimed(it.episode.kind));
+        let rank = |it: &Fault| (it.to.is_none_or(|end| from <= end), kinds.contains(&it.episode.kind), it.from);
+        fitting.max_by_key(|(_, it)| rank(it)).map(|(index, _)| *index)
+    }
+
+    fn cluster_fault_near(&self, from: Nanos, to: Nanos) -> Option<usize> {
+        self.fault_near(from, to, &[])
+    }
+
+    /// Returns the time, revision and key of each change to `keys` from the revision `from` on.
+    fn changes<'a>(&'a self, keys: &'a KeyRange, from: Revision) -> impl Iterator<Item = (Nanos, Revision, &'a Bytes)> {
+        self.revisions.range(from..).flat_map(move |(revision, (at, events))| {
+            let kvs = events.iter().flat_map(|event| &event.kv).filter(|kv| keys.contains(&kv.key));
+            kvs.map(|kv| (*at, *revision, &kv.key))
+        })
+    }
+
+    /// Returns the revision and key of a change that a serializable read has missed because of a fault.
+    fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
+        let (Request::Range(range), Some((end, Outcome::Ok(response)))) = (&call.request, &call.end) else {
+            return None;
+        };
+        let (keys, seen) = (KeyRange::new(&range.key, &range.range_end), response.header()?.revision);
+        let is_stale = range.serializable && range.revision == 0 && seen < call.after;
+        self.cluster_fault_near(call.at, *end).filter(|_| is_stale)?;
+        let missed = self.changes(&keys, seen + 1).next().filter(|(_, revision, _)| *revision <= call.after);
+        missed.map(|(_, revision, key)| (revision, key.clone()))
+    }
+
+    pub fn account(&self) -> Account {
+        let sentences = self.sentences();
+        let harm = |index: usize| sentences.iter().filter(|it| it.fault == Some(index)).map(|it| it.harm).max();
+        let rank = |index: usize, it: &Fault| (self.is_met(it) || harm(index).is_some(), harm(index), it.from);
+        let mut faults = Vec::from_iter(self.faults.iter().map(|(index, it)| (rank(*index, it), it)));
+        faults.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+        let mut seen = BTreeSet::new();
+        faults.retain(|(_, fault)| seen.insert(fault.episode.id));
+        Account {
+            has_called: self.contact.is_some(),
+            tally: self.tally,
+            faults_met: faults.iter().filter(|((is_met, ..), _)| *is_met).count(),
+            faults: faults.into_iter().map(|(_, fault)| fault.episode).collect(),
+            story: story::select(sentences),
+        }
+    }
+}

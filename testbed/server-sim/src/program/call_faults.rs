@@ -1,0 +1,116 @@
+//! Faults that are tied to a program's calls instead of the clock, so that they hit even a short test, and recur.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use detcd_core::api::Request;
+use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
+
+use super::operations::key_ranges;
+
+/// The kinds that can be tied to a call. Those that find most bugs come first, and are tried first.
+pub(crate) const KINDS: [FaultKind; 6] = [LostReply, WatchCompact, WatchCut, LeaseExpiry, StaleMember, LostRequest];
+
+/// A call, by its RPC and its number among the calls of that RPC. Keys are no part of it, because they may be random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallName {
+    /// How often the program has marked the end of its setup. The numbers restart there, since a setup may vary.
+    begins: usize,
+    rpc: &'static str,
+    number: u32,
+}
+
+const BEGIN: &str = "begin+";
+
+/// A fault for one call, written as `lost-reply@put:3`. If it does not fit that call, it takes the next of the same RPC
+/// that it fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallFault {
+    pub kind: FaultKind,
+    call: CallName,
+}
+
+impl fmt::Display for CallFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}{}:{}", self.kind.name(), BEGIN.repeat(self.call.begins), self.call.rpc, self.call.number)
+    }
+}
+
+impl FromStr for CallFault {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<CallFault, String> {
+        let parsed = text.split_once('@').and_then(|(kind, call)| {
+            let (rpc, number) = call.trim_start_matches(BEGIN).split_once(':')?;
+            let (rpc, number) = (Request::decode(rpc, Bytes::new())?.name(), number.parse().ok().filter(|it| *it > 0)?);
+            let call = CallName { begins: call.matches(BEGIN).count(), rpc, number };
+            Some(CallFault { kind: KINDS.into_iter().find(|it| it.name() == kind)?, call })
+        });
+        let kinds = KINDS.map(FaultKind::name).join(", ");
+        parsed.ok_or_else(|| format!("expected KIND@RPC:N, such as lost-reply@put:1, where KIND is one of: {kinds}"))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct CallFaults {
+    /// The faults that have not struck yet.
+    pub armed: Vec<CallFault>,
+    /// The faults that would have fitted, each with the first key of its call. `None` unless the run is a recording.
+    fitting: Option<Vec<(CallFault, Bytes)>>,
+    is_healed: bool,
+    begins: usize,
+    counts: BTreeMap<&'static str, u32>,
+}
+
+impl CallFaults {
+    pub fn start_recording(&mut self) {
+        self.fitting = Some(Vec::new());
+    }
+
+    /// Marks the end of a test's setup, whose calls get no faults.
+    pub fn begin(&mut self) {
+        self.fitting.iter_mut().for_each(Vec::clear);
+        self.counts.clear();
+        self.begins += 1;
+    }
+
+    pub fn heal(&mut self) {
+        self.is_healed = true;
+    }
+
+    pub fn name(&mut self, request: &Request) -> CallName {
+        let count = self.counts.entry(request.name()).or_default();
+        *count += 1;
+        CallName { begins: self.begins, rpc: request.name(), number: *count }
+    }
+
+    /// Notes that a fault of this kind fits `call`, and returns whether it strikes.
+    pub fn strikes(&mut self, kind: FaultKind, call: CallName, request: &Request) -> bool {
+        if self.is_healed {
+            return false;
+        }
+        if let Some(fitting) = self.fitting.as_mut().filter(|_| call.begins == self.begins) {
+            let key = key_ranges(request).first().map(|(keys, _)| keys.start().clone());
+            fitting.push((CallFault { kind, call }, key.unwrap_or_default()));
+        }
+        let is_due = |it: &CallFault| {
+            (it.kind, it.call.begins, it.call.rpc) == (kind, call.begins, call.rpc) && it.call.number <= call.number
+        };
+        self.armed.iter().position(is_due).map(|index| self.armed.remove(index)).is_some()
+    }
+
+    /// Returns the recorded faults. The calls of a loop are alike, so each sort of call comes once before any comes
+    /// twice.
+    pub fn take_recorded(&mut self) -> Vec<CallFault> {
+        let mut seen = BTreeMap::new();
+        let rank = |(fault, key): (CallFault, Bytes)| {
+            let round = *seen.entry((fault.kind, fault.call.rpc, key)).and_modify(|it| *it += 1).or_insert(0u32);
+            ((round, KINDS.iter().position(|kind| *kind == fault.kind)), fault)
+        };
+        let mut ranked: Vec<_> = self.fitting.take().into_iter().flatten().map(rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, fault)| fault).collect()
+    }
+}

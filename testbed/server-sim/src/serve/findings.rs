@@ -1,0 +1,141 @@
+//! Explains a run that has failed, was stopped or has warnings: on the terminal, and in an HTML report.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use detcd_replay::origin::{Observed, Origin};
+use detcd_replay::report::{ProgramRun, write_program_report};
+
+use super::run::{Run, Trial};
+use super::shrink::Shrunk;
+use super::verdict::Verdict;
+use super::{quoted, say};
+
+const WARNINGS_MAX: usize = 3;
+/// How many lines of a hidden run's output the terminal gets.
+const OUTPUT_LINES_MAX: usize = 10;
+
+pub(super) struct Findings<'a> {
+    pub run: Run<'a>,
+    pub shrunk: Option<Shrunk<'a>>,
+}
+
+fn shell_words(words: impl IntoIterator<Item = OsString>) -> String {
+    Vec::from_iter(words.into_iter().map(|word| quoted(&word.to_string_lossy()))).join(" ")
+}
+
+/// Returns our own flags, without those that choose seeds and faults.
+fn other_flags() -> Vec<OsString> {
+    let (mut words, mut flags) = (std::env::args_os().skip(1).take_while(|word| word != "--"), Vec::new());
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy();
+        match text.split('=').next().unwrap_or_default() {
+            "--seed" | "--seeds" | "--only" | "--max-runs" => drop((!text.contains('=')).then(|| words.next())),
+            "--each-call" => {}
+            _ => flags.push(word),
+        }
+    }
+    flags
+}
+
+/// The tests of a suite share a directory, and run in others, so a driver's report has its test's name and a full path.
+fn report_path(Trial { args, source, seed, .. }: &Trial<'_>) -> PathBuf {
+    let name = format!("serve-{}-{seed}", source.scenario.name);
+    let Some(test) = args.command.last().filter(|_| args.driven) else { return args.out.join(name + ".html") };
+    let test = test.to_string_lossy();
+    let words = Vec::from_iter(test.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|it| !it.is_empty()));
+    let test = words.join("-");
+    let path =
+        args.out.join(format!("{name}-{}.html", &test[test.ceil_char_boundary(test.len().saturating_sub(120))..]));
+    std::path::absolute(&path).unwrap_or(path)
+}
+
+impl<'a> Findings<'a> {
+    /// Returns the run with the fewest faults.
+    fn smallest(&self) -> &Run<'a> {
+        self.shrunk.as_ref().and_then(|shrunk| shrunk.run.as_ref()).unwrap_or(&self.run)
+    }
+
+    /// Returns the command that repeats the smallest run.
+    pub fn repeat(&self) -> String {
+        let trial = &self.smallest().trial;
+        let (seed, command) = (trial.seed, shell_words(trial.args.command.iter().cloned()));
+        let only = self.shrunk.as_ref().map(|shrunk| &shrunk.faults).or(trial.only.as_ref());
+        let only = |flag: &str| only.map(|only| format!(" {flag}{only}")).unwrap_or_default();
+        match trial.args.driven {
+            true => format!("DETCD_SEEDS={seed}{} {command}", only("DETCD_ONLY=")),
+            false if command.is_empty() => format!("detcd-sim {} --seed {seed}", shell_words(other_flags())),
+            false => format!("detcd-sim {} --seed {seed}{} -- {command}", shell_words(other_flags()), only("--only ")),
+        }
+    }
+
+    fn about_shrinking(&self) -> Option<String> {
+        let Shrunk { faults, before, failed, runs, is_complete, .. } = self.shrunk.as_ref()?;
+        let rate = if *runs > 0 { format!("; it failed again in {failed} of {runs} runs") } else { String::new() };
+        let limit =
+            if *is_complete { "" } else { "; --shrink-for has ended the search, but --each-call may do better" };
+        Some(match faults.0.len() {
+            0 => format!("shrunk: the command also fails without injected faults{rate}"),
+            1 if *before == 1 => format!("shrunk: one fault is enough, {faults}{rate}"),
+            count if count == *before => {
+                format!("not shrunk: no run with fewer than {count} faults failed{rate}{limit}")
+            }
+            count => format!("shrunk: from {before} faults to {count}, {faults}{rate}{limit}"),
+        })
+    }
+
+    fn notes(&self, run: &Run<'_>) -> Vec<String> {
+        let mut notes = Vec::from_iter(run.account.story.is_empty().then(|| "no fault changed a call's result".into()));
+        notes.extend(run.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("warning: {warning}")));
+        let more = run.warnings.len().saturating_sub(WARNINGS_MAX);
+        notes.extend((more > 0).then(|| format!("warning: and {more} more")));
+        notes.extend(run.outlasted_faults().into_iter().chain(self.about_shrinking()));
+        notes.push(format!("again: {}", self.repeat()));
+        notes
+    }
+
+    /// Returns the explanation for the terminal.
+    pub fn lines(&self) -> Vec<String> {
+        let (run, mut lines) = (self.smallest(), Vec::new());
+        if self.run.trial.is_rerun && !run.trial.args.driven {
+            let output: Vec<&str> = run.output.lines().collect();
+            lines.extend(output[output.len().saturating_sub(OUTPUT_LINES_MAX)..].iter().map(|it| format!("| {it}")));
+        }
+        lines.extend(run.account.story.iter().map(|sentence| format!("- {}", sentence.text)));
+        [lines, self.notes(run)].concat()
+    }
+
+    fn page(&self, name: &'static str, run: &Run<'_>) -> (Origin, ProgramRun) {
+        let headline = match run.verdict() {
+            Verdict::Failed(why) => why,
+            Verdict::Stopped => run.end.to_string(),
+            Verdict::Ok if !run.warnings.is_empty() => "the command passed, with warnings".into(),
+            Verdict::Ok => "the command passed".into(),
+            inconclusive => inconclusive.to_string(),
+        };
+        let observed = Observed {
+            title: format!("{}; {}", run.title(), run.counts()),
+            scenario: run.trial.source.toml.clone(),
+            lines: run.lines.clone(),
+            ending: run.ending.clone(),
+            warning: None,
+        };
+        let (command, output) = (shell_words(run.trial.args.command.iter().cloned()), run.output.clone());
+        let (headline, story, notes) = (Some(headline), run.account.rows(), self.notes(run));
+        (Origin::Observed(Box::new(observed)), ProgramRun { name, headline, command, output, story, notes })
+    }
+
+    /// Writes the report, and returns its path. Without a command, events are only kept with `--keep`.
+    pub fn write_report(&self) -> Option<PathBuf> {
+        let trial = Some(&self.run.trial).filter(|_| !self.run.lines.is_empty())?;
+        let html = report_path(trial);
+        let smaller = self.shrunk.as_ref().filter(|it| it.faults.0.len() < it.before).and_then(|it| it.run.as_ref());
+        let runs = match smaller {
+            Some(smaller) => vec![self.page("Shrunk run", smaller), self.page("Full run", &self.run)],
+            None => vec![self.page("Run", self.smallest())],
+        };
+        let _ = std::fs::create_dir_all(&trial.args.out);
+        let written = write_program_report(runs, &html);
+        written.inspect_err(|error| say(format!("failed to write the report: {error}"))).ok().map(|()| html)
+    }
+}

@@ -1,0 +1,126 @@
+//! The results of all runs of one `serve`: its verdict and exit status, as JSON and as JUnit XML.
+
+use std::path::PathBuf;
+
+use detcd_history::check::EXIT_NOT_JUDGED;
+use serde_json::{Map, Value, json};
+
+use super::args::ServeArgs;
+use super::run::Run;
+use super::verdict::Verdict;
+
+/// One run, without those of shrinking.
+pub(super) struct Case {
+    title: String,
+    pub verdict: Verdict,
+    status: u8,
+    /// Whether it is the fault-free run of `--each-call`, which tests nothing by itself.
+    is_recording: bool,
+    seconds: f32,
+    pub json: Value,
+    /// What the terminal got besides the verdict.
+    pub explanation: Vec<String>,
+    pub report: Option<PathBuf>,
+}
+
+impl Case {
+    pub fn of(run: &Run<'_>) -> Case {
+        let (verdict, trial) = (run.verdict(), &run.trial);
+        let met = run.account.tally.named().map(|(name, count)| (name.replace(' ', "_"), json!(count)));
+        let json = json!({
+            "scenario": trial.source.scenario.name, "seed": trial.seed,
+            "only": trial.only.as_ref().map(ToString::to_string),
+            "verdict": verdict.word(), "detail": verdict.detail(), "wall_ms": run.elapsed.as_millis() as u64,
+            "successful_calls": run.successful_calls, "faults": run.account.faults.len(), "met": Map::from_iter(met),
+            "warnings": run.warnings, "outlasted_faults_ms": run.outlasted / crate::world::MS,
+            "story": Vec::from_iter(run.account.story.iter().map(|it| &it.text)), "shrunk": null, "again": null,
+        });
+        let is_recording = trial.args.each_call.is_some() && !trial.is_rerun;
+        let (title, status, seconds) = (run.title(), run.status(), run.elapsed.as_secs_f32());
+        Case { title, verdict, status, is_recording, seconds, json, explanation: Vec::new(), report: None }
+    }
+}
+
+pub(super) struct Results<'a> {
+    pub args: &'a ServeArgs,
+    pub cases: Vec<Case>,
+}
+
+impl Results<'_> {
+    /// Returns the first failure. Otherwise, one run that has tested something is enough.
+    pub fn verdict(&self) -> Verdict {
+        let has_ended = |case: &&Case| matches!(case.verdict, Verdict::Failed(_) | Verdict::Stopped);
+        let tested = self.cases.iter().find(|case| case.verdict == Verdict::Ok && !case.is_recording);
+        let untested = self.cases.iter().rfind(|case| matches!(case.verdict, Verdict::Inconclusive(_)));
+        let case = self.cases.iter().find(has_ended).or(tested).or(untested);
+        case.map_or(Verdict::Inconclusive("no fault fits the program's calls".into()), |case| case.verdict.clone())
+    }
+
+    fn is_denied(&self) -> bool {
+        (self.args.deny_inconclusive || self.args.deny_warnings) && matches!(self.verdict(), Verdict::Inconclusive(_))
+    }
+
+    pub fn status(&self) -> u8 {
+        let of_runs = self.cases.iter().map(|case| case.status).find(|status| *status != 0);
+        of_runs.unwrap_or(if self.is_denied() { EXIT_NOT_JUDGED } else { 0 })
+    }
+
+    pub fn summary(&self) -> String {
+        let count = |word| self.cases.iter().filter(|case| case.verdict.word() == word).count();
+        format!("{} (runs: {}, inconclusive: {})", self.verdict(), self.cases.len(), count("inconclusive"))
+    }
+
+    pub fn json(&self, status: u8) -> Value {
+        let run = |case: &Case| {
+            let mut run = case.json.clone();
+            run["report"] = json!(case.report.as_ref().map(|path| path.to_string_lossy()));
+            run
+        };
+        let explained = self.cases.iter().rfind(|case| !case.explanation.is_empty());
+        let explanation = explained.iter().flat_map(|case| case.explanation.iter().cloned());
+        let text = Vec::from_iter([self.summary()].into_iter().chain(explanation)).join("\n");
+        let (verdict, runs) = (self.verdict(), Vec::from_iter(self.cases.iter().map(run)));
+        let (word, detail) = (verdict.word(), verdict.detail());
+        json!({ "verdict": word, "detail": detail, "status": status, "summary": text, "runs": runs })
+    }
+
+    /// Returns a test case for each run. One that is inconclusive is skipped, and one more fails if that is denied.
+    pub fn junit(&self) -> String {
+        let case = |name: &str, seconds: f32, element: Option<&str>, message: &str, text: &str| {
+            let [name, message, text] = [name, message, text].map(escaped);
+            let body = match element {
+                Some(element) => format!("<{element} message=\"{message}\">{text}</{element}>"),
+                None => format!("<system-out>{text}</system-out>"),
+            };
+            format!("  <testcase classname=\"detcd-sim\" name=\"{name}\" time=\"{seconds:.3}\">{body}</testcase>\n")
+        };
+        let element = |verdict: &Verdict| match verdict {
+            Verdict::Ok => None,
+            Verdict::Inconclusive(_) => Some("skipped"),
+            Verdict::Failed(_) => Some("failure"),
+            Verdict::Stopped => Some("error"),
+        };
+        let of_run = |it: &Case| {
+            case(&it.title, it.seconds, element(&it.verdict), &it.verdict.to_string(), &it.explanation.join("\n"))
+        };
+        let mut cases = Vec::from_iter(self.cases.iter().map(of_run));
+        cases.extend(
+            self.is_denied().then(|| case("some run is conclusive", 0.0, Some("failure"), &self.summary(), "")),
+        );
+        let [failures, errors, skipped] =
+            ["<failure ", "<error ", "<skipped "].map(|tag| cases.iter().filter(|case| case.contains(tag)).count());
+        format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"detcd-sim serve\" tests=\"{}\" \
+             failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\">\n{}</testsuite>\n",
+            cases.len(),
+            cases.concat()
+        )
+    }
+}
+
+/// Escapes text for XML, and drops the characters that XML forbids.
+fn escaped(text: &str) -> String {
+    let is_allowed = |it: char| !it.is_control() && !['\u{fffe}', '\u{ffff}'].contains(&it) || it == '\n' || it == '\t';
+    let text = text.replace(|it| !is_allowed(it), "");
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}

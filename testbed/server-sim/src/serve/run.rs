@@ -1,0 +1,237 @@
+//! One run of `serve`: a new cluster, and the program once.
+
+use std::collections::VecDeque;
+use std::io::{self, Write as _};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_scenarios::campaign::runner::ending_of;
+use detcd_scenarios::catalogue::Source;
+use detcd_scenarios::failure::Ending;
+use detcd_scenarios::usage::UsageError;
+use detcd_sim::check::ViolationKind;
+use detcd_sim::facts::WARNING;
+use detcd_sim::plan::Plan;
+use detcd_sim::{RunOptions, TraceLine};
+use tokio::runtime::{Builder, Runtime};
+
+use super::args::{ServeArgs, Tls};
+use super::command::{Interrupt, Output, Program, Stopwatch};
+use super::environment::Environment;
+use super::ports::Ports;
+use super::selection::{FaultName, Selection};
+use super::{quoted, say};
+use crate::check::Account;
+use crate::event::Event;
+use crate::host::executor::spawn;
+use crate::pki::KeyKind;
+use crate::program::call_faults::CallFault;
+use crate::program::users::with_root;
+use crate::program::{CHECKER, warm_up};
+use crate::run::{Simulation, paused_runtime};
+use crate::settings::Settings;
+use crate::world::{MS, sleep};
+
+/// The maximum number of events in a report. Earlier ones are dropped.
+const EVENTS_MAX: usize = 300_000;
+
+/// What is to be run.
+#[derive(Clone)]
+pub(super) struct Trial<'a> {
+    pub args: &'a ServeArgs,
+    pub interrupt: &'a Interrupt,
+    pub source: Rc<Source>,
+    /// Whether the user's scenario has faults, even if they are left out.
+    pub declares_faults: bool,
+    pub seed: u64,
+    /// The faults, if they are not those of the seed.
+    pub only: Option<Selection>,
+    /// Whether the program has run before, so that its output is hidden.
+    pub is_rerun: bool,
+    pub timeout: Option<Duration>,
+}
+
+/// How the program ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Exited(u8),
+    TimedOut(Duration),
+    /// By a signal, or because the driver has gone. It has the exit status that this calls for.
+    Interrupted(u8),
+    /// A checker has failed, and the program was stopped or never started.
+    Aborted,
+}
+
+pub(super) struct Run<'a> {
+    pub trial: Trial<'a>,
+    pub end: End,
+    pub ending: Option<Ending>,
+    pub elapsed: Duration,
+    pub output: String,
+    pub successful_calls: u64,
+    pub warnings: Vec<String>,
+    pub account: Account,
+    /// The planned faults that started, those that are most likely to have harmed the program first.
+    pub started: Vec<FaultName>,
+    /// The faults that would have fitted its calls, if the run is the recording of `--each-call`.
+    pub fitting: Vec<CallFault>,
+    /// How long the program ran after the fault phase, in nanoseconds, if faults were planned.
+    pub outlasted: u64,
+    pub lines: Vec<TraceLine>,
+}
+
+impl<'a> Trial<'a> {
+    /// Returns the trial that repeats `run` with only these faults. A hang fails it.
+    pub fn again(run: &Run<'a>, faults: &[FaultName]) -> Trial<'a> {
+        let limit = Some(3 * run.elapsed + Duration::from_secs(30));
+        let (only, timeout) = (Some(Selection(faults.to_vec())), run.trial.timeout.or(limit));
+        Trial { only, is_rerun: true, timeout, ..run.trial.clone() }
+    }
+
+    /// Returns the seed, and the faults if they are not its own.
+    pub fn name(&self) -> String {
+        match &self.only {
+            None => format!("seed {}", self.seed),
+            Some(only) if only.0.is_empty() => format!("seed {}, no faults", self.seed),
+            Some(only) => format!("seed {}, {only}", self.seed),
+        }
+    }
+
+    fn settings(&self, ports: &Ports) -> Settings {
+        Settings {
+            real_addresses: ports.addresses(),
+            request_bytes_max: self.args.max_request_bytes,
+            users: with_root(&self.args.user),
+            has_tls: self.args.tls.is_some(),
+            requires_client_certs: self.args.tls == Some(Tls::Mutual),
+            // Not all TLS libraries support Ed25519.
+            leaf_key: if self.args.tls.is_some() { KeyKind::Rsa } else { KeyKind::Ed25519 },
+            ..Settings::draw(&self.source.scenario, self.seed)
+        }
+    }
+
+    pub fn run(self) -> Result<Run<'a>, UsageError> {
+        let (Trial { args, seed, .. }, scenario, mut lines) = (self.clone(), &self.source.scenario, VecDeque::new());
+        let mut sink = |line: &TraceLine| {
+            if !self.is_rerun {
+                narrate(line, args.quiet);
+            }
+            if !args.command.is_empty() || args.keep {
+                lines.drain(..lines.len() / EVENTS_MAX);
+                lines.push_back(line.clone());
+            }
+        };
+        let planned = || Plan::draw(scenario, seed, &RunOptions::default()).faults;
+        let removed_faults = self.only.as_ref().map(|only| only.removed_from(&planned())).transpose()?;
+        let options = RunOptions { removed_faults: removed_faults.unwrap_or_default(), ..RunOptions::default() };
+        let runtime = paused_runtime(Builder::new_current_thread().enable_io());
+        let _context = runtime.enter();
+        let ports = runtime.block_on(Ports::bind(scenario.nodes.min as u16, args.port))?;
+        let settings = self.settings(&ports);
+        let environment = Environment::new(args, &settings, &ports, seed)?;
+        let mut simulation = Simulation::new(scenario, seed, settings, &options, Some(&mut sink));
+        simulation.checkers.allow(&args.allow);
+        // A driver's test cannot be stopped, so it must keep its cluster.
+        simulation.checkers.denies_warnings = args.deny_warnings && !args.driven;
+        let world = Arc::clone(&simulation.world);
+        world.tap.lock().calls.armed = self.only.iter().flat_map(Selection::of_calls).collect();
+        if args.each_call.is_some() && !self.is_rerun {
+            world.tap.lock().calls.start_recording();
+        }
+        let (mut end, mut output, mut elapsed) = (End::Aborted, String::new(), Duration::ZERO);
+        if let Some(nemesis) = simulation.run_until(&runtime, warm_up(&world, scenario)) {
+            nemesis.use_real_clock();
+            spawn(Rc::clone(&nemesis).serve_call_faults());
+            ports.serve(nemesis);
+            (end, output, elapsed) = self.serve(&mut simulation, &runtime, &environment.variables)?;
+        }
+        let ((warnings, account), plan) = (simulation.checkers.findings(), &world.plan);
+        let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
+        let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
+        let outlasted = if plan.faults.is_empty() { 0 } else { world.now().saturating_sub(plan.heal_at) };
+        let (report, fitting) =
+            (simulation.checkers.report(scenario, seed, &world), world.tap.lock().calls.take_recorded());
+        let (ending, successful_calls, lines) = (ending_of(&report), report.ops, lines.into());
+        let trial = self.clone();
+        Ok(Run {
+            trial,
+            end,
+            ending,
+            elapsed,
+            output,
+            successful_calls,
+            warnings,
+            account,
+            started,
+            fitting,
+            outlasted,
+            lines,
+        })
+    }
+
+    /// Runs the cluster until the program has ended. Also returns the end of its output, and its duration.
+    fn serve(
+        &self,
+        simulation: &mut Simulation<'_>,
+        runtime: &Runtime,
+        variables: &[(&str, String)],
+    ) -> Result<(End, String, Duration), UsageError> {
+        let (Trial { args, interrupt, timeout, .. }, world) = (self, Arc::clone(&simulation.world));
+        let stopwatch = Stopwatch::start();
+        let mut program = self.start(variables)?;
+        let exit = async {
+            let Some(program) = &mut program else { return std::future::pending().await };
+            program.wait().await
+        };
+        let end = async {
+            tokio::select! {
+                biased;
+                status = exit => status.map_or(End::Interrupted(1), End::Exited),
+                () = interrupt.wait() => End::Aborted,
+                () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
+            }
+        };
+        let end = simulation.run_until(runtime, end).unwrap_or(End::Aborted);
+        let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());
+        // The command's own failure comes before a warning.
+        simulation.checkers.denies_warnings = args.deny_warnings && end == End::Exited(0);
+        world.emit(Event::HistoryEnded);
+        match end {
+            End::Exited(1..) => world.fail(ViolationKind::Safety, CHECKER, end.to_string()),
+            End::TimedOut(_) => world.fail(ViolationKind::Liveness, CHECKER, end.to_string()),
+            _ => {}
+        }
+        simulation.run_until(runtime, sleep(0));
+        let output = program.map(|program| runtime.block_on(program.stop(matches!(end, End::Interrupted(_)))));
+        Ok((end, output.unwrap_or_default(), elapsed))
+    }
+
+    /// Starts the program, or prints the variables if there is none.
+    fn start(&self, variables: &[(&str, String)]) -> Result<Option<Program>, UsageError> {
+        let output = match self.args {
+            ServeArgs { driven: true, .. } => return Ok(Some(Program::request(&self.name(), variables))),
+            args if args.command.is_empty() => {
+                variables.iter().for_each(|(name, it)| drop(writeln!(io::stdout(), "export {name}={}", quoted(it))));
+                return Ok(None);
+            }
+            ServeArgs { no_capture: true, .. } => Output::Inherited,
+            _ if self.is_rerun => Output::Hidden,
+            ServeArgs { json: true, .. } => Output::ToStderr,
+            _ => Output::Echoed,
+        };
+        Program::spawn(&self.args.command, variables, output).map(Some)
+    }
+}
+
+/// Prints warnings and faults as they happen.
+fn narrate(line: &TraceLine, is_quiet: bool) {
+    if let Some(warning) = line.text.strip_prefix(WARNING) {
+        say(format!("{:>6} ms  warning: {warning}", line.at / MS));
+    } else if line.facts.kind == "program" && !is_quiet {
+        say(format!("{:>6} ms  {}", line.at / MS, line.text));
+    } else if let Some((_, kind, is_active)) = line.facts.fault.filter(|_| !is_quiet) {
+        let machine = line.machine.map(|machine| format!(" {machine}")).unwrap_or_default();
+        say(format!("{:>6} ms  {}{machine} {}", line.at / MS, kind.name(), if is_active { "starts" } else { "ends" }));
+    }
+}

@@ -1,0 +1,84 @@
+//! The short names of a run's faults, by which `--only` selects them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use detcd_scenarios::cli::args::parse_ms;
+use detcd_scenarios::usage::UsageError;
+use detcd_sim::faults::Episode;
+use detcd_sim::scenario::FaultKind;
+
+use crate::program::call_faults::CallFault;
+use crate::world::MS;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultName {
+    /// A fault of the seed's plan, by its start: `crash@3412ms`.
+    Planned {
+        kind: FaultKind,
+        at_ms: u64,
+    },
+    OfCall(CallFault),
+}
+
+impl FaultName {
+    pub fn of(fault: &Episode) -> FaultName {
+        FaultName::Planned { kind: fault.kind, at_ms: fault.start / MS }
+    }
+}
+
+impl fmt::Display for FaultName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FaultName::Planned { kind, at_ms } => write!(f, "{}@{at_ms}ms", kind.name()),
+            FaultName::OfCall(fault) => fault.fmt(f),
+        }
+    }
+}
+
+/// The faults of a run, written as a list with commas, or as `none`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Selection(pub Vec<FaultName>);
+
+impl Selection {
+    pub fn of_calls(&self) -> Vec<CallFault> {
+        self.0.iter().filter_map(|name| if let FaultName::OfCall(fault) = name { Some(*fault) } else { None }).collect()
+    }
+
+    /// Returns the IDs of the `planned` faults that are not selected.
+    pub fn removed_from(&self, planned: &[Episode]) -> Result<BTreeSet<u64>, UsageError> {
+        let is_known = |name: &&FaultName| {
+            matches!(name, FaultName::OfCall(_)) || planned.iter().any(|fault| FaultName::of(fault) == **name)
+        };
+        if let Some(name) = self.0.iter().find(|name| !is_known(name)) {
+            return Err(UsageError(format!("--only: {name} is not planned for this scenario, seed and --faults-for")));
+        }
+        Ok(planned.iter().filter(|fault| !self.0.contains(&FaultName::of(fault))).map(|fault| fault.id).collect())
+    }
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(self.0.iter().map(FaultName::to_string)).join(",");
+        f.write_str(if names.is_empty() { "none" } else { &names })
+    }
+}
+
+impl FromStr for Selection {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Selection, String> {
+        let name = |text: &str| {
+            let planned = text.split_once('@').and_then(|(kind, at)| {
+                let kind = *FaultKind::ALL.iter().find(|it| it.name() == kind)?;
+                Some(FaultName::Planned { kind, at_ms: parse_ms(at).ok()? })
+            });
+            planned.map_or_else(|| text.parse().map(FaultName::OfCall), Ok)
+        };
+        let text = text.to_ascii_lowercase();
+        let names = text.split(',').map(str::trim).filter(|it| *it != "none").map(name);
+        let all = names.collect::<Result<_, String>>();
+        all.map(Selection).map_err(|form| format!("{form}; or KIND@TIME, such as crash@3412ms; or none"))
+    }
+}

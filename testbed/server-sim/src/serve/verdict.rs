@@ -1,0 +1,123 @@
+//! What a run of `serve` has shown.
+
+use std::fmt;
+
+use detcd_scenarios::campaign::runner::describe;
+
+use super::run::{End, Run};
+use crate::check::seconds;
+use crate::world::SECOND;
+
+/// As `timeout` of coreutils has it.
+const EXIT_TIMED_OUT: u8 = 124;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Ok,
+    /// The program passed, but for this reason nothing was tested.
+    Inconclusive(String),
+    Failed(String),
+    Stopped,
+}
+
+impl Verdict {
+    pub fn word(&self) -> &'static str {
+        match self {
+            Verdict::Ok => "ok",
+            Verdict::Inconclusive(_) => "inconclusive",
+            Verdict::Failed(_) => "failed",
+            Verdict::Stopped => "stopped",
+        }
+    }
+
+    pub fn detail(&self) -> Option<&str> {
+        if let Verdict::Inconclusive(why) | Verdict::Failed(why) = self { Some(why) } else { None }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.word(), self.detail().map(|why| format!(": {why}")).unwrap_or_default())
+    }
+}
+
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            End::Exited(status) => write!(f, "the command ended with exit status: {status}"),
+            End::TimedOut(time) => write!(f, "the command hangs: it still ran after {:.1} s", time.as_secs_f32()),
+            End::Interrupted(_) | End::Aborted => f.write_str("the command was stopped before it ended"),
+        }
+    }
+}
+
+impl Run<'_> {
+    pub fn verdict(&self) -> Verdict {
+        match (&self.ending, self.end) {
+            (Some(ending), _) if ending.checker == crate::program::CHECKER => Verdict::Failed(ending.detail.clone()),
+            (Some(ending), _) => Verdict::Failed(describe(ending)),
+            (None, End::Interrupted(_)) => Verdict::Stopped,
+            (None, _) => self.why_inconclusive().map_or(Verdict::Ok, Verdict::Inconclusive),
+        }
+    }
+
+    fn why_inconclusive(&self) -> Option<String> {
+        let (trial, account) = (&self.trial, &self.account);
+        let expects_faults = trial.only.as_ref().map_or(trial.declares_faults, |only| !only.0.is_empty());
+        Some(match account.faults.len() {
+            _ if !expects_faults && trial.args.each_call.is_none() => return None,
+            _ if !account.has_called && self.output.contains("(cached)") => {
+                "the program made no call, because Go has cached its result; use `go test -count=1`".into()
+            }
+            _ if !account.has_called => "the program made no call to ETCD_ENDPOINTS".into(),
+            _ if !expects_faults || account.faults_met > 0 => return None,
+            0 if trial.only.is_some() => "the fault did not take place".into(),
+            0 => "the program ended before the first fault; --each-call injects faults into short tests".into(),
+            _ => "no fault reached a call, a watch or a lease; try more --seeds, or --each-call".into(),
+        })
+    }
+
+    pub fn status(&self) -> u8 {
+        match self.end {
+            End::Exited(status @ 1..) | End::Interrupted(status) => status,
+            End::TimedOut(_) => EXIT_TIMED_OUT,
+            End::Exited(0) | End::Aborted => self.ending.is_some().into(),
+        }
+    }
+
+    /// Returns whether this run has failed in the way of `other`. A denied warning must be of the same kind.
+    pub fn fails_like(&self, other: &Run<'_>) -> bool {
+        let how = |run: &Run<'_>| {
+            let ending = run.ending.as_ref()?;
+            let kind = ending.detail.split(':').next().filter(|_| ending.checker == "mistakes").map(String::from);
+            Some((run.status(), ending.checker.clone(), kind))
+        };
+        how(self).is_some() && how(self) == how(other)
+    }
+
+    /// Returns whether another run can follow. A driver waits for its test, even if the cluster is gone.
+    pub fn can_go_on(&self) -> bool {
+        match self.end {
+            End::Exited(_) => true,
+            End::Interrupted(_) => false,
+            End::TimedOut(_) | End::Aborted => !self.trial.args.driven,
+        }
+    }
+
+    pub fn title(&self) -> String {
+        format!("{} ({})", self.trial.source.scenario.name, self.trial.name())
+    }
+
+    /// Returns the numbers of calls, faults and warnings, and what the program met.
+    pub fn counts(&self) -> String {
+        let (calls, faults, warnings) = (self.successful_calls, self.account.faults.len(), self.warnings.len());
+        let met = Some(self.account.tally.to_string()).filter(|it| !it.is_empty()).map(|it| format!("; {it}"));
+        format!("successful calls: {calls}, faults: {faults}, warnings: {warnings}{}", met.unwrap_or_default())
+    }
+
+    pub fn outlasted_faults(&self) -> Option<String> {
+        let time =
+            (self.outlasted >= SECOND && !self.trial.args.command.is_empty()).then(|| seconds(self.outlasted))?;
+        Some(format!("the program ran for another {time} after the faults had ended; see --faults-for forever"))
+    }
+}

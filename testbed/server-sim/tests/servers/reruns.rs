@@ -1,0 +1,137 @@
+//! The reruns of `detcd-sim serve`: faults that are tied to calls, and shrinking. The test itself is the program.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use detcd_server_sim::Outcome;
+use etcd_client::{Client, ConnectOptions, GetOptions, PutOptions};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+/// Runs `program` whenever `serve --driven` asks for it, with a client of the first member. Returns the result.
+async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outcome<bool>) -> Outcome<Value> {
+    let (out, mut command) = (tempfile::tempdir()?, tokio::process::Command::new(env!("CARGO_BIN_EXE_detcd-serve")));
+    command.args(["serve", "--driven"]).args(flags).args(["--", "test"]).current_dir(&out).env_remove("DETCD_SEEDS");
+    let mut server = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    let (mut stdin, stdout) = server.stdin.take().zip(server.stdout.take()).ok_or("pipes")?;
+    let mut lines = BufReader::new(stdout).lines();
+    loop {
+        let message: Value = serde_json::from_str(&lines.next_line().await?.ok_or("no result")?)?;
+        let Some(endpoints) = message["env"]["ETCD_ENDPOINTS"].as_str() else {
+            assert_eq!(server.wait().await?.code().map(i64::from), message["status"].as_i64());
+            return Ok(message);
+        };
+        let user = message["env"]["DETCD_USER"].as_str().and_then(|it| it.split_once(':'));
+        let options = user.map(|(name, password)| ConnectOptions::new().with_user(name, password));
+        let result = program(Client::connect(Vec::from_iter(endpoints.split(',').take(1)), options).await?).await;
+        let answer = json!({ "status": u8::from(!matches!(result, Ok(true))), "output": format!("{result:?}") });
+        stdin.write_all(format!("{answer}\n").as_bytes()).await?;
+    }
+}
+
+#[track_caller]
+fn assert_fails(result: &Value, only: &str, story: &str) {
+    let run = result["runs"].as_array().and_then(|runs| runs.last()).expect("a run");
+    assert!(result["status"] == 1 && run["shrunk"]["only"] == only, "{result:#}");
+    assert!(result["summary"].as_str().is_some_and(|summary| summary.contains(story)), "{result:#}");
+}
+
+async fn retry_blindly(mut client: Client) -> Outcome<bool> {
+    while client.put("k", "v", None).await.is_err() {}
+    loop {
+        if let Ok(found) = client.get("k", None).await {
+            return Ok(found.kvs()[0].version() == 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lost_reply_fails_a_blind_retry_every_time_and_a_lost_request_never() -> Outcome {
+    let result = drive(&["--each-call"], retry_blindly).await?;
+    assert_fails(&result, "lost-reply@put:1", "took effect a second time, at revision 3");
+    assert_eq!(result["runs"][1]["shrunk"]["failed"], 5);
+    assert_eq!(result["runs"][1]["again"], "DETCD_SEEDS=0 DETCD_ONLY=lost-reply@put:1 test");
+
+    let result = drive(&["--each-call=lost-request", "--deny-warnings"], retry_blindly).await?;
+    let runs = result["runs"].as_array().ok_or("runs")?;
+    let met = Vec::from_iter(runs.iter().map(|run| json!([run["only"], run["met"]["requests_lost"]])));
+    assert_eq!(json!(met), json!([["none", 0], ["lost-request@put:1", 1], ["lost-request@range:1", 1]]));
+    assert!(result["verdict"] == "ok" && result["status"] == 0, "{result:#}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_fault_is_not_blamed_if_the_program_cannot_run_twice() -> Outcome {
+    let mut runs = 0;
+    let program = async |mut client: Client| {
+        runs += 1;
+        Ok(client.put("k", "v", None).await.is_ok() && runs == 1)
+    };
+    assert_fails(&drive(&["--each-call", "--shrink-for=1ms"], program).await?, "none", "also fails without");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_write_breaks_the_watch_of_its_key() -> Outcome {
+    for kind in ["watch-cut", "watch-compact"] {
+        let program = async |mut client: Client| {
+            let mut watch = client.watch("k", None).await?;
+            watch.message().await?;
+            client.put("unwatched", "v", None).await?;
+            client.put("k", "v", None).await?;
+            let is_compacted = client.get("k", Some(GetOptions::new().with_revision(3))).await.is_err();
+            let is_cut = watch.message().await.is_err();
+            // Without the compaction, the run passes, and so fails this test.
+            Ok(!is_cut || is_compacted != (kind == "watch-compact"))
+        };
+        let result = drive(&[&format!("--each-call={kind}"), "--shrink-for=1ms"], program).await?;
+        assert_fails(&result, &format!("{kind}@put:2"), "it was never resumed, and missed the change of \"k\"");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_lease_expires_and_a_read_is_stale_also_for_a_restricted_user() -> Outcome {
+    let program = async |mut client: Client| {
+        assert!(client.put("other", "v", None).await.is_err());
+        let lease = client.lease_grant(60, None).await?.id();
+        client.put("app/k", "v", Some(PutOptions::new().with_lease(lease))).await?;
+        Ok(client.get("app/k", None).await?.count() == 1)
+    };
+    let result = drive(&["--each-call=lease-expiry", "--shrink-for=1ms", "--user=me:secret:app/"], program).await?;
+    assert_fails(&result, "lease-expiry@put:2", "(fault: lease-expiry), which deleted \"app/k\"");
+
+    let program = async |mut client: Client| {
+        // The leader has applied a write by the time that a follower answers it.
+        let (leader, mut members) = (client.status().await?.leader(), client.member_list().await?.members().to_vec());
+        members.sort_by_key(|member| member.id() != leader);
+        Client::connect(members[1].client_urls(), None).await?.put("k", "v", None).await?;
+        let mut leader = Client::connect(members[0].client_urls(), None).await?;
+        Ok(leader.get("k", Some(GetOptions::new().with_serializable())).await?.count() == 1)
+    };
+    let result = drive(&["--each-call=stale-member", "--shrink-for=1ms"], program).await?;
+    assert_fails(&result, "stale-member@range:1", "it missed the change of \"k\" at revision 2");
+    Ok(())
+}
+
+#[tokio::test]
+async fn timed_faults_shrink_to_the_one_that_matters_although_the_program_is_flaky() -> Outcome {
+    let file = tempfile::Builder::new().suffix(".toml").tempfile()?;
+    let scenario = "name = 'x'\nwhy = ''\nnodes = 1\nprogram = {}\nphases.warmup_ms = 0\nfaults = [
+        { kind = 'watch-cut', at_ms = [0, 1], duration_ms = '20s' },
+        { kind = 'withheld-keepalives', at_ms = 0, duration_ms = '20s' },
+        { kind = 'lost-reply', at_ms = 0, duration_ms = '20s' }]";
+    std::fs::write(&file, scenario)?;
+    let mut failures = 0;
+    let program = async |client| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let has_passed = retry_blindly(client).await?;
+        failures += u32::from(!has_passed);
+        Ok(has_passed || failures % 2 == 0)
+    };
+    let result = drive(&[&file.path().to_string_lossy()], program).await?;
+    let shrunk = &result["runs"][0]["shrunk"];
+    let only = shrunk["only"].as_str().filter(|it| it.starts_with("lost-reply@") && !it.contains(','));
+    assert_fails(&result, only.unwrap_or("one lost reply"), "it failed again in 2 of 5 runs");
+    Ok(())
+}
