@@ -1,0 +1,3 @@
+module detcdtest
+
+go 1.25

@@ -1,0 +1,169 @@
+"""Runs each test that uses the fixture `detcd` as often as `detcd-sim serve` asks, and reports it once."""
+
+import contextlib
+import os
+import signal
+import threading
+import warnings
+from collections.abc import Generator, Iterator
+
+import pytest
+from _pytest.runner import runtestprotocol
+
+from .cluster import Cluster, FaultError
+from .server import Server
+
+RUN = pytest.StashKey[tuple[Server, Cluster]]()
+#: Why a test has no cluster.
+ERROR = pytest.StashKey[str]()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "detcd(*flags): the arguments of `detcd-sim serve` for the fixture `detcd`")
+
+
+@pytest.fixture
+def detcd(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A new cluster. It is healthy, unless `@pytest.mark.detcd(...)` has other arguments for `detcd-sim serve`."""
+    if RUN not in request.node.stash:
+        why = request.node.stash.get(ERROR, "`detcd` must be an argument of the test or of one of its fixtures")
+        pytest.fail(why, pytrace=False)
+    cluster: Cluster = request.node.stash[RUN][1]
+    for name, value in cluster.env.items():
+        monkeypatch.setenv(name, value)
+    return cluster
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        names = getattr(item, "fixturenames", None)
+        if names is not None and "detcd" not in names and item.get_closest_marker("detcd"):
+            names.insert(0, "detcd")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+    if "detcd" not in getattr(item, "fixturenames", ()):
+        return None
+    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+    marker = item.get_closest_marker("detcd")
+    path = os.path.relpath(item.path, item.config.invocation_params.dir)
+    label = ["pytest", "::".join([path, *item.nodeid.split("::")[1:]])]
+    server = Server([str(flag) for flag in marker and marker.args or ["healthy"]], label)
+    if marker and marker.kwargs:
+        item.stash[ERROR] = 'the marker `detcd` takes the arguments of `detcd-sim serve`, such as "--each-call"'
+    reports = run_once(item) if ERROR in item.stash else run_all(item, server)
+    explain(item, server, reports)
+    teardown = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
+    if teardown.excinfo:
+        reports[-1] = pytest.TestReport.from_item_and_call(item, teardown)
+    for report in reports:
+        item.ihook.pytest_runtest_logreport(report=report)
+    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+    return True
+
+
+def has_failed(report: pytest.TestReport) -> bool:
+    return report.failed and not str(report.longrepr).startswith("[XPASS(strict)]")
+
+
+def run_once(item: pytest.Item) -> list[pytest.TestReport]:
+    """Runs the test with new function-scoped fixtures, and keeps those of wider scopes."""
+    item._report_sections.clear()
+    return runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
+
+
+class Subtests:
+    """Collects the failures of subtests, which pytest logs at once."""
+
+    def __init__(self) -> None:
+        self.failures: list[str] = []
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            self.failures.append(report.longreprtext)
+
+
+def run_all(item: pytest.Item, server: Server) -> list[pytest.TestReport]:
+    """Returns the reports of the last run that failed, which has the fewest faults, or else of the first."""
+    kept: list[pytest.TestReport] = []
+    with contextlib.closing(server.runs()) as runs:
+        for env in runs:
+            item.stash[RUN] = (server, Cluster(env))
+            if kept and item.getparent(pytest.Class):
+                # A method gets a new instance of its class.
+                vars(item).pop("_instance", None)
+                vars(item).pop("_obj", None)
+            item.config.pluginmanager.register(subtests := Subtests())
+            try:
+                reports = run_once(item)
+            finally:
+                item.config.pluginmanager.unregister(subtests)
+            # Only the first run can skip the test, since a later skip may be due to a fault. Any run can xfail it.
+            if any(report.skipped and (not kept or hasattr(report, "wasxfail")) for report in reports):
+                server.abandon()
+                return reports
+            failures = subtests.failures + [report.longreprtext for report in reports if has_failed(report)]
+            server.answer(bool(failures), "\n".join([reports[-1].capstdout, reports[-1].capstderr, *failures]).strip())
+            kept = reports if failures or not kept else kept
+    if kept:
+        return kept
+    # The fixture fails with this, unless the test is skipped.
+    item.stash[ERROR], server.result = server.result["summary"], {}
+    return run_once(item)
+
+
+def explain(item: pytest.Item, server: Server, reports: list[pytest.TestReport]) -> None:
+    """Adds the server's summary to a failure, or turns it into a failure or a warning."""
+    result = server.result
+    failure = next(filter(has_failed, reports), None)
+    if not result:
+        return
+    if failure:
+        failure.sections.append(("Captured detcd", result["summary"]))
+    elif result["status"] != 0:
+        reports[-2].outcome, reports[-2].longrepr = "failed", result["summary"]
+    elif result["verdict"] != "ok" or any(run["report"] for run in result["runs"]):
+        warning = pytest.PytestWarning(f"detcd: {result['summary']}")
+        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
+        arguments = {"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
+        item.ihook.pytest_warning_recorded.call_historic(kwargs=arguments)
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Confines the faults of `--each-call` to the test itself, without its fixtures."""
+    if RUN not in item.stash:
+        return (yield)
+    server, cluster = item.stash[RUN]
+    try:
+        with failing_when_ended(server):
+            cluster.begin()
+            return (yield)
+    finally:
+        with contextlib.suppress(OSError, FaultError):
+            cluster.heal()
+
+
+@contextlib.contextmanager
+def failing_when_ended(server: Server) -> Iterator[None]:
+    """Interrupts a test whose cluster has gone, as after `--timeout`. Only the main thread can get the signal."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    thread, lock, is_running = threading.get_ident(), threading.Lock(), True
+
+    def interrupt() -> None:
+        with lock:
+            if is_running:
+                signal.pthread_kill(thread, signal.SIGUSR2)
+
+    previous = signal.signal(signal.SIGUSR2, lambda *_: is_running and pytest.fail("detcd has stopped the test here"))
+    server.on_end = interrupt
+    try:
+        yield
+    finally:
+        with lock:
+            is_running = False
+        signal.signal(signal.SIGUSR2, previous)
