@@ -177,9 +177,11 @@ section_clients() {
     tests/clients/patroni target/debug/detcd
     heading "lints of these clients"
     etcd_go vet ./...
-    local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes)
+    local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes
+        testbed/pytest-detcd)
     $built/python/bin/ruff check --no-cache --line-length 120 "${scripts[@]}"
     $built/python/bin/ruff format --no-cache --check --line-length 120 "${scripts[@]}"
+    cp examples/mistakes/libraries/stm.js $built/node
     (cd $built/node && npx eslint .)
 }
 
@@ -190,10 +192,24 @@ section_programs() {
     command -v curl >/dev/null || missing+=(curl)
     command -v protoc >/dev/null || missing+=(protobuf-compiler)
     [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
+    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     apt_install "${missing[@]}"
     programs
     CGO_ENABLED=0 go -C examples/mistakes vet -trimpath ./...
     tests/testing-your-program target/debug target/ci/etcd
+}
+
+# Bugs in three client libraries are found and shrunk, and one report is checked in a browser. Also the packages for
+# pytest and Go.
+section_libraries() {
+    section_tools
+    needs_browser
+    python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3-venv
+    programs
+    CGO_ENABLED=0 go -C testbed/detcdtest vet -trimpath ./...
+    rm -rf target/libraries/*-report
+    tests/libraries target/debug
+    replay/page/check target/libraries/stm-report/*.html program.test.js
 }
 
 # The console's lints, types and committed bundle, and its pages in a browser.

@@ -51,7 +51,7 @@ section_packages() {
 
 section_format() {
     cargo fmt --all --check
-    ! gofmt -l tests/etcd examples | grep .
+    ! gofmt -l tests/etcd examples testbed/detcdtest | grep .
 }
 
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
