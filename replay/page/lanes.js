@@ -38,7 +38,8 @@ export class Lanes {
     // A user's program comes above the members.
     const [top, ofMembers] = [AXIS + faults.length * BAR + 4, run.members.length * LANE];
     const ofClients = Math.max(clients.length, 1) * BAR + 4;
-    [this.top, this.clients] = run.program ? [top + ofClients, top] : [top, top + ofMembers];
+    this.top = run.program ? top + ofClients : top;
+    this.clients = run.program ? top : top + ofMembers;
     this.rows = [
       ...faults.map((spans, row) => ({ spans, y: AXIS + row * BAR })),
       ...clients.map((spans, row) => ({ spans, y: this.clients + row * BAR })),
