@@ -23,6 +23,9 @@ pub struct Activity {
     pub leases_renewed: u64,
     /// The number of events and watchers that were examined for watch responses.
     pub watch_work: u64,
+    /// In a member's first step, the entries that its WAL still has from before the loaded state. They are reported
+    /// only with [`crate::NodeConfig::notes_entries`], because an archive may lack them.
+    pub checkpointed: Vec<Entry>,
     /// Rare events, in order.
     pub events: Vec<Event>,
 }
@@ -119,7 +122,7 @@ impl Activity {
     pub(crate) fn clear(&mut self) {
         self.applied.clear();
         self.events.clear();
-        self.watch_work = 0;
+        (self.watch_work, self.checkpointed) = (0, Vec::new());
         (self.costliest, self.operations, self.leases_renewed) = (None, Operations::default(), 0);
     }
 

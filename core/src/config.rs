@@ -118,8 +118,8 @@ pub struct NodeConfig {
     /// Whether the node, if it is a learner, requests its own promotion as soon as it is eligible.
     #[doc(alias = "auto_promote")]
     pub seeks_promotion: bool,
-    /// Whether the node emits [`crate::Note::Applying`] for every entry that it applies. The flight recorder needs
-    /// this.
+    /// Whether the node emits [`crate::Note::Applying`] for every entry that it applies. The flight recorder and the
+    /// archiver need this.
     pub notes_entries: bool,
     /// The newest cluster version that the node supports: [`CLUSTER_VERSION`], or less to emulate an older release.
     pub version: u64,

@@ -49,6 +49,22 @@ impl MasterKey {
         self.id
     }
 
+    /// Returns the key that encrypts archives in its place. It has the same ID. An archive stores former ones, which
+    /// reveal nothing of their master keys.
+    pub(crate) fn for_archive(&self) -> MasterKey {
+        MasterKey::of_archive_secret(self.id, &self.archive_secret()).expect("it has the right length")
+    }
+
+    /// Returns the bytes from which [`MasterKey::for_archive`] is derived.
+    pub(crate) fn archive_secret(&self) -> [u8; KEY_BYTES] {
+        expand(&self.secret, &[b"archive"])
+    }
+
+    /// Returns the archive key for the result of [`MasterKey::archive_secret`].
+    pub(crate) fn of_archive_secret(id: KeyId, secret: &[u8]) -> Option<MasterKey> {
+        Some(MasterKey { id, ..MasterKey::new(secret.try_into().ok()?) })
+    }
+
     /// Returns the single-use key that wraps the data key with this salt.
     fn wrapping_key(&self, salt: &[u8]) -> Cipher {
         Cipher::new(&expand::<KEY_BYTES>(&self.secret, &[b"wrap", salt]))

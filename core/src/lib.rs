@@ -12,6 +12,8 @@
 
 pub mod activity;
 pub mod api;
+#[doc(hidden)]
+pub mod archive;
 pub mod backup;
 pub mod config;
 mod consensus;

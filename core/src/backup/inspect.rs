@@ -10,7 +10,7 @@ use crate::input::Listing;
 use crate::log::SnapshotMeta;
 use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, parse_checkpoint_name};
 use crate::state_machine::{Command, StateMachine, StoreView};
-use crate::types::{ClusterId, LogIndex, NodeId, Term};
+use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::wal::{CutTail, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
 
 /// How much of a checkpoint is read at once.
@@ -27,6 +27,11 @@ pub struct Inspected {
     pub newest: Option<Newest>,
     /// The damage found in the WAL, if any. The member may still start if its peers can resend the missing entries.
     pub damage: Option<HaltReason>,
+    /// The oldest revision that can be restored. All from there to the newest can.
+    pub oldest_revision: Revision,
+    /// The state for [`restore_revision`](super::restore_revision), if [`inspect_revision`] was given an available
+    /// revision. It is the last state with that revision, or a later one whose history has it.
+    pub wanted: Option<StoreView>,
 }
 
 /// A checkpoint file found in a data directory.
@@ -58,6 +63,16 @@ pub struct Newest {
 
 /// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
 pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Inspected {
+    inspect_revision(listing, keyring, read, None)
+}
+
+/// Like [`inspect`], and also keeps the state from which `revision` can be restored.
+pub fn inspect_revision(
+    listing: &Listing,
+    keyring: &Keyring,
+    read: ReadFile<'_>,
+    revision: Option<Revision>,
+) -> Inspected {
     // Placeholder IDs: recovery uses them only for an empty directory.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
     let (recovered, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
@@ -95,8 +110,18 @@ pub fn inspect(listing: &Listing, keyring: &Keyring, read: ReadFile<'_>) -> Insp
     if damage.is_none() && log.parts.iter().any(|part| part.first_index > index.next()) {
         log = Some(salvage(listing, keyring, read)).filter(|salvaged| reach(salvaged) > 0).unwrap_or(log);
     }
-    let newest = rebuild(base, &log);
-    Inspected { log, checkpoints, newest, damage }
+    let (checkpointed, compacted) =
+        base.as_ref().map_or((1, 1), |(_, it)| (it.view().revision(), it.view().compacted()));
+    // A WAL that still has its first entry also has the revisions that the checkpoint has compacted.
+    let is_whole = base.iter().all(|(_, state)| is_of_the_log(state, &log))
+        && log.entries_after(LogIndex(0), Term(0)).iter().any(|entry| (entry.index, entry.term) == (index, term));
+    let oldest_revision = if is_whole { 1 } else { compacted.max(1) };
+    let revision = revision.filter(|revision| *revision >= oldest_revision);
+    let (newest, mut wanted) = rebuild(base, &log, revision);
+    if is_whole && revision.is_some_and(|revision| revision < checkpointed) {
+        wanted = rebuild(None, &log, revision).1;
+    }
+    Inspected { log, checkpoints, newest, damage, oldest_revision, wanted }
 }
 
 fn is_of_the_log(state: &StateMachine, log: &Salvaged) -> bool {
@@ -145,8 +170,13 @@ pub(super) fn load(
     Ok((meta, state))
 }
 
-/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint.
-fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged) -> Option<Newest> {
+/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint. Also returns the
+/// last state with the revision `wanted`, or the checkpoint's if that is later.
+fn rebuild(
+    base: Option<(SnapshotMeta, StateMachine)>,
+    log: &Salvaged,
+    wanted: Option<Revision>,
+) -> (Option<Newest>, Option<StoreView>) {
     let is_founding = base.is_none();
     let (SnapshotMeta { index, mut term, .. }, mut state) = base.unwrap_or_else(|| {
         let (_, cluster_id) = log.owner.unwrap_or_default();
@@ -154,8 +184,9 @@ fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged) -> Option
     });
     let entries = if is_of_the_log(&state, log) { log.entries_after(index, term) } else { &[] };
     if is_founding && entries.is_empty() {
-        return None;
+        return (None, None);
     }
+    let mut kept = wanted.filter(|wanted| *wanted <= state.as_view().revision()).map(|_| state.view());
     let mut unknown = None;
     for entry in entries {
         let Some(command) = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known) else {
@@ -164,6 +195,9 @@ fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged) -> Option
         };
         state.apply(entry.index, &command);
         term = entry.term;
+        if wanted == Some(state.as_view().revision()) {
+            kept = Some(state.view());
+        }
     }
-    Some(Newest { view: state.view(), term, unknown })
+    (Some(Newest { view: state.view(), term, unknown }), kept)
 }

@@ -4,6 +4,7 @@
 mod bolt;
 pub mod etcdutl;
 mod from_etcd;
+mod from_view;
 mod inspect;
 mod read;
 mod replay;
@@ -30,11 +31,10 @@ use self::bolt::{PAGE_BYTES, Shape, Tree};
 pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
-pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect};
+pub use self::from_view::{restore_revision, restore_view};
+pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 pub use self::read::ReadAt;
-pub use self::restore::{
-    RestoreError, RestoreWarning, Restored, Revisions, restore, restore_view, restore_with_warnings,
-};
+pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 pub use self::source::{Source, is_unused_database, members_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member};

@@ -15,8 +15,8 @@ use crate::snapshot::Assembly;
 use crate::state_machine::auth::{Auth, Role, User};
 use crate::state_machine::mvcc::Mvcc;
 use crate::state_machine::record::{Contents, Position};
-use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine, StoreView};
-use crate::types::{LeaseId, LogIndex, NodeId, Revision, Term};
+use crate::state_machine::{LEASE_TTL_MAX_S, StateMachine};
+use crate::types::{LogIndex, NodeId, Revision, Term};
 
 /// Advice on making an etcd apply its own WAL durably. A restart is not enough: 3.4 records the applied index only with
 /// a change of a key or a user.
@@ -24,6 +24,9 @@ pub(super) const FLUSH_ADVICE: &str = concat!(
     "start a quorum of that cluster again, change one key (during an alarm, delete one), ",
     "stop it with SIGTERM, and restore again"
 );
+
+/// The TTL of a lease that a restore grants again, because the original one is not known.
+pub(super) const REGRANTED_TTL_S: i64 = 60;
 
 /// The reason why a backup cannot be restored. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,13 @@ pub enum RestoreWarning {
     InvalidName(Bytes),
     /// These WAL entries were applied, as early patch releases of that etcd version do. Later ones reject them.
     AssumedApplied(Vec<LogIndex>),
+    /// The keys were taken from the history of a later state, which also supplied the users, roles and leases.
+    Rewound {
+        /// The revision of that state.
+        from: Revision,
+        /// The number of leases that had ended by then, and were granted again for the keys that need them.
+        leases: usize,
+    },
 }
 
 impl fmt::Display for RestoreWarning {
@@ -74,6 +84,11 @@ impl fmt::Display for RestoreWarning {
                 "failed to attach a lease to {keys} key(s), such as lease {lease:016x} to \"{}\": the backup lacks the \
                 lease; these keys have no lease now, so delete them if they should have expired",
                 first_key.escape_ascii()
+            ),
+            RestoreWarning::Rewound { from, leases } => write!(
+                f,
+                "the WAL does not reach back to this revision, so users, roles and leases are those of revision {from}; \
+                {leases} lease(s) that had ended by then were granted again, for {REGRANTED_TTL_S} s"
             ),
             RestoreWarning::InvalidName(name) => write!(
                 f,
@@ -172,38 +187,6 @@ pub fn restore_with_warnings(
     Ok(Restored { state, warnings })
 }
 
-/// Builds the initial state for the cluster in `config` from a member's state, such as [`inspect`](super::inspect())
-/// finds. The result is that of restoring a backup of `view`.
-///
-/// # Errors
-/// Fails if the bumped revision is out of range.
-pub fn restore_view(view: &StoreView, config: &NodeConfig, revisions: Revisions) -> Result<StateMachine, RestoreError> {
-    let (source, invalid) = (&view.store, || RestoreError::Damaged("invalid state"));
-    let finished = if view.is_sweeping() { -1 } else { source.mvcc.compacted() };
-    let mvcc = mvcc_at(view.revision(), (finished, source.mvcc.compacted()), revisions)?;
-    let mut auth = Auth::default();
-    if source.auth.is_used() {
-        // Unlike a clone, this has no tokens, which refer to the old log.
-        let revision = source.auth.revision().max(2);
-        auth = Auth::with_scalars(source.auth.is_enabled(), revision).ok_or_else(invalid)?;
-        for role in source.auth.roles_after(None) {
-            auth.set_role(Role::decode(&role.encode()).ok_or_else(invalid)?);
-        }
-        for user in source.auth.users_after(None) {
-            auth.set_user(User::decode(&user.encode(), revision).ok_or_else(invalid)?);
-        }
-    }
-    let mut assembly =
-        Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, auth).compressing(config);
-    for (LeaseId(id), time) in view.leases_after(None) {
-        assembly.lease(id, time.ttl_s, time.remaining_s).ok_or_else(invalid)?;
-    }
-    for record in source.mvcc.records_after(None) {
-        record.with_contents(|contents| assembly.record(contents)).ok_or_else(invalid)?;
-    }
-    assembly.finish().ok_or_else(invalid)
-}
-
 /// Returns an MVCC store without records that has the backup's current and compacted revision.
 fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreError> {
     let keys = file.bucket("key")?.ok_or(RestoreError::NoBackup)?;
@@ -220,21 +203,22 @@ fn empty_mvcc(file: &Reader<'_>, revisions: Revisions) -> Result<Mvcc, RestoreEr
         newest = position(key)?.0.revision;
         Ok(())
     })?;
-    mvcc_at(newest, (finished, scheduled), revisions)
+    let (revision, compacted, sweep_next) = mvcc_scalars(newest, (finished, scheduled), revisions)?;
+    Ok(Mvcc::with_scalars(revision, compacted, sweep_next))
 }
 
-/// Returns an MVCC store without records, given the newest revision and those of the last finished and the last
-/// scheduled compaction, which are -1 if there was none.
-fn mvcc_at(
+/// Returns the revision, the compacted revision and the sweep position of a restored store, given the newest revision
+/// and those of the last finished and the last scheduled compaction, which are -1 if there was none.
+pub(super) fn mvcc_scalars(
     newest: Revision,
     (finished, scheduled): (Revision, Revision),
     revisions: Revisions,
-) -> Result<Mvcc, RestoreError> {
+) -> Result<(Revision, Revision, Position), RestoreError> {
     let revision = revisions.bumped(newest.max(finished).max(scheduled))?;
     let compacted = if revisions.mark_compacted { revision } else { finished.max(scheduled) };
     // An unfinished compaction starts over.
     let sweep_next = if compacted == finished { Position::first_of(compacted + 1) } else { Position::default() };
-    Ok(Mvcc::with_scalars(revision, compacted, sweep_next))
+    Ok((revision, compacted, sweep_next))
 }
 
 /// Adds all versions of all keys. Those at the positions `detached` lose their lease.

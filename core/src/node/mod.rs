@@ -53,6 +53,8 @@ use crate::types::LogIndex;
 pub use self::dry_run::RecoveryOutcome;
 use self::member::Member;
 use self::opening::{Opened, Opening};
+pub(crate) use self::store::apply::decode_supported;
+pub(crate) use self::store::compression::backlog_bytes as compression_backlog_bytes;
 
 /// A cluster member that does no I/O. Its driver (the server or the simulator) supplies the time, the inputs and a
 /// random seed, and performs the effects that each step returns.
@@ -172,6 +174,11 @@ impl Node {
     pub fn is_hash_urgent(&self) -> bool {
         let Lifecycle::Serving(member) = &self.lifecycle else { return false };
         member.store.hashes.is_urgent(member.maintenance.memory.is_scarce)
+    }
+
+    /// Returns whether the last measurement of the memory reached the warning level.
+    pub fn is_memory_scarce(&self) -> bool {
+        matches!(&self.lifecycle, Lifecycle::Serving(member) if member.maintenance.memory.is_scarce)
     }
 
     /// Returns the number of watchers that the member currently serves.

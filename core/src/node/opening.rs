@@ -100,6 +100,7 @@ struct OpeningWriter {
     wait_for: WriteId,
     start: Start,
     state: StateMachine,
+    checkpointed: Vec<Entry>,
     read_barrier: ReadBarrier,
     is_founding: bool,
     is_from_flags: bool,
@@ -255,6 +256,7 @@ impl Opening {
             consensus: opening.start,
             checkpoints: opening.checkpoints,
             state: opening.state,
+            checkpointed: opening.checkpointed,
             directory: opening.directory_id.number(),
             abstention_marker: AbstentionMarker::find(&self.reading.listing),
             is_directory_published: opening.directory_id.is_known(),
@@ -553,6 +555,8 @@ impl Reading {
             let last = start.entries.last().map_or(applied.index, |entry| entry.index);
             assert_eq!(last, recovered.last_index(), "the log in memory ends where the WAL ends");
         }
+        let checkpointed = recovered.entries_up_to(&applied).filter(|_| self.config.notes_entries);
+        let checkpointed = checkpointed.unwrap_or_default().to_vec();
         let read_barrier = self.read_barrier_of(&start);
         let is_founding = founds || !begins_with_nothing && self.has_never_served(&start.entries, &state);
         // A member without data does not know the cluster version, and must not write its first snapshot in plaintext.
@@ -574,6 +578,7 @@ impl Reading {
             wait_for,
             start,
             state,
+            checkpointed,
             read_barrier,
             is_founding,
             is_from_flags: is_founding && checkpoint.is_none(),

@@ -78,6 +78,7 @@
 //! 6. To shut down, call [`Writer::stop`] and wait for [`Writer::is_stopped`].
 
 mod directory_id;
+mod entries;
 pub(crate) mod etcds_log;
 mod payload;
 mod record;
@@ -96,6 +97,7 @@ use crate::types::{ClusterId, NodeId};
 
 pub use crate::types::WriteId;
 pub(crate) use directory_id::{directory_id_file, directory_ids, draw_directory_id};
+pub(crate) use entries::{decode_entries, encode_entries};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub(crate) use recover::{Rebuild, read_failed};
 pub(crate) use watermark::Membership;

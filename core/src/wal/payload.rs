@@ -39,14 +39,7 @@ impl Payload {
     /// Appends the framed record.
     pub(super) fn put(&self, out: &mut Vec<u8>, running_crc: &mut u32) {
         match self {
-            Payload::Entry(entry) => {
-                let head = entry_head(entry);
-                let head = head.bytes();
-                put_record(out, running_crc, RecordKind::Entry, head.len() + entry.data.len(), |out| {
-                    out.extend_from_slice(head);
-                    out.extend_from_slice(&entry.data);
-                });
-            }
+            Payload::Entry(entry) => put_entry(entry, out, running_crc),
             Payload::HardState(state) => {
                 put_message(out, running_crc, RecordKind::HardState, &hard_state_message(state));
             }
@@ -55,6 +48,16 @@ impl Payload {
             }
         }
     }
+}
+
+/// Appends the framed record of an entry.
+pub(super) fn put_entry(entry: &Entry, out: &mut Vec<u8>, running_crc: &mut u32) {
+    let head = entry_head(entry);
+    let head = head.bytes();
+    put_record(out, running_crc, RecordKind::Entry, head.len() + entry.data.len(), |out| {
+        out.extend_from_slice(head);
+        out.extend_from_slice(&entry.data);
+    });
 }
 
 /// Appends a segment header: the running checksum, the member and cluster IDs, and the state to carry over.

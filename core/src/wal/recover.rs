@@ -148,6 +148,13 @@ impl Recovered {
         let skipped = (index.0 + 1).checked_sub(self.first_index.0).expect("the log continues from the checkpoint");
         &self.entries[skipped as usize..]
     }
+
+    /// Returns the entries in memory that lead to the state at `meta`, if the WAL has the last of them. By Raft's Log
+    /// Matching property, they are then the committed ones.
+    pub(crate) fn entries_up_to(&self, meta: &SnapshotMeta) -> Option<&[Entry]> {
+        let entries = self.entries.get(..=usize::try_from(meta.index.0.checked_sub(self.first_index.0)?).ok()?)?;
+        (entries.last()?.term == meta.term).then_some(entries)
+    }
 }
 
 impl Recovery {

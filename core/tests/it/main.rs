@@ -1,5 +1,6 @@
 //! Integration tests of the core, through its public API.
 
+mod archive;
 mod cluster;
 mod decoding;
 mod encryption;

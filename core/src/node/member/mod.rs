@@ -53,6 +53,8 @@ pub(super) struct MemberStart {
     pub(super) config: NodeConfig,
     pub(super) consensus: Start,
     pub(super) state: StateMachine,
+    /// See [`crate::activity::Activity::checkpointed`].
+    pub(super) checkpointed: Vec<crate::log::Entry>,
     pub(super) writer: wal::Writer,
     pub(super) disk: DiskQueue,
     pub(super) checkpoints: Checkpoints,
@@ -108,6 +110,7 @@ impl Member {
         let MemberStart { config, consensus, state, writer, disk, checkpoints, directory, .. } = start;
         assert_eq!(state.as_view().applied(), consensus.applied.index, "log and state begin at one place");
         let boot = consensus.boot;
+        out.activity.checkpointed = start.checkpointed;
         // At cluster version 1, a frame identifies its sender only by the cluster and member IDs.
         let (version, directory) = if config.version > 1 { (config.version, directory) } else { (0, 0) };
         let (cluster, member) = (config.cluster_id, config.node_id);

@@ -1,0 +1,55 @@
+//! A base image that is being uploaded, part by part.
+
+use super::archiver::MemberState;
+use super::names::Base;
+use crate::log::SnapshotMeta;
+use crate::snapshot::SnapshotWriter;
+use crate::time::Instant;
+use crate::types::Term;
+
+/// A part has at least this many chunks, so that it exceeds its intended size by little.
+const CHUNKS_PER_PART: usize = 16;
+
+/// It holds a view of the store, which keeps overwritten data in memory.
+#[derive(Debug)]
+pub(super) struct BaseUpload {
+    /// `parts` counts those that are stored.
+    pub base: Base,
+    /// When it began, or stored its last part.
+    pub progressed_at: Instant,
+    writer: SnapshotWriter,
+    /// The part that is to be stored next, and whether it is the last.
+    part: Option<(Vec<u8>, bool)>,
+}
+
+impl BaseUpload {
+    pub fn begin(member: &MemberState<'_>, upload: u64) -> BaseUpload {
+        let view = member.view;
+        // A restore begins a new log, so it needs no term.
+        let meta = SnapshotMeta { index: view.applied(), term: Term(1), conf_state: view.conf_state() };
+        let writer = SnapshotWriter::new(view.clone(), meta, view.cluster_id());
+        let base = Base { at: member.point(), upload, parts: 0 };
+        BaseUpload { base, progressed_at: member.now, writer, part: None }
+    }
+
+    /// Returns the name and the contents of the first part that is not stored.
+    pub fn next_part(&mut self, about_bytes: usize) -> (String, &[u8]) {
+        let (plain, is_last) = self.part.get_or_insert_with(|| {
+            let mut plain = Vec::new();
+            while plain.len() < about_bytes {
+                let Some(chunk) = self.writer.next_chunk(about_bytes / CHUNKS_PER_PART) else { return (plain, true) };
+                plain.extend_from_slice(&chunk);
+            }
+            (plain, false)
+        });
+        (if *is_last { self.base.name() } else { self.base.part_name(self.base.parts) }, plain)
+    }
+
+    /// Notes that the part is stored. Returns whether the base is complete.
+    pub fn part_stored(&mut self, now: Instant) -> bool {
+        let (_, is_last) = self.part.take().expect("a part was requested");
+        self.base.parts += u64::from(!is_last);
+        self.progressed_at = now;
+        is_last
+    }
+}

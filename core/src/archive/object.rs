@@ -1,0 +1,114 @@
+//! The encoding of an archive's objects.
+//!
+//! ```text
+//! object  := "detcdar1" | name length u8 | name | key length u8 | wrapped data key | body | crc32c u32
+//! body    := one zstd frame; with a key, encrypted, and followed by a tag that also covers the header
+//! segment := count u32 | (index u64 | Unix time in ms u64) * count | WAL entry records
+//! ```
+//!
+//! Numbers are little-endian. The full name is part of the object, so one that was renamed, or copied from another
+//! history, is recognized.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::encryption::{Entropy, KeyError, Keyring, MasterKey, Position};
+use crate::log::Entry;
+use crate::types::LogIndex;
+use crate::wal::{decode_entries, encode_entries};
+
+const MAGIC: &[u8; 8] = b"detcdar1";
+
+/// The fastest level that codes entropy. Archiving has a budget of 5 % of the CPU time of a put.
+const LEVEL: i32 = 1;
+
+/// Bounds what a corrupt frame can make a reader allocate.
+const PLAIN_BYTES_MAX: u64 = 4 << 30;
+
+/// Compresses `plain`, and encrypts it if there is a key.
+pub(super) fn seal(name: &str, plain: &[u8], key: Option<(&MasterKey, &mut Entropy)>) -> Bytes {
+    let mut frame = Vec::with_capacity(zstd_safe::compress_bound(plain.len()));
+    zstd_safe::compress(&mut frame, plain, LEVEL).expect("the buffer is large enough");
+    let key = key.map(|(master, entropy)| entropy.generate(master, MAGIC));
+    let mut header = MAGIC.to_vec();
+    for field in [name.as_bytes(), key.as_ref().map_or(&[], |key| &key.envelope)] {
+        header.put_u8(field.len().try_into().expect("names and wrapped keys are short"));
+        header.put_slice(field);
+    }
+    let mut object = Vec::with_capacity(header.len() + frame.len() + 32);
+    match key {
+        Some(mut key) => key.seal(Position::default(), &header, &frame, &mut object),
+        None => [&header, &frame].into_iter().for_each(|part| object.put_slice(part)),
+    }
+    object.put_u32_le(crc32c::crc32c(&object));
+    object.into()
+}
+
+/// Verifies, decrypts and decompresses the object with the full name `name`. An error describes what is wrong with it.
+pub(super) fn open(name: &str, object: &[u8], keyring: &Keyring) -> Result<Bytes, String> {
+    let corrupt = || "it is truncated or corrupt".to_string();
+    if !object.starts_with(&MAGIC[..object.len().min(MAGIC.len() - 1)]) {
+        return Err("it is not an object of a detcd archive".into());
+    }
+    let (covered, crc) = object.split_last_chunk().ok_or_else(corrupt)?;
+    if crc32c::crc32c(covered) != u32::from_le_bytes(*crc) || covered.len() < MAGIC.len() {
+        return Err(corrupt());
+    }
+    let rest = covered.strip_prefix(MAGIC).ok_or("it was written by a newer version of detcd")?;
+    let (stored_name, rest) = split_field(rest).ok_or_else(corrupt)?;
+    if stored_name != name.as_bytes() {
+        return Err(format!("it is foreign: it was written as {}", stored_name.escape_ascii()));
+    }
+    let (envelope, body) = split_field(rest).ok_or_else(corrupt)?;
+    if envelope.is_empty() {
+        return match keyring.rejects_plaintext {
+            true => Err(KeyError::Plaintext.to_string()),
+            false => decompress(body).ok_or_else(corrupt),
+        };
+    }
+    let (mut message, header_bytes) = (covered.to_vec(), covered.len() - body.len());
+    let key = keyring.unwrap(envelope, MAGIC).map_err(|error| error.to_string())?;
+    let end = key.open(Position::default(), header_bytes, &mut message).map_err(|error| error.to_string())?;
+    decompress(&message[header_bytes..end]).ok_or_else(corrupt)
+}
+
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first()?;
+    rest.split_at_checked((*length).into())
+}
+
+fn decompress(frame: &[u8]) -> Option<Bytes> {
+    let length = zstd_safe::get_frame_content_size(frame).ok()?.filter(|length| *length <= PLAIN_BYTES_MAX)?;
+    let mut plain = Vec::new();
+    plain.try_reserve_exact(length.try_into().ok()?).ok()?;
+    zstd_safe::decompress(&mut plain, frame).ok()?;
+    Some(plain.into())
+}
+
+/// The contents of a segment.
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    /// For some of the entries, including the last, a Unix time in milliseconds by which they had been applied.
+    pub times: Vec<(LogIndex, u64)>,
+    pub entries: Vec<Entry>,
+}
+
+impl Entries {
+    pub fn encode(&self) -> Vec<u8> {
+        let data_bytes: usize = self.entries.iter().map(|entry| entry.data.len() + 48).sum();
+        let mut plain = Vec::with_capacity(4 + 16 * self.times.len() + data_bytes);
+        plain.put_u32_le(self.times.len().try_into().expect("a segment has fewer than 2^32 entries"));
+        for (index, unix_ms) in &self.times {
+            plain.put_u64_le(index.0);
+            plain.put_u64_le(*unix_ms);
+        }
+        encode_entries(&self.entries, &mut plain);
+        plain
+    }
+
+    pub fn decode(mut plain: Bytes) -> Option<Entries> {
+        let count = plain.try_get_u32_le().ok()?;
+        let time = |_| Some((LogIndex(plain.try_get_u64_le().ok()?), plain.try_get_u64_le().ok()?));
+        let times = (0..count).map(time).collect::<Option<_>>()?;
+        Some(Entries { times, entries: decode_entries(plain)? })
+    }
+}

@@ -1,0 +1,111 @@
+//! Restores a member's state, or an earlier revision in its history.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::restore::{REGRANTED_TTL_S, RestoreError, RestoreWarning, Restored, Revisions, beginning, mvcc_scalars};
+use crate::config::NodeConfig;
+use crate::key_range::KeyRange;
+use crate::snapshot::Assembly;
+use crate::state_machine::auth::{Auth, Role, User};
+use crate::state_machine::members::Members;
+use crate::state_machine::mvcc::{Mvcc, ReadAt};
+use crate::state_machine::store::Store;
+use crate::state_machine::{Compressor, LeaseTime, StateMachine, StoreView};
+use crate::types::{LeaseId, LogIndex, Revision};
+
+const INVALID: RestoreError = RestoreError::Damaged("invalid state");
+
+/// Builds the initial state for the cluster in `config` from a member's state, such as [`inspect`](super::inspect())
+/// finds. The result is that of restoring a backup of `view`.
+///
+/// # Errors
+/// Fails if the bumped revision is out of range.
+pub fn restore_view(view: &StoreView, config: &NodeConfig, revisions: Revisions) -> Result<StateMachine, RestoreError> {
+    restore_revision(view, view.revision(), config, revisions).map(|restored| restored.state)
+}
+
+/// Like [`restore_view`], with the keys as they were at `revision`.
+///
+/// # Errors
+/// Also fails if `view` has compacted that revision, or has not reached it.
+pub fn restore_revision(
+    view: &StoreView,
+    revision: Revision,
+    config: &NodeConfig,
+    revisions: Revisions,
+) -> Result<Restored, RestoreError> {
+    if !(view.compacted()..=view.revision()).contains(&revision) {
+        return Err(RestoreError::Damaged("revision out of range"));
+    }
+    let (source, is_rewound) = (&view.store.mvcc, revision < view.revision());
+    let finished = if view.is_sweeping() { -1 } else { source.compacted() };
+    let (newest, compacted, sweep_next) = mvcc_scalars(revision, (finished, source.compacted()), revisions)?;
+    let auth = without_tokens(view.auth()).ok_or(INVALID)?;
+    let compresses = !config.holds_version && config.compresses_at(config.version);
+    if !is_rewound && (compresses || !source.history.has_compressed()) {
+        let mut mvcc = source.clone();
+        mvcc.set_scalars(newest, compacted, sweep_next);
+        let mut state = sharing_records(view, mvcc, auth, config)?;
+        if compresses {
+            let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
+            state.compress(&mut Compressor::new(config.compress_value_bytes_min), cold_bytes);
+        }
+        return Ok(Restored { state, warnings: Vec::new() });
+    }
+    let mut leases: BTreeMap<LeaseId, LeaseTime> = view.leases_after(None).collect();
+    let (known, zero) = (leases.len(), Bytes::from_static(b"\0"));
+    source.visit(&KeyRange::new(&zero, &zero), ReadAt::Revision(revision), |record| {
+        if record.lease() != 0 {
+            leases.entry(LeaseId(record.lease())).or_insert(LeaseTime { ttl_s: REGRANTED_TTL_S, remaining_s: 0 });
+        }
+        true
+    });
+    let mvcc = Mvcc::with_scalars(newest, compacted, sweep_next);
+    let mut assembly =
+        Assembly::begin(config.cluster_id, &config.members, beginning(config), mvcc, auth).compressing(config);
+    for (LeaseId(id), time) in &leases {
+        assembly.lease(*id, time.ttl_s, time.remaining_s).ok_or(INVALID)?;
+    }
+    for record in source.records_after(None).take_while(|record| record.at().revision <= revision) {
+        record.with_contents(|contents| assembly.record(contents)).ok_or(INVALID)?;
+    }
+    let warning = is_rewound.then(|| RestoreWarning::Rewound { from: view.revision(), leases: leases.len() - known });
+    Ok(Restored { state: assembly.finish().ok_or(INVALID)?, warnings: warning.into_iter().collect() })
+}
+
+/// Builds the new cluster's state around `mvcc`, so that the records are not in memory twice.
+fn sharing_records(
+    view: &StoreView,
+    mvcc: Mvcc,
+    auth: Auth,
+    config: &NodeConfig,
+) -> Result<StateMachine, RestoreError> {
+    let (cluster_id, applied, members) =
+        (config.cluster_id, beginning(config).index, Members::founded_by(&config.members));
+    let mut store = Store { cluster_id, applied, mvcc, members, auth: Arc::new(auth), ..Store::default() };
+    for (id, lease) in view.store.leases.after(None) {
+        store.leases.grant(id, lease.ttl_s, LogIndex(0)).or(Err(INVALID))?;
+        store.leases.checkpoint(id, lease.remaining_s, LogIndex(0));
+        lease.keys.iter().for_each(|key| store.leases.attach(key, 0, id.0));
+    }
+    Ok(StateMachine::from_store(store))
+}
+
+/// Copies the users and roles. Tokens are left out, because they refer to the old log.
+fn without_tokens(source: &Auth) -> Option<Auth> {
+    if !source.is_used() {
+        return Some(Auth::default());
+    }
+    let revision = source.revision().max(2);
+    let mut auth = Auth::with_scalars(source.is_enabled(), revision)?;
+    for role in source.roles_after(None) {
+        auth.set_role(Role::decode(&role.encode())?);
+    }
+    for user in source.users_after(None) {
+        auth.set_user(User::decode(&user.encode(), revision)?);
+    }
+    Some(auth)
+}
