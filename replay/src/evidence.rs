@@ -7,11 +7,12 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 57] = [
+const INVARIANTS: [(&str, &str); 58] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
+    ("archive", "The archive restores what clients saw, keeps what it has reported, and has no avoidable gap."),
     ("backlog", "Every backlog is bounded under a steady load, and drains after it."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
     ("compactions", "History is compacted only as far as a client or the leader's auto-compaction requested."),

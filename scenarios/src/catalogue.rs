@@ -85,6 +85,7 @@ embedded! {
     "locks"
     "alarms"
     "users"
+    "archive"
     "lossy-link"
     "stalled-fsync"
     "three-regions"

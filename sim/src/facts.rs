@@ -35,7 +35,7 @@ pub const KINDS: [(&str, &[u8]); 10] = [
     ),
     ("stream", &[tag::STREAM_CLOSE, tag::STREAM_INPUT]),
     ("message", &[tag::FRAME, tag::LINK, tag::REMOVED]),
-    ("disk", &[tag::DISK_DONE]),
+    ("disk", &[tag::DISK_DONE, tag::ARCHIVE]),
     ("timer", &[tag::WAKEUP, tag::MEMORY]),
     ("start", &[tag::START]),
     ("fault", &[tag::FAULT_START, tag::FAULT_END, tag::HEAL, tag::FLAP, tag::KEY_RELOAD]),

@@ -4,6 +4,9 @@ use detcd_core::encryption::{Encryption, Entropy, KEY_BYTES, KeyId, Keyring, Mas
 
 use crate::prng::nth;
 
+/// There are few keys, so that members share them and return to earlier ones. They are numbered from 1.
+pub(crate) const KEYS: u64 = 4;
+
 /// A member's key file. Keys are numbered, and all members draw from the same keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyFile {

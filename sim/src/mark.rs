@@ -71,6 +71,14 @@ detcd_core::marks! {
         PermissionDenied = "auth: a user was denied a permission",
         /// A request was rejected because users or roles had changed since its caller was authenticated.
         CallerStale = "auth: a caller was refused as stale",
+        /// The object store executed a request, and the archiver got an error.
+        ArchiveReplyLost = "archive: a reply was lost",
+        /// An archiver began a base because the log before its backlog is not archived.
+        ArchiveGap = "archive: a base followed a gap",
+        /// An archiver gave up a base that made no progress.
+        ArchiveBaseAbandoned = "archive: a base was abandoned",
+        /// An object was deleted because of its age.
+        ArchiveObjectExpired = "archive: an object expired",
         /// So many members lost synced data that quorum was lost. Liveness is not required then, so the run ended.
         EntitledToBeStuck = "run: entitled to be stuck",
     }

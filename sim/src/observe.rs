@@ -15,7 +15,9 @@ use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView, S
 
 pub use self::frame::{PeerFrame, RaftHeader};
 #[doc(hidden)]
-pub use self::kernel::{Conditions, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task};
+pub use self::kernel::{
+    ArchiveChange, Conditions, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task,
+};
 use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
 use crate::key_file::KeyFile;

@@ -1,6 +1,7 @@
 //! The plan of a run: the cluster size, configurations, faults and operations that the seed decides before the run
 //! starts.
 
+mod archive;
 mod rollout;
 mod swarm;
 
@@ -21,6 +22,8 @@ use crate::prng::{Choice, Domain, Prng, below, nth, permille};
 use crate::scenario::{ClockSpec, Count, DiskSpec, FaultSpec, KnobSpec, MemberSpec, Only, Scenario, Span};
 use crate::workload::users::Users;
 use crate::workload::{self, OpKind, PlannedOp, Workload, locks};
+#[doc(hidden)]
+pub use archive::ArchivePlan;
 pub use rollout::Rollout;
 
 /// The latency distribution and the crash behaviour of the disks in a run.
@@ -53,6 +56,9 @@ pub struct Plan {
     pub rollout: Rollout,
     /// The users and roles, if the run uses authentication.
     pub users: Option<Users>,
+    /// The archivers and their store, if the run has them.
+    #[doc(hidden)]
+    pub archive: Option<ArchivePlan>,
     /// The rate of each node's clock, in parts per million. An exact clock has 1,000,000.
     pub clock_ppm: PerMachine<u64>,
     /// The links between members, and between clients and members.
@@ -130,8 +136,9 @@ impl Plan {
     /// Draws the plan of a seed.
     pub fn draw(scenario: &Scenario, seed: u64, options: &RunOptions) -> Plan {
         let prng = Prng::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
+        let settled = scenario.settled(seed);
         let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
-            scenario.settled(seed);
+            settled;
         let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
         let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
         let pick = |choice: Choice, span: Span| span.pick(prng.choose(choice, []));
@@ -179,6 +186,7 @@ impl Plan {
             rollout,
             members,
             users,
+            archive: settled.archive.map(|spec| ArchivePlan::draw(prng, &spec)),
             topology: Topology::draw(
                 prng,
                 (&network, &scenario.links),

@@ -34,6 +34,8 @@ pub enum Domain {
     Node = 10,
     /// The server level: task scheduling, short I/O, and the entropy of processes.
     Host = 11,
+    /// The requests to the object store, and its outages.
+    Archive = 12,
 }
 
 /// A parameter of the plan that is drawn from the seed. The discriminants are PRNG keys: changing one changes the run
@@ -89,6 +91,8 @@ pub enum Choice {
     SwarmFocus = 28,
     /// The releases that the members run.
     Releases = 40,
+    /// The archivers and their object store.
+    Archive = 41,
     /// The faults of a swarm run.
     SwarmFaults = u64::MAX,
 }

@@ -64,5 +64,7 @@ pub const HASH: u8 = 29;
 pub const MEMORY: u8 = 31;
 /// A member reloads its key file.
 pub const KEY_RELOAD: u8 = 32;
+/// A request reaches the object store.
+pub const ARCHIVE: u8 = 33;
 /// A user's program prints something, or makes a mistake.
 pub const PROGRAM: u8 = 40;

@@ -47,6 +47,7 @@ fn the_tables_are_those_of_the_code() {
         ("#### Loads", Load::ALL.iter().map(|it| choice(it.name(), it.means())).collect()),
         ("## `[program]`", rows(ProgramSpec::default().fields())),
         ("## `[releases]`", rows(detcd_sim::scenario::ReleaseSpec::default().fields())),
+        ("## `[archive]`", rows(detcd_sim::scenario::ArchiveSpec::default().fields())),
         ("## `[users]`", rows(UserSpec::default().fields())),
         ("## `[members]`", rows(MemberSpec::default().fields())),
         ("## `[network]`", rows(NetworkSpec::default().fields())),

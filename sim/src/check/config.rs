@@ -83,6 +83,8 @@ pub struct SimulationConfig {
     pub(super) late_starter: Option<MachineId>,
     /// Whether upgraded members hold the cluster version.
     pub(super) holds_version: bool,
+    /// The settings of the archivers, if the members have them.
+    pub(super) archive: Option<crate::plan::ArchivePlan>,
 }
 
 impl CheckConfig {
@@ -161,6 +163,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             converge_within: plan.converge_within_ns,
             late_starter: plan.rollout.late_start.map(|(machine, _)| machine),
             holds_version: plan.rollout.holds_version,
+            archive: plan.archive,
         },
         ..CheckConfig::new(plan.nodes.count())
     }

@@ -235,6 +235,7 @@ fn describe_pending(pending: Pending) -> String {
         }
         Pending::LockSession(worker) => format!("lock worker {worker} has not ended its session"),
         Pending::LockCall(machine) => format!("{machine} has not ended all conversations about locks"),
+        Pending::Archive(machine) => format!("the archive has not caught up, according to {machine}"),
         Pending::Watch(op) => format!("nobody confirmed the watch of operation {op}"),
     }
 }

@@ -7,6 +7,7 @@
 
 pub mod acknowledgements;
 pub mod alarms;
+mod archive;
 mod by_term;
 mod cluster_model;
 pub mod commit_rule;
@@ -159,6 +160,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
     all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all.push(Box::new(work::Work::new(config)));
+    all.extend(archive::Archived::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     if config.has_drills {
         all.push(Box::new(drills::Drills::default()));
     }
@@ -179,7 +181,7 @@ pub(crate) fn essential(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
 #[doc(hidden)]
 pub fn names() -> Vec<&'static str> {
     let all = all(&CheckConfig { token_ttl: Some(1), has_drills: true, ..CheckConfig::new(1) });
-    all.iter().map(|checker| checker.name()).chain([requests::TIMERS]).collect()
+    all.iter().map(|checker| checker.name()).chain([requests::TIMERS, archive::NAME]).collect()
 }
 
 /// The kind of property that was violated.

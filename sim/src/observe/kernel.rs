@@ -1,6 +1,10 @@
 //! What only the simulation kernel can observe: the clocks and timers of members, their processes, and the true state
 //! of the machines and the network.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use detcd_core::archive::Point;
 use detcd_core::types::{DiskOp, LogIndex};
 use detcd_core::{HaltReason, Input, Instant, NodeConfig, NodeStatus, Outputs, Phase, StoreView};
 
@@ -69,6 +73,28 @@ pub enum KernelEvent<'a> {
     SnapshotQueued(Nanos),
     /// The state of the whole cluster. It is taken at short intervals after all faults have ended.
     Surveyed(&'a Survey<'a>),
+    /// The contents of the object store, and the reason why they are shown.
+    Archive(&'a BTreeMap<String, Bytes>, ArchiveChange<'a>),
+}
+
+/// An event of continuous backup.
+#[derive(Clone, Copy, Debug)]
+pub enum ArchiveChange<'a> {
+    /// An object was stored.
+    Stored {
+        /// Its name.
+        name: &'a str,
+        /// Whether its member had an active key.
+        has_key: bool,
+    },
+    /// An object was deleted.
+    Deleted,
+    /// A member reports, as in its metrics, that this point can be restored.
+    Restorable(MachineId, Point),
+    /// A member has stopped archiving, because it takes this object for that of another history.
+    Refused(MachineId, &'a str),
+    /// The run has ended.
+    RunEnded,
 }
 
 /// The input of a step.
@@ -205,4 +231,6 @@ pub enum Pending {
     LockCall(MachineId),
     /// The watcher of the operation with this ID is not confirmed.
     Watch(u64),
+    /// This member has not seen the log archived up to the end of the faults.
+    Archive(MachineId),
 }

@@ -37,6 +37,8 @@ impl Scenario {
             settled.users = settled.users.or_else(|| swarm_users(prng));
             if self.releases.is_some() {
                 settled.fit_releases(prng, self);
+            } else {
+                settled.archive = settled.archive.or_else(|| super::archive::of_swarm(prng));
             }
         }
         settled

@@ -53,6 +53,7 @@ impl Scenario {
     fn numeric_fields(&self) -> Vec<Field> {
         let mut fields = self.phases.fields();
         fields.extend(self.users.iter().flat_map(UserSpec::fields));
+        fields.extend(self.archive.iter().flat_map(super::ArchiveSpec::fields));
         fields.extend(self.members.iter().flat_map(MemberSpec::fields));
         fields.extend(self.network.iter().flat_map(NetworkSpec::fields));
         fields.extend(self.links.iter().flat_map(LinkSpec::fields));

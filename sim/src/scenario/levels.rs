@@ -88,6 +88,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Settings(&["drills"]),                                                      [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
+    (Settings(&["[archive]"]),                                                   [YES, NO,  NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["members.late_start_ms", "users.guests_permille"]),              [YES, YES, NO,  NO,  IGN, IGN, IGN]),
     (Settings(&["members.old_members"]),                                         [YES, NO,  NO,  NO,  IGN, IGN, IGN]),
     (Settings(&["members.old_version", "members.upgrade_after_ms",

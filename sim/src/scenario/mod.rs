@@ -1,6 +1,7 @@
 //! Scenarios: TOML files that describe the cluster, the workload and the faults from which each seed draws one run.
 //! Unknown fields are rejected. See [`Scenario::parse`].
 
+mod archive;
 mod bounds;
 mod duration;
 mod error;
@@ -20,6 +21,7 @@ mod server;
 mod span;
 mod warnings;
 
+pub use archive::ArchiveSpec;
 pub use duration::parse_duration_us;
 pub use error::ScenarioError;
 #[doc(hidden)]
@@ -94,6 +96,9 @@ pub struct Scenario {
     /// Authentication: users and roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UserSpec>,
+    /// Continuous backup to an object store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveSpec>,
     /// The network between members, and between clients and members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkSpec>,

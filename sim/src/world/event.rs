@@ -10,7 +10,7 @@ use detcd_core::proto::v3electionpb::{
 use detcd_core::proto::v3lockpb::{LockRequest, UnlockRequest};
 use detcd_core::types::{CallId, DiskOp, Revision, StreamId};
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskError, DiskReply, StoreView};
+use detcd_core::{DiskError, DiskReply, StoreView, archive};
 
 use crate::disk::Durable;
 use crate::faults::Timer;
@@ -132,6 +132,14 @@ pub(super) enum ConversationEvent {
     Undo,
 }
 
+/// The reason why an archiver runs.
+#[derive(Debug)]
+pub(super) enum ArchiveStep {
+    Poll,
+    /// Its request has returned these names, or has failed.
+    Reply(Option<Vec<String>>),
+}
+
 /// The result of a disk operation.
 pub(super) type DiskAnswer = Result<DiskReply, DiskError>;
 
@@ -165,6 +173,8 @@ pub(super) enum Event {
     PowerReturns { machine: MachineId },
     Join { machine: MachineId },
     Dismissed { machine: MachineId, by: MachineId },
+    Archiver { machine: MachineId, boot: u32, step: ArchiveStep },
+    StoreRequest { machine: MachineId, reply_to: Option<u32>, has_key: bool, request: Box<archive::Request> },
     Heal,
     Survey,
 }

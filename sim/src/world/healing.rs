@@ -61,6 +61,7 @@ impl World<'_> {
             self.client_side().break_streams_at(left);
         }
         self.report_conditions();
+        self.archiving.healed_at = self.cluster.commit;
         self.run.observe(Observation::Healed);
         self.client_side().read_freely();
         let can_start = |client: &Client| {
@@ -166,6 +167,7 @@ impl World<'_> {
         if let Some(machine) = self.cluster.membership.listed().find(serves_locks) {
             return Some(Pending::LockCall(machine));
         }
-        self.clients.sessions.iter().find(|session| session.is_waiting()).map(|session| Pending::Watch(session.op()))
+        let watch = self.clients.sessions.iter().find(|session| session.is_waiting());
+        watch.map(|session| Pending::Watch(session.op())).or_else(|| self.waits_for_archive().map(Pending::Archive))
     }
 }

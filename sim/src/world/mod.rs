@@ -4,6 +4,7 @@
 //! * `clients/`: the clients that send requests and watch.
 //! * `locks/`: the lock workers, and the server side of the Lock and Election services.
 //! * `faults/`: the nemesis, which injects faults.
+//! * `archive.rs`: the archivers, and their object store.
 //! * `conditions.rs` and `healing.rs`: report the state of the cluster, during the faults and after them.
 //!
 //! The kernel makes no verdict but one: that a run does not end. All others are in [`crate::check`].
@@ -12,6 +13,7 @@
 //! machines but not change them. `impl World` has access to everything, because a node that steps or crashes affects
 //! its clients, its peers and its disk.
 
+mod archive;
 mod clients;
 mod cluster;
 mod conditions;
@@ -62,6 +64,7 @@ pub(crate) struct World<'a> {
     /// The machines with their members, and the links between them.
     cluster: Cluster,
     clients: Clients,
+    archiving: archive::Archiving,
     /// The active faults.
     nemesis: Nemesis,
     /// Since when the checkers have required progress during the current partition, for a coverage mark.
@@ -91,6 +94,7 @@ impl<'a> World<'a> {
             seed,
             cluster: Cluster::new(&plan, prng),
             clients: Clients::new(&plan),
+            archiving: archive::Archiving::default(),
             nemesis: Nemesis::new(&plan),
             partition_judged_since: None,
             healing: Healing::default(),
@@ -230,6 +234,10 @@ impl<'a> World<'a> {
             Event::PowerReturns { machine } => self.power_returns(machine),
             Event::Join { machine } => self.join(machine),
             Event::Dismissed { machine, by } => self.dismissed(machine, by),
+            Event::Archiver { machine, boot, step } => self.run_archiver(machine, boot, step),
+            Event::StoreRequest { machine, reply_to, has_key, request } => {
+                self.serve_store(machine, reply_to, has_key, *request)
+            }
             Event::Heal => self.heal(),
             Event::Survey => self.survey(),
         }
@@ -240,6 +248,7 @@ impl<'a> World<'a> {
         if !is_quorum_lost {
             self.client_side().report_open_observers();
         }
+        self.report_archive();
         self.run.checkers.finish(self.run.time.now(), is_quorum_lost);
     }
 

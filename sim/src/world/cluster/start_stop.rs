@@ -42,6 +42,7 @@ impl World<'_> {
         host.clock = Clock::new(self.run.now(), below(draw, 1_000_000 * MS), rate_ppm);
         let mut config = self.run.plan.nodes[machine].clone();
         config.seed = nth(config.seed, u64::from(host.process.boot));
+        config.notes_entries |= self.run.plan.archive.is_some();
         let (listing, now) = (host.drive.disk.listing(), host.clock.local(self.run.now()));
         self.run.begin(tag::START, Some(machine));
         self.run.record.number(u64::from(host.process.boot));
@@ -61,6 +62,7 @@ impl World<'_> {
         match catch_unwind(AssertUnwindSafe(open)) {
             Ok(node) => {
                 self.cluster[machine].process.node = Some(node);
+                self.start_archiver(machine, nth(draw, 2));
                 self.stepped(machine, &mut out);
                 self.cluster.hint_peers(&mut self.run, machine, true);
                 if self.run.plan.has_low_memory() {

@@ -117,6 +117,7 @@ impl World<'_> {
             self.changed(machine, notes, &status, &view);
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
+        self.record_for_archive(machine, out, &view);
         self.report_output(machine, out, &view);
         self.perform_all(machine, out);
         if let Some(wakeup) = self.cluster.plan_wakeup(&mut self.run, machine) {

@@ -81,6 +81,7 @@ impl Cluster {
             | Event::ReadDue { machine, .. }
             | Event::HashDue { machine, .. }
             | Event::KeysDue { machine }
+            | Event::Archiver { machine, .. }
             | Event::MemoryDue { machine, .. }
             | Event::LinkHint { machine, .. }
             | Event::Arrive { machine, .. }

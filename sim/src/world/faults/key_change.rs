@@ -5,7 +5,7 @@ use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus};
 use detcd_core::{Input, Phase};
 
-use crate::key_file::KeyFile;
+use crate::key_file::{KEYS, KeyFile};
 use crate::machine::MachineId;
 use crate::observe::{IoEvent, Observation};
 use crate::prng::{below, nth, permille};
@@ -16,8 +16,6 @@ use crate::world::event::Event;
 
 /// The time from a change of the key file to its reload.
 const RELOAD_NS: u64 = 20_000_000;
-/// There are few keys, so that members share them and return to earlier ones.
-const KEYS: u64 = 4;
 
 /// Draws a key, or plaintext.
 fn draw_key(draw: u64) -> Option<u64> {
