@@ -27,6 +27,13 @@ pub fn key_file(data: &[u8]) -> bool {
     crate::encryption::format::parse(data).is_ok()
 }
 
+/// Parses `data` as a shared credentials file of AWS, and as the URL of an archive.
+pub fn archive_settings(data: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(data);
+    drop(crate::archive::Location::parse(&text));
+    !crate::archive::parse_profile(&text, "default").is_empty()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -35,6 +42,7 @@ mod tests {
     fn valid_input_reaches_the_end_of_each_parser() {
         let certified = rcgen::generate_simple_self_signed(["a".to_string()]).expect("a certificate");
         assert!(tls_file(certified.cert.der()) && !tls_file(b"0"));
+        assert!(archive_settings(b"[default]\na=b") && !archive_settings(b"a=b"));
         assert!(key_file(b"plaintext") && !key_file(b"0"));
         assert!(websocket(b"\x81\x81\0\0\0\0a\x88\x80\0\0\0\0") && !websocket(b"\x81"));
     }

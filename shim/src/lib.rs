@@ -13,7 +13,8 @@
 //! The source directories are:
 //!
 //! - `config/`: flags, the configuration file, and their validation.
-//! - `commands/`: the `restore`, `verify`, `check-certs`, `top` and `gateway` subcommands.
+//! - `commands/`: the subcommands. `client.rs` is their gRPC client.
+//! - `archive/`: continuous backup, and the stores of archives.
 //! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
 //! - `runtime/`: the node's event loop, its input queue and its I/O backend, and the seam for a simulated
 //!   [`environment`].
@@ -26,7 +27,9 @@
 //! - `observe/`: health endpoints, metrics, logging and systemd notifications.
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS"))]
 
+mod archive;
 mod bootstrap;
+mod client;
 mod commands;
 pub mod config;
 #[doc(hidden)]
@@ -49,7 +52,7 @@ pub mod users;
 #[doc(hidden)]
 pub use bootstrap::ids;
 #[doc(hidden)]
-pub use commands::{check_certs, restore, tcp_proxy, tcp_proxy as gateway, top, verify};
+pub use commands::{check_certs, migrate, restore, tcp_proxy, tcp_proxy as gateway, top, undelete, verify};
 pub use config::{config_file, etcd_flags, flags, urls};
 #[doc(hidden)]
 pub use net::{cors as access, tls};
@@ -58,6 +61,12 @@ pub use observe::{log_format, log_outputs, systemd, version};
 pub use runtime::{driver, environment};
 #[doc(hidden)]
 pub use runtime::{host, inbox, recording};
+#[doc(hidden)]
+pub use {
+    archive::{ArchiveSettings, Location},
+    client::ClientFlags,
+    commands::point_in_time::PointInTime,
+};
 
 pub use driver::{End, Published};
 

@@ -28,10 +28,7 @@ fn main() -> ExitCode {
             Ok(given) => run(&given),
             Err(why) => reject_flags(&why, EXIT_FAILED),
         },
-        Ok(Command::Restore(args)) => match restore::restore(&args) {
-            Ok(done) => print(&(done + "\n")),
-            Err(why) => fail(&why, EXIT_FAILED),
-        },
+        Ok(Command::Restore(args)) => conclude(restore::restore(&args).map(|done| done + "\n")),
         Ok(Command::Verify(args)) => match verify::verify(&args) {
             Ok(found) if found.is_undamaged => print(&found.text),
             Ok(found) => {
@@ -48,6 +45,8 @@ fn main() -> ExitCode {
             }
             Err(why) => fail(&why, EXIT_FAILED),
         },
+        Ok(Command::Undelete(args)) => conclude(detcd::undelete::undelete(&args)),
+        Ok(Command::Migrate(args)) => conclude(detcd::migrate::migrate(&args)),
         Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Top(args)) => top(&args),
         Ok(Command::Version) => {
@@ -63,6 +62,11 @@ fn main() -> ExitCode {
 fn print(text: &str) -> ExitCode {
     let _ = io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
+}
+
+/// Prints the output or the error of a subcommand.
+fn conclude(result: Result<String, String>) -> ExitCode {
+    result.map_or_else(|why| fail(&why, EXIT_FAILED), |text| print(&text))
 }
 
 /// Returns whether the command line starts with a word, and not with a flag of the server.

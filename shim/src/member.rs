@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use detcd_core::api::{Caller, Request};
 use detcd_core::config::CLUSTER_VERSION;
-use detcd_core::encryption::{Encryption, EncryptionStatus};
+use detcd_core::encryption::{Encryption, EncryptionStatus, Keyring};
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeConfig, NodeStatus, PeerRejection, Phase, Readiness, Role};
 use detcd_recording::Recorder;
@@ -16,6 +16,7 @@ use detcd_wire::{ConnectionConfig, Memory, Server};
 use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use crate::archive::{self, Archiving, Feed};
 use crate::bootstrap::etcdutl::{self, RestoredDirError};
 use crate::bootstrap::force_new_cluster::{self, ForceError};
 use crate::bootstrap::join::{JoinError, Joining};
@@ -93,6 +94,9 @@ pub enum StartError {
     /// The encryption keys cannot be loaded.
     #[error("{0}")]
     Keys(String),
+    /// The settings of continuous backup cannot be used.
+    #[error("{0}")]
+    Archive(String),
     /// The flight recorder cannot be started.
     #[error("{0}")]
     Recording(String),
@@ -114,6 +118,7 @@ pub struct Member {
     connections: (Arc<Semaphore>, u32),
     client_addresses: Vec<SocketAddr>,
     tasks: Vec<Task>,
+    archiving: Option<Archiving>,
 }
 
 impl Member {
@@ -130,6 +135,8 @@ impl Member {
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
         let keys = Keys::load_in_background(&host, &config).await.map_err(StartError::Keys)?;
+        let archive = config.archive.as_ref().map(|it| archive::Prepared::new(&host, it, config.memory_limit_bytes));
+        let archive = archive.transpose().map_err(StartError::Archive)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
@@ -143,7 +150,7 @@ impl Member {
         let metrics = Metrics::new(&config);
         let observer = NodeObserver::new(host.clone(), metrics.node.clone(), &config);
         let outboxes = Outboxes::new(metrics.peers.clone());
-        let observers = (observer, metrics.disk.clone());
+        let observers = (observer, metrics.disk.clone(), archive.as_ref().map(archive::Prepared::feed));
         let node = (node, keys.for_writing()?);
         let (published, end) =
             start_driver(&host, node, Arc::clone(&dir), &inbox, outboxes.clone(), observers, recorder)?;
@@ -167,7 +174,8 @@ impl Member {
             (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
-        start_monitors(&config, &keys, &calls, &memory, &metrics)?;
+        let keyring = start_monitors(&config, &keys, &calls, &memory, &metrics)?;
+        let archiving = archive.map(|it| it.start(Arc::clone(&published), keyring, metrics.archive())).transpose()?;
         let probes = Server::new(Probes::new(plain.clone()), 0, ConnectionConfig::default(), Arc::clone(&memory));
         // Serve probes at once, so that a liveness probe does not kill a member that is loading. gRPC calls are
         // accepted only afterwards.
@@ -177,7 +185,19 @@ impl Member {
         let server = Server::new(routes, config.grpc_receive_bytes_max(), config.manners, memory);
         let http_urls = &config.listen_client_http_urls;
         tasks.extend(client_port::all(&host, client_ports, http_urls, server, Arc::clone(&connections.0), &stops));
-        Ok(Member { host, calls, inbox, published, end, stopping, refusing, connections, client_addresses, tasks })
+        Ok(Member {
+            host,
+            calls,
+            inbox,
+            published,
+            end,
+            stopping,
+            refusing,
+            connections,
+            client_addresses,
+            tasks,
+            archiving,
+        })
     }
 
     /// Returns the TCP addresses of the client listeners, with the actual ports where the flags said 0.
@@ -244,6 +264,9 @@ impl Member {
         let end = self.host.within(STOP_TIME_MAX, self.ended()).await;
         // Let the connections deliver the errors of the requests that were still pending.
         self.drain().await;
+        if let Some(archiving) = self.archiving {
+            archiving.finish(&self.host).await;
+        }
         for task in self.tasks {
             task.end().await;
         }
@@ -325,7 +348,7 @@ fn start_driver(
     dir: Arc<DataDir>,
     inbox: &Arc<Inbox>,
     peers: Outboxes,
-    (observer, disk_metrics): (NodeObserver, DiskMetrics),
+    (observer, disk_metrics, archive): (NodeObserver, DiskMetrics, Option<Feed>),
     recorder: Option<Recorder>,
 ) -> Result<Running, StartError> {
     let epoch_ns = (host.calendar_nanos() as u64).saturating_sub(host.now().as_nanos());
@@ -349,6 +372,7 @@ fn start_driver(
         hashes,
         garbage,
         observer,
+        archive,
     };
     let host = backend.host.clone();
     let open = || Driver::open_recorded(config, encryption, listing, backend, recorder.zip(Some(epoch_ns)));
@@ -370,19 +394,22 @@ fn start_driver(
 }
 
 /// Starts the threads that measure the memory and reload the keys once the node has loaded. They end with the node.
+/// Returns the current keys.
 fn start_monitors(
     config: &Config,
     keys: &Keys,
     calls: &Arc<Calls>,
     budget: &Arc<Memory>,
     metrics: &Metrics,
-) -> io::Result<()> {
+) -> io::Result<watch::Receiver<Keyring>> {
+    let (current, keyring) = watch::channel(keys.keyring());
     let task = monitor(Arc::clone(calls), Arc::clone(budget), metrics.node.memory.clone(), config.memory_limit_bytes);
     calls.host().dedicated("memory", after_loading(calls.published().status(), task))?;
-    let Some(settings) = config.encryption.clone() else { return Ok(()) };
-    let task =
-        encryption::reload(settings, keys.keyring(), Arc::clone(calls), metrics.encryption.reload_failures.clone());
-    calls.host().dedicated("keys", after_loading(calls.published().status(), task))
+    if let Some(settings) = config.encryption.clone() {
+        let task = encryption::reload(settings, current, Arc::clone(calls), metrics.encryption.reload_failures.clone());
+        calls.host().dedicated("keys", after_loading(calls.published().status(), task))?;
+    }
+    Ok(keyring)
 }
 
 /// Maintains the hard link to the watermark file, which makes a copy of the running member recoverable, until the

@@ -1,8 +1,12 @@
-//! The subcommands `restore`, `verify`, `check-certs`, `top` and `gateway`. None starts a member.
+//! The subcommands. None starts a member.
 
 pub mod check_certs;
+pub mod migrate;
 mod newest;
+pub(crate) mod point_in_time;
+pub(crate) mod progress;
 pub mod restore;
 pub mod tcp_proxy;
 pub mod top;
+pub mod undelete;
 pub mod verify;

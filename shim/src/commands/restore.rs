@@ -1,30 +1,34 @@
-//! `detcd restore`: creates a data directory from a backup, or from the newest of the data directories of stopped
-//! members. Both may be detcd's or etcd's.
+//! `detcd restore`: creates a data directory from a backup, an archive, or the newest of the data directories of
+//! stopped members. Backups and directories may be detcd's or etcd's.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use detcd_core::NodeConfig;
 use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::backup::{self, BroughtIn, Restored, Revisions, Source, StoppedEtcd};
-use detcd_core::encryption::Keyring;
+use detcd_core::encryption::{Encryption, Keyring};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::LogIndex;
+use detcd_core::types::{LogIndex, Revision};
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
+use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
 use super::newest::{Selected, Selection, names, position};
+use super::point_in_time::{PointInTime, describe_bump, from_archive, unavailable, wanted};
+use super::progress::Progress;
 use super::verify::Examined;
+use crate::archive::{ArchiveReader, Location};
 use crate::config::Config;
 use crate::config::flags::FlagValues;
 use crate::disk::fs::{File, OpenMode, fs};
 use crate::disk::{DataDir, ReadOnlyDir, etcd_files, performer, wal_dir};
 use crate::encryption::{self, KeySource, Keys};
+use crate::runtime::blocking::Blocking;
 use crate::runtime::host::Host;
 use crate::users::hash_imported_password;
 
-/// The size of the SHA-256 at the end of a backup. The file size shows whether it is there: see `check`.
+/// The size of the SHA-256 at the end of a backup. The file size shows whether it is there: see `check_checksum`.
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
 const READ_BYTES: usize = 64 << 10;
@@ -32,7 +36,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The arguments of `detcd restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restore {
-    /// The backup file, or the data directory of a stopped member.
+    /// The backup file, the archive, or the data directory of a stopped member.
     pub file: PathBuf,
     /// The dedicated WAL directory of that member, if it had one.
     pub source_wal_dir: Option<PathBuf>,
@@ -42,8 +46,8 @@ pub struct Restore {
     pub other_wal_dirs: Vec<PathBuf>,
     /// Whether to skip the checksum check. A database file copied from etcd's data directory has no checksum.
     pub skip_hash_check: bool,
-    /// The values of `--bump-revision` and `--mark-compacted`.
-    pub revisions: Revisions,
+    /// Which state to restore, and with which revision.
+    pub point: PointInTime,
     /// The server flags, which give the data directory and the new cluster's members.
     pub given: FlagValues,
 }
@@ -104,17 +108,23 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
         return Err(format!("--wal-dir: {} is not empty", wal.display()));
     }
-    args.check_sources()?;
+    let archive = Location::of_source(&args.file)?;
+    match archive {
+        Some(_) if args.sources().ne([(args.file.as_path(), None)]) => {
+            return Err("give one archive, without data directories or --source-wal-dir".into());
+        }
+        Some(_) => {}
+        None => args.check_sources()?,
+    }
     let is_encrypted = args.sources().any(|(dir, wal_dir)| encryption::may_be_encrypted(dir, wal_dir));
     let keys = Keys::load(Host::start(), config.encryption.as_ref(), is_encrypted)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
     let node = config.node_config(0);
-    let Loaded { restored: Restored { state, warnings: changes }, members, remark, mut warnings } =
-        if fs().is_dir(&args.file) {
-            load_newest(args, &node, &keys.keyring())?
-        } else {
-            load_backup(args, &node).map_err(cannot_restore(&args.file))?
-        };
+    let Loaded { restored: Restored { state, warnings: changes }, members, remark, mut warnings } = match &archive {
+        Some(location) => load_archive(args, location, &node, &keys.keyring()).map_err(cannot_restore(&args.file))?,
+        None if fs().is_dir(&args.file) => load_newest(args, &node, &keys.keyring())?,
+        None => load_backup(args, &node).map_err(cannot_restore(&args.file))?,
+    };
     let voters: Vec<_> = members.iter().filter(|member| !member.is_learner).collect();
     if node.members.len() < voters.len() {
         warnings.push(format!(
@@ -126,20 +136,36 @@ pub fn restore(args: &Restore) -> Result<String, String> {
         ));
     }
     warnings.extend(changes.iter().map(ToString::to_string));
-    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
-    let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
-    let mut perform = performer(Arc::new(opened));
     let view = state.view();
-    backup::write_member(&node, encryption, &view, &mut perform).map_err(|reason| {
-        // Leave the directory empty, as it was, so that the restore can be retried.
-        drop(fs().remove_dir_all(&config.data_dir.join("member")));
-        config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
-        reason.to_string()
-    })?;
+    write_directory(&config, &node, encryption, &view)?;
     let revision = view.revision();
     let done =
         format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}");
     Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
+}
+
+fn write_directory(
+    config: &Config,
+    node: &NodeConfig,
+    encryption: Option<Encryption>,
+    view: &StoreView,
+) -> Result<(), String> {
+    wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
+    let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
+    let mut progress = Progress::new(&Host::start(), "writing the data directory", view.stored_bytes());
+    let mut perform = performer(Arc::new(opened));
+    let mut perform = |action: DiskAction| {
+        if let DiskAction::Append { bytes, .. } = &action {
+            progress.advance(bytes.len() as u64);
+        }
+        perform(action)
+    };
+    backup::write_member(node, encryption, view, &mut perform).map_err(|reason| {
+        // Leave the directory empty, as it was, so that the restore can be retried.
+        drop(fs().remove_dir_all(&config.data_dir.join("member")));
+        config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
+        reason.to_string()
+    })
 }
 
 /// Returns the recovery instructions for the operator of a member that refuses its damaged data directory.
@@ -170,12 +196,53 @@ fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
     move |why| format!("cannot restore {}: {}", source.display(), why.to_string())
 }
 
+fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
+    let blocking = Blocking::new()?;
+    let reader = ArchiveReader::new(&blocking, location)?;
+    let (view, warnings) = from_archive(&mut reader.open_only(keyring, None)?, args.point.target)?;
+    let revisions = args.point.revisions_of_archive();
+    let restored =
+        backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
+    let bump = describe_bump(revisions, restored.state.view().revision());
+    let remark = format!("; it is the archive's revision {}{bump}", view.revision());
+    Ok(Loaded { restored, members: view.members().cloned().collect(), remark, warnings })
+}
+
+/// Restores a source that has one state with `restore`, and goes back in its history if `point` asks for that.
+fn rewound(
+    point: PointInTime,
+    node: &NodeConfig,
+    restore: impl FnOnce(Revisions) -> Result<Restored, String>,
+) -> Result<Restored, String> {
+    let Some(revision) = point.revision()? else { return restore(point.revisions()) };
+    let Restored { state, warnings } = restore(Revisions::default())?;
+    let (view, oldest) = (state.view(), state.view().compacted().max(1));
+    if !(oldest..=view.revision()).contains(&revision) {
+        return Err(unavailable(revision, oldest, view.revision()));
+    }
+    let rewound =
+        backup::restore_revision(&view, revision, node, point.revisions()).map_err(|error| error.to_string())?;
+    Ok(Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound })
+}
+
+/// Returns a warning if clients may have seen revisions that the new cluster will use again.
+fn reuse_warning(restored: &Restored, newest: Revision) -> Option<String> {
+    (restored.state.view().revision() < newest).then(|| {
+        format!(
+            "clients may have seen revisions up to {newest}; restart them, or add --bump-revision and --mark-compacted"
+        )
+    })
+}
+
 fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
     let file = fs().open(&args.file, OpenMode::Read).map_err(|error| error.to_string())?;
     let length = file.metadata().map_err(|error| error.to_string())?.len;
-    check(&file, length, args.skip_hash_check).map_err(|error| error.to_string())?;
+    if !args.skip_hash_check {
+        check_checksum(&file, length).map_err(|error| error.to_string())?;
+    }
     let read = etcd_files::reader(&file);
-    let restored = backup::restore_with_warnings(&read, node, args.revisions).map_err(|error| error.to_string())?;
+    let restore = |revisions| backup::restore_with_warnings(&read, node, revisions).map_err(|error| error.to_string());
+    let restored = rewound(args.point, node, restore)?;
     let members = backup::members_of_backup(&read).map_err(|error| error.to_string())?;
     let is_etcds = |dir: &&Path| wal_dir::holds_wal(&dir.join(WAL_DIR)) && !fs().exists(&dir.join(MARKS_FILE));
     let data_dir = args.file.ancestors().nth(3).filter(|dir| dir.join(DATABASE) == args.file).filter(is_etcds);
@@ -200,7 +267,7 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         if let Some(source) = with_etcd(&dir, Source::of_etcd) {
             selection.add(path, source.map_err(cannot_restore(path))?, true, Contents::Etcd(dir))?;
         } else if dir.holds_member() {
-            let examined = Examined::read(&dir, keyring).map_err(cannot_restore(path))?;
+            let examined = Examined::read(&dir, keyring, args.point.revision()?).map_err(cannot_restore(path))?;
             let loss = examined.loss();
             let (source, is_intact) = (Source::of_member(&examined.found), loss.is_none());
             warnings.extend(loss.map(|why| format!("{} may lack acknowledged writes: {why}", path.display())));
@@ -210,26 +277,36 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         }
     }
     let (Selected { dir, source, contents }, incomplete) = selection.finish();
-    warnings.extend(incomplete);
+    warnings.extend(incomplete.filter(|_| args.point.revision() == Ok(None)));
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
     let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
     let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
-    let restored = contents.restore(&source, node, args.revisions).map_err(cannot_restore(&dir))?;
+    let newest = match &contents {
+        Contents::Detcd(examined) => examined.found.newest.as_ref().map_or(0, |newest| newest.view.revision()),
+        Contents::Etcd(_) => 0,
+    };
+    let restored = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
+    warnings.extend(reuse_warning(&restored, newest));
     Ok(Loaded { restored, members: source.members, remark, warnings })
 }
 
 impl Contents {
-    fn restore(self, source: &Source, node: &NodeConfig, revisions: Revisions) -> Result<Restored, String> {
+    fn restore(self, source: &Source, node: &NodeConfig, point: PointInTime) -> Result<Restored, String> {
         match self {
+            Contents::Detcd(examined) if let Some(revision) = point.revision()? => {
+                let view = wanted(&examined.found, revision)?;
+                backup::restore_revision(&view, revision, node, point.revisions()).map_err(|error| error.to_string())
+            }
             Contents::Detcd(examined) => {
                 let newest = examined.found.newest.ok_or("no state can be recovered from this directory")?;
                 if let Some(index) = newest.unknown {
                     return Err(detcd_core::HaltReason::Unknown { index }.to_string());
                 }
-                let state = backup::restore_view(&newest.view, node, revisions).map_err(|error| error.to_string())?;
+                let state =
+                    backup::restore_view(&newest.view, node, point.revisions()).map_err(|error| error.to_string())?;
                 Ok(Restored { state, warnings: Vec::new() })
             }
-            Contents::Etcd(dir) => {
+            Contents::Etcd(dir) => rewound(point, node, |revisions| {
                 let (_, cluster_id) = source.owner.unwrap_or_default();
                 let hash = |password: &str, index: LogIndex| hash_imported_password(password, [cluster_id.0, index.0]);
                 let import =
@@ -237,7 +314,7 @@ impl Contents {
                 let BroughtIn { state, warnings, .. } =
                     with_etcd(&dir, import).expect("it has a database").map_err(|error| error.to_string())?;
                 Ok(Restored { state, warnings })
-            }
+            }),
         }
     }
 }
@@ -252,11 +329,8 @@ fn with_etcd<T>(dir: &ReadOnlyDir, work: impl FnOnce(&StoppedEtcd<'_>) -> T) -> 
     }))
 }
 
-/// Verifies the SHA-256 at the end of a backup file, unless `is_skipped`.
-fn check(file: &File, length: u64, is_skipped: bool) -> io::Result<()> {
-    if is_skipped {
-        return Ok(());
-    }
+/// Verifies the SHA-256 at the end of a backup file.
+pub(super) fn check_checksum(file: &File, length: u64) -> io::Result<()> {
     if length % PAGE_MULTIPLE != CHECKSUM_BYTES {
         let what = "the file has no checksum; if it was copied from an etcd data directory, use --skip-hash-check";
         return Err(io::Error::other(what));

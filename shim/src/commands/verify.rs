@@ -1,30 +1,28 @@
 //! `detcd verify`: checks the data directories of stopped members, and can save a backup of the newest one even if it
-//! is damaged.
+//! is damaged. `archive` does the same for an archive.
 
+mod archive;
 mod report;
 
-use std::io;
 use std::path::{Path, PathBuf};
 
-use detcd_core::backup::{BackupWriter, Inspected, Newest, Source, inspect};
+use detcd_core::backup::{Inspected, Newest, Restored, Source, inspect_revision, restore_revision};
 use detcd_core::encryption::{KeyError, Keyring};
-use detcd_core::types::{ClusterId, NodeId};
+use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
-use sha2::{Digest as _, Sha256};
 
 use super::newest::{Selected, Selection, position};
-use crate::disk::fs::{OpenMode, fs};
-use crate::disk::{ReadOnlyDir, durable};
-use crate::encryption::KeySource;
+use super::point_in_time::{PointInTime, same_cluster, save, wanted};
+use super::progress::reading;
+use crate::archive::Location;
+use crate::disk::ReadOnlyDir;
+use crate::encryption::KeyFlags;
 use report::{Problem, Report, line};
-
-/// The size of the chunks in which a backup is written.
-const PIECE_BYTES: usize = 1 << 20;
 
 /// The arguments of `detcd verify`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verify {
-    /// The data directory to check.
+    /// The data directory or the archive to check.
     pub dir: PathBuf,
     /// The data directories of other members of its cluster.
     pub other_dirs: Vec<PathBuf>,
@@ -32,10 +30,12 @@ pub struct Verify {
     pub wal_dir: Option<PathBuf>,
     /// The file in which to save a backup of the newest recoverable state.
     pub save: Option<PathBuf>,
-    /// The value of `--encryption-key-file`.
-    pub key_file: Option<String>,
-    /// The value of `--encryption-key-command`.
-    pub key_command: Option<String>,
+    /// Which state to save.
+    pub point: PointInTime,
+    /// Whether to list an archive without reading its objects.
+    pub lists_only: bool,
+    /// The keys of encrypted data.
+    pub keys: KeyFlags,
     /// Whether to report in JSON.
     pub as_json: bool,
 }
@@ -58,9 +58,10 @@ pub(super) struct Examined {
 }
 
 impl Examined {
-    /// Reads a directory, and tries a member's recovery on it. Fails if a key is missing.
-    pub(super) fn read(dir: &ReadOnlyDir, keyring: &Keyring) -> Result<Examined, KeyError> {
-        let found = inspect(&dir.listing, keyring, &|file, offset, len| dir.read(file, offset, len));
+    /// Reads a directory, and tries a member's recovery on it. Keeps the state of `revision`, if it has one. Fails if a
+    /// key is missing.
+    pub(super) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
+        let found = inspect_revision(&dir.listing, keyring, &reading(dir), revision);
         // Without the key, a backup would silently lack data.
         if let Some(missing) = missing_key(&found) {
             return Err(missing.clone());
@@ -96,15 +97,21 @@ impl Examined {
 /// others, if a key is missing, or if the backup cannot be written. Damage is not an error: it is described in the
 /// report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
-    let is_alone = args.other_dirs.is_empty();
+    if args.save.is_none() && args.point != PointInTime::default() {
+        return Err("--revision, --time, --bump-revision and --mark-compacted require --save".into());
+    }
+    if let Some(location) = Location::of_source(&args.dir)? {
+        return archive::verify(args, &location, &args.keys.keyring()?);
+    } else if args.lists_only {
+        return Err("--list: applies only to an archive".into());
+    }
+    let (is_alone, revision) = (args.other_dirs.is_empty(), args.point.revision()?);
     if args.wal_dir.is_some() && !is_alone {
         return Err("--wal-dir: applies to one data directory; make member/wal in each a symlink to its WAL".into());
     }
     let paths: Vec<&PathBuf> = std::iter::once(&args.dir).chain(&args.other_dirs).collect();
     let dirs = paths.iter().map(|path| open(path, args)).collect::<Result<Vec<_>, _>>()?;
-    let source = KeySource::of_flags(args.key_file.as_deref(), args.key_command.as_deref());
-    let source = source.map_err(|why| format!("--encryption-key-file: {why}"))?;
-    let keyring = source.map(|source| source.read()).transpose()?.map(|(keyring, _)| keyring).unwrap_or_default();
+    let keyring = args.keys.keyring()?;
     let format = |report: Report<'_>| match (args.as_json, is_alone) {
         (true, _) => format!("{}\n", report.json()),
         (false, true) => report.lines(),
@@ -113,21 +120,23 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     // Only the newest state is kept in memory, so the others are reported at once.
     let (mut selection, mut reports, mut is_undamaged) = (Selection::new(), Vec::new(), true);
     for (path, dir) in paths.into_iter().zip(&dirs) {
-        let examined = Examined::read(dir, &keyring).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        let examined =
+            Examined::read(dir, &keyring, revision).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
         let (is_intact, at) = (examined.loss().is_none(), reports.len());
         is_undamaged &= examined.problem.is_none();
         reports.push(if is_alone { String::new() } else { format(Report::new(path, &examined)) });
         selection.add(path, Source::of_member(&examined.found), is_intact, (at, examined))?;
     }
     let (Selected { dir, source, contents: (at, examined) }, incomplete) = selection.finish();
-    let saved = match (&args.save, &examined.found.newest) {
+    let (saved, warnings) = match (&args.save, &examined.found.newest) {
         (Some(file), Some(newest)) => {
-            save(file, newest).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
-            Some(file.as_path())
+            let (revision, warnings) = save_state(file, &examined.found, newest, args.point)?;
+            (Some((file.as_path(), revision)), warnings)
         }
-        _ => None,
+        _ => (None, Vec::new()),
     };
-    let warning = incomplete.filter(|_| saved.is_some() || !is_alone);
+    let incomplete = incomplete.filter(|_| revision.is_none() && (saved.is_some() || !is_alone));
+    let warning = incomplete.into_iter().chain(warnings).reduce(|all, next| format!("{all}; {next}"));
     reports[at] = format(Report { saved, is_newest: true, warning: warning.clone(), ..Report::new(&dir, &examined) });
     if !args.as_json {
         let newest = format!("{}, whose last entry has {}", dir.display(), position(source.last));
@@ -173,21 +182,23 @@ fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> 
     Node::try_open(config, keyring, dir.listing.clone(), &|file, offset, len| dir.read(file, offset, len))
 }
 
-/// Writes the same file as `etcdctl snapshot save`: a database and its checksum.
-fn save(file: &Path, newest: &Newest) -> io::Result<()> {
-    let written = fs().open(file, OpenMode::CreateNew)?;
-    let write = || {
-        let mut backup = BackupWriter::new(newest.view.clone(), newest.term);
-        let (mut checksum, mut offset) = (Sha256::new(), 0);
-        while let Some(piece) = backup.next_piece(PIECE_BYTES) {
-            checksum.update(&piece);
-            written.write_all_at(&piece, offset)?;
-            offset += piece.len() as u64;
-        }
-        written.write_all_at(&checksum.finalize(), offset)?;
-        written.sync_all()
+/// Saves the state that `point` selects. Returns its revision before any bump, and warnings.
+fn save_state(
+    file: &Path,
+    found: &Inspected,
+    newest: &Newest,
+    point: PointInTime,
+) -> Result<(Revision, Vec<String>), String> {
+    let failed = |error| format!("--save: cannot write {}: {error}", file.display());
+    if point == PointInTime::default() {
+        return save(file, &newest.view, newest.term).map(|()| (newest.view.revision(), Vec::new())).map_err(failed);
+    }
+    let (view, revision) = match point.revision()? {
+        Some(revision) => (wanted(found, revision)?, revision),
+        None => (newest.view.clone(), newest.view.revision()),
     };
-    // Remove a partial file, so that it cannot be mistaken for a backup.
-    write().inspect_err(|_| drop(fs().remove_file(file)))?;
-    durable::sync_ancestors(file)
+    let Restored { state, warnings } = restore_revision(&view, revision, &same_cluster(&view), point.revisions())
+        .map_err(|error| error.to_string())?;
+    save(file, &state.view(), Term(1)).map_err(failed)?;
+    Ok((revision, warnings.iter().map(ToString::to_string).collect()))
 }

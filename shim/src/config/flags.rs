@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 
 use crate::commands::check_certs::CheckCerts;
+use crate::commands::migrate::Migrate;
 use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::top::Top;
+use crate::commands::undelete::Undelete;
 use crate::commands::verify::Verify;
 use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
-use crate::config::urls::{Url, UrlError};
+use crate::config::subcommands::{self, SUBCOMMANDS, USAGE};
 
 /// The definition of a server flag.
 #[derive(Clone, Copy, Debug)]
@@ -214,6 +216,14 @@ flags! {
     "encryption-key-command-interval", "1m0s",
         "Time between runs of --encryption-key-command. 0 runs it only at startup";
     "encryption-required", "false", "Refuse to start on plaintext data, which is not authenticated";
+    "archive-url", "",
+        "Where to back up continuously: s3://BUCKET/PREFIX or a directory. The endpoint and the credentials come from \
+         AWS_* variables or the shared AWS files";
+    "archive-max-lag", "10s", "How far the archive may be behind while its store works";
+    "archive-retention", "168h0m0s", "How long a revision stays restorable from the archive";
+    "archive-buffer-bytes", "0",
+        "Memory for entries that are not archived yet. A longer outage of the store leaves a gap. 0 is 256 MiB, or an \
+         eighth of the memory limit if that is less";
     "record", "",
         "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
          detcd-replay";
@@ -223,7 +233,7 @@ flags! {
 }
 
 /// The headings in `--help`, each with the first flag of its section.
-const SECTIONS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 12] = [
     ("config-file", "Member"),
     ("initial-advertise-peer-urls", "Clustering"),
     ("max-txn-ops", "Client requests"),
@@ -234,6 +244,7 @@ const SECTIONS: [(&str, &str); 11] = [
     ("auth-token", "Auth"),
     ("log-level", "Logging and monitoring"),
     ("encryption-key-file", "Encryption at rest"),
+    ("archive-url", "Continuous backup"),
     ("record", "Flight recorder"),
 ];
 
@@ -290,6 +301,10 @@ pub enum Command {
     Gateway(Gateway),
     /// Print what fills and loads a running cluster.
     Top(Top),
+    /// Write former values back into a running cluster.
+    Undelete(Undelete),
+    /// Stop the writes of a running etcd and save its data, or undo that.
+    Migrate(Migrate),
     /// Print the version.
     Version,
     /// Print the help text.
@@ -331,6 +346,15 @@ pub enum FlagsError {
         /// The rejected value.
         value: String,
     },
+    /// The value of `--time` is not a timestamp.
+    #[error("--time must be an RFC 3339 timestamp such as 2026-01-31T12:00:00Z, got {0:?}")]
+    NotATimestamp(String),
+    /// Two flags exclude each other.
+    #[error("--{0} and --{1} cannot be given together")]
+    Conflict(&'static str, &'static str),
+    /// The value of `--revision` is not a positive integer.
+    #[error("--revision must be a positive integer, got {0:?}")]
+    NotARevision(String),
     /// The value is not a duration.
     #[error("--{name} must be a duration such as 1m30s, got {value:?}")]
     NotATime {
@@ -367,6 +391,9 @@ impl FlagsError {
             | FlagsError::NotANumber { .. }
             | FlagsError::NotATime { .. }
             | FlagsError::NotAnAddress { .. }
+            | FlagsError::NotATimestamp(_)
+            | FlagsError::NotARevision(_)
+            | FlagsError::Conflict(..)
             | FlagsError::NoBackup
             | FlagsError::NoDirectory
             | FlagsError::NotAFormat(_) => 1,
@@ -421,15 +448,8 @@ pub fn parse(
     let mut command = None;
     let mut arguments = arguments.into_iter().peekable();
     let mut restore = None;
-    if arguments.next_if(|first| first == "verify").is_some() {
-        return verify(arguments);
-    }
-    if arguments.next_if(|first| first == "top").is_some() {
-        return top(arguments, environment);
-    }
-    if arguments.next_if(|first| first == "gateway").is_some() {
-        // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
-        return gateway(arguments.filter(|argument| argument != "start"));
+    if let Some(name) = arguments.next_if(|first| subcommands::WITH_OWN_FLAGS.contains(&first.as_str())) {
+        return subcommands::parse(&name, arguments, environment);
     }
     if arguments.next_if(|first| first == "restore").is_some() {
         let file = arguments.next_if(|file| !file.starts_with('-'));
@@ -515,7 +535,7 @@ pub(super) fn integer(text: &str) -> Option<i128> {
 }
 
 /// Splits `--name` or `--name=value` into the name and the value, if there is one.
-fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
+pub(super) fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
     let stripped = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
     let Some(text) = stripped.filter(|text| !text.is_empty()) else {
         return Err(FlagsError::NotAFlag(argument.into()));
@@ -524,146 +544,6 @@ fn flag(argument: &str) -> Result<(&str, Option<String>), FlagsError> {
         Some((name, value)) => (name, Some(value.to_string())),
         None => (text, None),
     })
-}
-
-/// Parses the arguments of `detcd verify`, which takes no server flags and ignores the environment.
-fn verify(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
-    let mut args = Verify::default();
-    while let Some(argument) = arguments.next() {
-        if !argument.starts_with('-') {
-            match args.dir.as_os_str().is_empty() {
-                true => args.dir = argument.into(),
-                false => args.other_dirs.push(argument.into()),
-            }
-            continue;
-        }
-        let (name, value) = flag(&argument)?;
-        let mut value_of =
-            |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
-        match name {
-            "save" => args.save = Some(value_of("save", "Path of the backup file to write")?.into()),
-            "wal-dir" => args.wal_dir = Some(value_of("wal-dir", "Path to the member's WAL directory")?.into()),
-            "encryption-key-file" => args.key_file = Some(value_of("encryption-key-file", "Path to the key file")?),
-            "encryption-key-command" => args.key_command = Some(value_of("encryption-key-command", "Shell command")?),
-            "write-out" | "w" => args.as_json = is_json(value_of("write-out", "Output format: simple or json")?)?,
-            "help" | "h" if boolean("help", value.clone())? => return Ok(Command::Help),
-            _ => return Err(FlagsError::Unknown(name.into())),
-        }
-    }
-    if args.dir.as_os_str().is_empty() { Err(FlagsError::NoDirectory) } else { Ok(Command::Verify(args)) }
-}
-
-fn is_json(format: String) -> Result<bool, FlagsError> {
-    match format.as_str() {
-        "json" => Ok(true),
-        "simple" => Ok(false),
-        _ => Err(FlagsError::NotAFormat(format)),
-    }
-}
-
-/// Parses the arguments of `detcd top`. etcdctl's environment variables supply the defaults.
-fn top(
-    mut arguments: impl Iterator<Item = String>,
-    environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<Command, FlagsError> {
-    let environment: BTreeMap<_, _> = environment.into_iter().collect();
-    let names = ["endpoints", "user", "password", "cacert", "cert", "key"];
-    let mut values = names.map(|name| environment.get(&format!("ETCDCTL_{}", name.to_uppercase())).cloned());
-    let mut as_json = false;
-    while let Some(argument) = arguments.next() {
-        let (name, value) = flag(&argument)?;
-        let mut value_of =
-            |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
-        match (name, names.iter().position(|known| *known == name)) {
-            (_, Some(index)) => values[index] = Some(value_of(names[index], "see detcd --help")?),
-            ("write-out" | "w", _) => as_json = is_json(value_of("write-out", "Output format: simple or json")?)?,
-            ("help" | "h", _) if boolean("help", value.clone())? => return Ok(Command::Help),
-            _ => return Err(FlagsError::Unknown(name.into())),
-        }
-    }
-    let [endpoints, user, password, files @ ..] = values.map(|value| value.filter(|value| !value.is_empty()));
-    let [cacert, cert, key] = files.map(|path| path.map(Into::into));
-    let endpoints = endpoints.unwrap_or_else(|| "127.0.0.1:2379".into());
-    Ok(Command::Top(Top { endpoints, user, password, cacert, cert, key, as_json }))
-}
-
-/// Parses the arguments of `detcd gateway start`.
-fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
-    let mut args = Gateway::default();
-    let non_empty = |value: String| Some(value).filter(|value| !value.is_empty());
-    while let Some(argument) = arguments.next() {
-        let (name, value) = flag(&argument)?;
-        let mut value_of =
-            |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
-        match name {
-            "endpoints" => {
-                let about = "Comma-separated list of member endpoints (host:port)";
-                args.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
-            }
-            "listen-addr" => {
-                let value = value_of("listen-addr", "Address to listen on (host:port)")?;
-                args.listen = addresses("listen-addr", &value)?.swap_remove(0);
-            }
-            "discovery-srv" => args.discovery_domain = non_empty(value_of("discovery-srv", "DNS domain")?),
-            "discovery-srv-name" => args.discovery_suffix = non_empty(value_of("discovery-srv-name", "Suffix")?),
-            "insecure-discovery" => args.insecure_discovery = boolean("insecure-discovery", value.clone())?,
-            "trusted-ca-file" => args.has_ca_file = !value_of("trusted-ca-file", "Path")?.is_empty(),
-            "retry-delay" => {
-                let value = value_of("retry-delay", "Duration, such as 1m0s")?;
-                args.retry_delay =
-                    durations::parse(&value).ok_or(FlagsError::NotATime { name: "retry-delay", value })?;
-            }
-            "help" | "h" if boolean("help", value.clone())? => return Ok(Command::Help),
-            _ => return Err(FlagsError::Unknown(name.into())),
-        }
-    }
-    Ok(Command::Gateway(args))
-}
-
-/// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without a scheme.
-fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let urls: Result<Vec<Url>, UrlError> = parts
-        .map(|part| {
-            Url::parse(&format!("http://{}", part.trim_start_matches("http://").trim_start_matches("https://")))
-        })
-        .collect();
-    match urls {
-        Ok(urls) if !urls.is_empty() => Ok(urls),
-        _ => Err(FlagsError::NotAnAddress { name, value: text.into() }),
-    }
-}
-
-impl Restore {
-    /// Parses a flag that only `detcd restore` has. Returns false for any other flag.
-    fn takes(
-        &mut self,
-        name: &str,
-        value: &Option<String>,
-        rest: &mut impl Iterator<Item = String>,
-    ) -> Result<bool, FlagsError> {
-        match name {
-            "skip-hash-check" => self.skip_hash_check = boolean("skip-hash-check", value.clone())?,
-            "mark-compacted" => self.revisions.mark_compacted = boolean("mark-compacted", value.clone())?,
-            "source-wal-dir" => {
-                let missing =
-                    FlagsError::MissingValue { name: "source-wal-dir", about: "The stopped member's --wal-dir" };
-                let dir = value.clone().or_else(|| rest.next()).ok_or(missing)?.into();
-                match self.source_wal_dir.is_none() || self.other_dirs.is_empty() {
-                    true => self.source_wal_dir = Some(dir),
-                    false => self.other_wal_dirs.push(dir),
-                }
-            }
-            "bump-revision" => {
-                let (name, about) = ("bump-revision", "Amount to add to the restored revision");
-                let value = value.clone().or_else(|| rest.next()).ok_or(FlagsError::MissingValue { name, about })?;
-                let number = value.parse().ok().filter(|number| *number >= 0);
-                self.revisions.bump = number.ok_or(FlagsError::NotANumber { name, value })?;
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
 }
 
 fn add_environment(given: &mut FlagValues, environment: impl IntoIterator<Item = (String, String)>) {
@@ -681,7 +561,7 @@ fn add_environment(given: &mut FlagValues, environment: impl IntoIterator<Item =
     given.unknown_variables.sort();
 }
 
-fn boolean(name: &'static str, value: Option<String>) -> Result<bool, FlagsError> {
+pub(super) fn boolean(name: &'static str, value: Option<String>) -> Result<bool, FlagsError> {
     match value {
         None => Ok(true),
         Some(value) => switch(&value).ok_or(FlagsError::NotABoolean { name, value }),
@@ -696,94 +576,6 @@ pub fn switch(value: &str) -> Option<bool> {
         _ => None,
     }
 }
-
-/// The part of `--help` that lists the subcommands' flags.
-const SUBCOMMANDS: &str = "Flags of detcd restore (also --name, --data-dir, --wal-dir, --initial-* and --encryption-*):
-  --skip-hash-check 'false'
-    Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
-  --bump-revision '0'
-    Amount to add to the restored revision, so that revisions do not go backwards for existing clients.
-  --mark-compacted 'false'
-    Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize.
-  --source-wal-dir ''
-    The --wal-dir of the stopped member, if it had one. Repeat it for each data directory, in the same order.
-
-Flags of detcd verify:
-  --save ''
-    Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
-  --wal-dir ''
-    Read the WAL from this directory. Needed only if the symlink member/wal does not lead to it.
-  --encryption-key-file '', --encryption-key-command ''
-    The member's keys, if its data is encrypted. A saved backup is not encrypted.
-  -w, --write-out 'simple'
-    Output format: simple or json.
-
-Flags of detcd check-certs (it also takes all flags of a member):
-  --client ''
-    Also verify this PEM certificate chain as a client's. May be repeated.
-  --peer ''
-    Also verify this PEM certificate chain as that of a connecting peer. May be repeated.
-
-Flags of detcd top (it also reads ETCDCTL_ENDPOINTS, ETCDCTL_USER and so on):
-  --endpoints '127.0.0.1:2379'
-    Comma-separated list of client URLs. Each member knows only its own clients.
-  --user ''
-    A user with the root role, as name:password.
-  --password ''
-    The password, if --user is only a name.
-  --cacert ''
-    Path to the PEM CA certificates that verify the members.
-  --cert ''
-    Path to the PEM client certificate.
-  --key ''
-    Path to the private key of the client certificate.
-  -w, --write-out 'simple'
-    Output format: simple or json.
-
-Flags of detcd gateway start:
-  --endpoints '127.0.0.1:2379'
-    Comma-separated list of member endpoints (host:port) to forward connections to.
-  --listen-addr '127.0.0.1:23790'
-    Address to listen on for client connections.
-  --retry-delay '1m0s'
-    How long to avoid an unreachable endpoint before trying it again.
-  --discovery-srv ''
-    DNS domain whose SRV records list the endpoints, instead of --endpoints.
-  --discovery-srv-name ''
-    Suffix of the service name in those SRV records.
-  --insecure-discovery 'false'
-    Also use the SRV records of endpoints without TLS.
-";
-
-/// The start of `--help`.
-const USAGE: &str = "Usage:
-
-  detcd [flags]
-    Start a cluster member. Every flag can also be set in the environment: ETCD_NAME, ETCD_DATA_DIR and so on.
-
-  detcd restore FILE|DIR... [flags]
-    Create a data directory from a backup (etcdctl snapshot save), or from the newest of the data directories of
-    stopped members. Both may be detcd's or etcd's.
-
-  detcd verify DIR... [flags]
-    Check the data directories of stopped members without modifying them, and name the newest. Exits with status 0 if
-    all are undamaged.
-
-  detcd check-certs [flags]
-    Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.
-
-  detcd top [flags]
-    Print the heaviest prefixes, clients, reads and watchers of members that run with --enable-console.
-
-  detcd gateway start [flags]
-    Run a TCP proxy that spreads client connections over the members.
-
-  detcd --version
-    Print the version and exit.
-
-  detcd -h | --help
-    Print this help and exit.
-";
 
 /// Returns the text of `--help`.
 pub fn help() -> String {

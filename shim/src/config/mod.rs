@@ -8,6 +8,7 @@ mod implied;
 mod logging;
 pub mod peering;
 mod security;
+mod subcommands;
 pub mod urls;
 mod yaml;
 
@@ -22,6 +23,7 @@ use detcd_core::{Member, NodeConfig};
 use detcd_wire::Manners;
 use detcd_wire::limits::STREAMS_MAX;
 
+use crate::archive::{ArchiveSettings, Location};
 use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
@@ -138,6 +140,8 @@ pub struct Config {
     pub users: UsersConfig,
     /// The settings of encryption at rest, or `None` if there is no key source.
     pub encryption: Option<EncryptionConfig>,
+    /// The settings of continuous backup, or `None` if it is off.
+    pub archive: Option<ArchiveSettings>,
     /// The flight recorder's settings, or `None` if it is off.
     pub record: Option<RecordConfig>,
     /// How long a simple auth token stays valid after its last use.
@@ -189,6 +193,7 @@ impl Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given, &mut adjustments)?,
             record: record(given)?,
+            archive: archive(given, &data_dir)?,
             encryption: security::encryption(given)?,
             token_ttl: security::token_ttl(given)?,
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
@@ -309,6 +314,7 @@ impl Config {
             watch_fragment_bytes: self.grpc_receive_bytes_max(),
             txn_ops_max: self.txn_ops_max,
             token_ttl: self.token_ttl,
+            notes_entries: self.archive.is_some(),
             ..NodeConfig::with_etcd_defaults(cluster_id, own_id, members, seed)
         }
     }
@@ -470,6 +476,32 @@ fn record(given: &FlagValues) -> Result<Option<RecordConfig>, ConfigError> {
         (None, Some(flag)) => Err(invalid(flag, "requires --record")),
         (folder, _) => Ok(folder.map(|folder| RecordConfig { folder, bytes_max, key })),
     }
+}
+
+fn archive(given: &FlagValues, data_dir: &std::path::Path) -> Result<Option<ArchiveSettings>, ConfigError> {
+    const URL: &str = "archive-url";
+    let Some(url) = given.get(URL) else {
+        let stray = ["archive-max-lag", "archive-retention", "archive-buffer-bytes"]
+            .into_iter()
+            .find(|it| given.get(it).is_some());
+        return stray.map_or(Ok(None), |flag| Err(invalid(flag, "requires --archive-url")));
+    };
+    let location = Location::parse(url).map_err(|why| invalid(URL, why))?;
+    if matches!(&location, Location::Dir(path) if path.starts_with(data_dir)) {
+        return Err(invalid(URL, "must be outside the data directory"));
+    }
+    let between = |flag, min: Duration, max: Duration| match duration(given, flag)? {
+        time if (min..=max).contains(&time) => Ok(time),
+        _ => Err(invalid(flag, format!("must be between {min:?} and {}h", max.as_secs() / 3_600))),
+    };
+    let lag_max = between("archive-max-lag", Duration::from_millis(100), Duration::from_hours(24))?;
+    let retention = between("archive-retention", lag_max * 2, Duration::from_hours(1_000_000))?;
+    Ok(Some(ArchiveSettings {
+        location,
+        lag_max,
+        retention,
+        buffer_bytes: number(given, "archive-buffer-bytes", 0, u64::MAX)?,
+    }))
 }
 
 fn u32_of(number: u64) -> u32 {

@@ -13,6 +13,7 @@ use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::encryption::{Encryption, EncryptionState, EncryptionStatus, Entropy, KeyId, Keyring, MasterKey};
 use detcd_core::{Input, wal};
 use prometheus::IntCounter;
+use tokio::sync::watch;
 
 use self::format::Appearance;
 pub use self::source::KeySource;
@@ -34,6 +35,24 @@ pub struct EncryptionConfig {
     pub reload_interval: Duration,
     /// Whether plaintext is rejected.
     pub is_required: bool,
+}
+
+/// The key flags of a subcommand that only reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyFlags {
+    /// The value of `--encryption-key-file`.
+    pub file: Option<String>,
+    /// The value of `--encryption-key-command`.
+    pub command: Option<String>,
+}
+
+impl KeyFlags {
+    /// Reads the keys. There are none without a flag.
+    pub(crate) fn keyring(&self) -> Result<Keyring, String> {
+        let source = KeySource::of_flags(self.file.as_deref(), self.command.as_deref());
+        let source = source.map_err(|why| format!("--encryption-key-file: {why}"))?;
+        Ok(source.map(|source| source.read()).transpose()?.map(|(keyring, _)| keyring).unwrap_or_default())
+    }
 }
 
 /// The occasion on which keys are loaded.
@@ -131,8 +150,14 @@ pub(crate) fn may_be_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool 
     }
 }
 
-/// Passes each new active key to a running node. This blocks, so it needs a dedicated thread.
-pub(crate) async fn reload(config: EncryptionConfig, mut keyring: Keyring, calls: Arc<Calls>, failures: IntCounter) {
+/// Passes each new active key to a running node, and the keys to `current`. This blocks, so it needs a dedicated thread.
+pub(crate) async fn reload(
+    config: EncryptionConfig,
+    current: watch::Sender<Keyring>,
+    calls: Arc<Calls>,
+    failures: IntCounter,
+) {
+    let mut keyring = current.borrow().clone();
     // The keys that a restart may need.
     let mut needed: BTreeSet<KeyId> = keyring.previous.iter().map(MasterKey::id).collect();
     let mut last_error = None;
@@ -163,6 +188,7 @@ pub(crate) async fn reload(config: EncryptionConfig, mut keyring: Keyring, calls
                     );
                 }
                 calls.enqueue(Input::ActiveKey(loaded.active.clone()));
+                current.send_replace(loaded.clone());
                 keyring = loaded;
             }
             Err(error) => {

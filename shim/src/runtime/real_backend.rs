@@ -40,6 +40,8 @@ pub struct RealBackend {
     pub garbage: mpsc::UnboundedSender<Garbage>,
     /// Turns steps into metrics and log lines.
     pub observer: NodeObserver,
+    /// Receives the applied entries, with continuous backup.
+    pub archive: Option<crate::archive::Feed>,
 }
 
 impl IoBackend for RealBackend {
@@ -92,6 +94,9 @@ impl IoBackend for RealBackend {
             environment.observe_step(step);
         }
         self.observer.observe(step);
+        if let Some(feed) = &mut self.archive {
+            feed.record(step);
+        }
     }
 
     fn close(&mut self) {
@@ -162,7 +167,7 @@ mod tests {
         let driver = Driver::open(
             config,
             listing,
-            RealBackend { host, inbox, disk, peers, unsent: None, hashes, garbage, observer },
+            RealBackend { host, inbox, disk, peers, unsent: None, hashes, garbage, observer, archive: None },
         );
         let thread = std::thread::spawn(move || crate::runtime::tasks::block_on(run(driver, &end)));
         let begin = std::time::Instant::now();

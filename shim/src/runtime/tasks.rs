@@ -100,6 +100,27 @@ impl Host {
         Ok(())
     }
 
+    /// Like [`Host::dedicated`], with a runtime of its own for sockets and timers.
+    pub(crate) fn dedicated_with_io(
+        &self,
+        name: &str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<()> {
+        if self.simulated.is_some() {
+            return self.dedicated(name, future);
+        }
+        let (builder, started) = (tokio::runtime::Builder::new_current_thread, std::sync::mpsc::channel());
+        self.thread(name, move || match builder().enable_all().build() {
+            Ok(runtime) => {
+                drop(started.0);
+                runtime.block_on(future);
+                runtime.shutdown_background();
+            }
+            Err(error) => drop(started.0.send(error)),
+        })?;
+        started.1.recv().map_or(Ok(()), Err)
+    }
+
     /// Blocks a dedicated thread for `duration`.
     pub(crate) async fn pause(&self, duration: Duration) {
         match self.simulated {

@@ -229,7 +229,9 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
         Command::Gateway(proxy) => {
             proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
         }
-        Command::Version | Command::Help => unreachable!("the simulator does not ask for these"),
+        Command::Version | Command::Help | Command::Undelete(_) | Command::Migrate(_) => {
+            unreachable!("the simulator does not ask for these")
+        }
     };
     if is_success { Ok((Exit::Success, output)) } else { Err(output) }
 }

@@ -3,7 +3,6 @@
 mod tables;
 
 use std::error::Error;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +11,10 @@ use http::StatusCode;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio_util::either::Either;
 
+use crate::client::{ClientFlags, Endpoints, cause};
 use crate::config::urls::Url;
-use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig};
+use crate::net::tls::{Http, Tls};
 use crate::observe::load::report::Report;
 use crate::runtime::host::Host;
 
@@ -24,29 +23,13 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// How often, and how many times, to ask again while the member scans its store.
 const SCAN_POLLS: (Duration, usize) = (Duration::from_millis(250), 240);
 
-/// The arguments of `detcd top`. It does not print its password with `Debug`.
-#[derive(Clone, Default, PartialEq, Eq)]
+/// The arguments of `detcd top`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Top {
-    /// Comma-separated client URLs or addresses.
-    pub endpoints: String,
-    /// The user, as `name` or `name:password`.
-    pub user: Option<String>,
-    /// The password, if `user` is only a name.
-    pub password: Option<String>,
-    /// The CA certificates that verify the members.
-    pub cacert: Option<PathBuf>,
-    /// The client certificate.
-    pub cert: Option<PathBuf>,
-    /// The private key of the client certificate.
-    pub key: Option<PathBuf>,
+    /// How to reach the members.
+    pub client: ClientFlags,
     /// Whether to print JSON.
     pub as_json: bool,
-}
-
-impl std::fmt::Debug for Top {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Top").field("endpoints", &self.endpoints).finish_non_exhaustive()
-    }
 }
 
 impl Top {
@@ -55,23 +38,10 @@ impl Top {
     /// # Errors
     /// Returns a one-line message if the flags or the TLS files are invalid.
     pub async fn run(&self, host: Host) -> Result<(String, Vec<String>), String> {
-        let file = |flag, path: &Option<PathBuf>| path.clone().map(|path| FlagFile { flag, path });
-        if self.cert.is_some() != self.key.is_some() {
-            return Err("--cert and --key must be given together".into());
-        }
-        let pair = file("cert", &self.cert).zip(file("key", &self.key));
-        let identity = pair.map(|(certificate, key)| Pair { certificate, key });
-        let scheme = if identity.is_some() || self.cacert.is_some() { "https" } else { "http" };
-        let config = TlsConfig { identity, trusted_cas: file("cacert", &self.cacert), ..TlsConfig::default() };
-        let tls = Tls::new(host.clone(), config).map_err(|error| error.to_string())?;
-        let login = match (self.user.as_deref(), self.password.as_deref()) {
-            (Some(user), None) => Some(user.split_once(':').ok_or("--user must be name:password without --password")?),
-            (user, password) => user.zip(password),
-        };
+        let Endpoints { tls, urls, login, .. } = self.client.resolve(&host)?;
+        let login = login.as_ref().map(|(name, password)| (name.as_str(), password.as_str()));
         let (mut reports, mut errors) = (Vec::new(), Vec::new());
-        for address in self.endpoints.split(',').map(str::trim) {
-            let url = if address.contains("://") { address.into() } else { format!("{scheme}://{address}") };
-            let url = Url::parse(&url).map_err(|error| format!("--endpoints: {error}"))?;
+        for (address, url) in urls {
             match (Endpoint { host: host.clone(), tls: Arc::clone(&tls), url, token: None }).report(login).await {
                 Ok(report) => reports.push(report),
                 Err(error) => errors.push(format!("{address}: {}", tables::printable(&error.to_string()))),
@@ -122,11 +92,7 @@ impl Endpoint {
     }
 
     async fn post(&self, call: &str, body: Value) -> Result<(StatusCode, Bytes), Failure> {
-        let stream = self.host.connect(&self.url).await?;
-        let stream = match self.url.is_tls() {
-            true => Either::Left(self.tls.connect(stream, &self.url).await?),
-            false => Either::Right(stream),
-        };
+        let stream = self.tls.dial(&self.url, Http::One).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let _connection = self.host.spawn(async { drop(connection.await) });
         let url = self.url.to_string();
@@ -137,8 +103,7 @@ impl Endpoint {
             request = request.header("authorization", token);
         }
         let response = sender.send_request(request.body(Full::new(Bytes::from(body.to_string())))?).await;
-        // hyper's own message says only "connection error".
-        let response = response.map_err(|error| error.source().unwrap_or(&error).to_string())?;
+        let response = response.map_err(cause)?;
         Ok((response.status(), Limited::new(response, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use detcd_core::api::{ReadRequest, Response, read};
 use detcd_core::backup::{Inspected, Newest};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{LogIndex, NodeId};
+use detcd_core::types::{LogIndex, NodeId, Revision};
 use detcd_core::{HaltReason, StoreView};
 use serde_json::{Value, json};
 
@@ -34,8 +34,8 @@ pub struct Report<'a> {
     pub problem: Option<Problem>,
     /// Why it may lack acknowledged writes even without damage.
     pub doubt: Option<&'static str>,
-    /// The path of the backup, if one was saved.
-    pub saved: Option<&'a Path>,
+    /// The path and the revision of the backup, if one was saved.
+    pub saved: Option<(&'a Path, Revision)>,
     /// Whether it is the newest of the directories that were given.
     pub is_newest: bool,
     /// Why it may still lack acknowledged writes.
@@ -152,6 +152,7 @@ impl<'a> Report<'a> {
                 "contents",
                 format!("{keys} keys, {leases} leases, alarms: {}", listed(view.alarms().iter().map(alarm_name))),
             );
+            line("revisions", format!("{} to {revision} can be restored", self.found.oldest_revision));
             line("hash", format!("{hash} (HashKV) at revision {revision}"));
         }
         self.verdict(&mut line);
@@ -175,7 +176,7 @@ impl<'a> Report<'a> {
         }
         let revision = self.found.newest.as_ref().map(|newest| newest.view.revision());
         match (self.saved, revision) {
-            (Some(file), Some(revision)) => {
+            (Some((file, revision)), _) => {
                 let file = file.display();
                 line("saved", format!("all data up to revision {revision}; restore it with `detcd restore {file}`"));
             }
@@ -183,7 +184,7 @@ impl<'a> Report<'a> {
                 let how = format!("back it up with `detcd verify {dir} --save FILE`");
                 line("intact", format!("all data up to revision {revision}; {how}"));
             }
-            (_, None) => line("intact", "nothing; no state can be recovered from this directory".to_owned()),
+            (None, None) => line("intact", "nothing; no state can be recovered from this directory".to_owned()),
             _ => {}
         }
     }
@@ -226,7 +227,7 @@ impl<'a> Report<'a> {
             let (keys, hash) = keys_and_hash(view);
             json!({
                 "applied": view.applied().0, "revision": view.revision(), "compacted": view.compacted(),
-                "keys": keys, "leases": view.leases().count(), "hash": hash,
+                "keys": keys, "leases": view.leases().count(), "hash": hash, "oldestRevision": self.found.oldest_revision,
                 "alarms": view.alarms().iter().map(alarm_name).collect::<Vec<_>>(),
             })
         });
@@ -239,7 +240,7 @@ impl<'a> Report<'a> {
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
-            "saved": self.saved, "directory": self.dir.display().to_string(), "newest": self.is_newest,
+            "saved": self.saved.map(|(file, _)| file), "directory": self.dir.display().to_string(), "newest": self.is_newest,
             "warning": self.warning, "incomplete": self.doubt,
         })
     }

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use detcd_wire::Peer;
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_util::either::Either;
 
 pub(crate) use self::certificate::common_name;
 pub(crate) use self::check::Trial;
@@ -181,10 +182,24 @@ impl Tls {
     /// # Errors
     /// Fails if the member does not speak TLS or its certificate is rejected.
     pub async fn connect(&self, stream: Stream, url: &Url) -> io::Result<client::TlsStream<Stream>> {
+        self.connect_for(stream, url, Http::One).await
+    }
+
+    /// Connects to `url`, with TLS if its scheme says so.
+    pub(crate) async fn dial(&self, url: &Url, http: Http) -> io::Result<Either<client::TlsStream<Stream>, Stream>> {
+        let stream = self.host.connect(url).await?;
+        Ok(if url.is_tls() { Either::Left(self.connect_for(stream, url, http).await?) } else { Either::Right(stream) })
+    }
+
+    async fn connect_for(&self, stream: Stream, url: &Url, http: Http) -> io::Result<client::TlsStream<Stream>> {
+        let mut client = self.current().client;
+        if http == Http::Two {
+            Arc::make_mut(&mut client).alpn_protocols = vec![b"h2".to_vec()];
+        }
         let host = url.server_name().to_string();
         // rustls rejects names such as `etcd.1`. They are dialled without SNI, as addresses are.
         let name = ServerName::try_from(host.clone()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
-        let handshake = TlsConnector::from(self.current().client).connect(name, stream);
+        let handshake = TlsConnector::from(client).connect(name, stream);
         verifier::DIALLED_HOST.scope(host, verifier::with_cause(handshake)).await
     }
 }

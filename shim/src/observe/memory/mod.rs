@@ -42,8 +42,7 @@ const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. `flag` is `--memory-limit-bytes`.
 pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
-    let read = |path: &Path| read_text(path).ok();
-    let Some(MemoryUse { limit_bytes: limit_bytes @ 1.., .. }) = Probe::default().measure(&read, flag) else { return };
+    let Some(limit_bytes) = limit_bytes(flag) else { return };
     node.log_bytes_max = log_bytes_max(node.log_bytes_max, limit_bytes);
     if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
         && host.simulated().is_none()
@@ -51,6 +50,12 @@ pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
     {
         tracing::warn!(%error, "failed to disable transparent huge pages");
     }
+}
+
+/// Returns the member's memory limit, if it is known. `flag` is `--memory-limit-bytes`.
+pub fn limit_bytes(flag: i64) -> Option<u64> {
+    let measured = Probe::default().measure(&|path: &Path| read_text(path).ok(), flag);
+    measured.map(|memory| memory.limit_bytes).filter(|bytes| *bytes > 0)
 }
 
 fn read_text(path: &Path) -> io::Result<String> {

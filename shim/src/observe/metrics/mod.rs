@@ -1,6 +1,7 @@
 //! Prometheus metrics. They have etcd's names, so etcd's dashboards and alert rules work unchanged (contract, section
 //! 3).
 
+mod archive;
 mod calls;
 mod disk;
 mod encryption;
@@ -23,6 +24,7 @@ use prometheus::{
     TextEncoder,
 };
 
+pub use self::archive::ArchiveMetrics;
 pub use self::calls::{CallMetrics, MethodInfo};
 pub use self::disk::DiskMetrics;
 pub use self::large_reads::LargeReadMetrics;
@@ -195,6 +197,11 @@ impl Metrics {
             gauges: Arc::new(gauges),
             registry,
         }
+    }
+
+    /// Registers the metrics of continuous backup.
+    pub fn archive(&self) -> ArchiveMetrics {
+        ArchiveMetrics::new(&self.registry)
     }
 
     /// Records the result of the check `name` of the endpoint `probe`, which is `livez` or `readyz`.

@@ -4,6 +4,8 @@
 mod conversion;
 mod corrupt;
 mod etcdutl;
+mod migrate;
+mod point_in_time;
 mod released;
 mod round_trip;
 mod stopped_etcd;

@@ -68,7 +68,8 @@ fn exercise(cluster: &Cluster) {
 #[test]
 fn the_page_lists_what_members_export_and_accounts_for_all_that_etcd_exports() {
     let flags = "--metrics extensive --snapshot-count 5 --snapshot-catchup-entries 1";
-    let mut cluster = start(3, flags);
+    let archive = tempfile::tempdir().expect("a folder");
+    let mut cluster = start(3, &format!("{flags} --archive-url {}", archive.path().display()));
     wait_for("the members to meet", || cluster.has_met());
     cluster.terminate(2).expect("it stops");
     block_on(async {

@@ -48,7 +48,7 @@ const FLOORS: [&[&str]; 10] = [
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],
     &["backup", "node"],
-    &["released", "testing"],
+    &["archive", "released", "testing"],
 ];
 
 /// The crates whose modules use each other in one direction only.

@@ -1,0 +1,297 @@
+//! A small gRPC client for etcd's API, and the flags with which subcommands reach a cluster.
+
+use std::convert::Infallible;
+use std::error::Error as _;
+use std::io;
+use std::marker::PhantomData;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use detcd_core::api::Status;
+use detcd_core::proto::etcdserverpb as pb;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use http::HeaderMap;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use prost::Message;
+
+use crate::config::urls::Url;
+use crate::net::tls::{FlagFile, Http, Pair, Tls, TlsConfig};
+use crate::runtime::host::{Host, Task};
+
+/// How long a connection, and each piece of a response, may take. `HashKV` reads the whole store.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const WINDOW_BYTES: u32 = 8 << 20;
+/// A message follows a compression flag and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// etcdctl's flags for endpoints, TLS and users. It does not print its password with `Debug`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ClientFlags {
+    /// Comma-separated client URLs or addresses.
+    pub endpoints: String,
+    /// The user, as `name` or `name:password`.
+    pub user: Option<String>,
+    /// The password, if `user` is only a name.
+    pub password: Option<String>,
+    /// The CA certificates that verify the members.
+    pub cacert: Option<PathBuf>,
+    /// The client certificate.
+    pub cert: Option<PathBuf>,
+    /// The private key of the client certificate.
+    pub key: Option<PathBuf>,
+}
+
+impl std::fmt::Debug for ClientFlags {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientFlags").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+/// Validated [`ClientFlags`].
+pub(crate) struct Endpoints {
+    pub host: Host,
+    pub tls: Arc<Tls>,
+    /// Each endpoint as it was given, and its URL.
+    pub urls: Vec<(String, Url)>,
+    /// The user's name and password.
+    pub login: Option<(String, String)>,
+}
+
+impl ClientFlags {
+    /// Validates the flags, and loads the TLS files.
+    pub(crate) fn resolve(&self, host: &Host) -> Result<Endpoints, String> {
+        let file = |flag, path: &Option<PathBuf>| path.clone().map(|path| FlagFile { flag, path });
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("--cert and --key must be given together".into());
+        }
+        let pair = file("cert", &self.cert).zip(file("key", &self.key));
+        let identity = pair.map(|(certificate, key)| Pair { certificate, key });
+        let scheme = if identity.is_some() || self.cacert.is_some() { "https" } else { "http" };
+        let config = TlsConfig { identity, trusted_cas: file("cacert", &self.cacert), ..TlsConfig::default() };
+        let tls = Tls::new(host.clone(), config).map_err(|error| error.to_string())?;
+        let login = match (self.user.as_deref(), self.password.as_deref()) {
+            (Some(user), None) => Some(user.split_once(':').ok_or("--user must be name:password without --password")?),
+            (user, password) => user.zip(password),
+        };
+        let parse = |address: &str| {
+            let url = if address.contains("://") { address.into() } else { format!("{scheme}://{address}") };
+            Ok((address.to_string(), Url::parse(&url).map_err(|error| format!("--endpoints: {error}"))?))
+        };
+        let urls = self.endpoints.split(',').map(str::trim).map(parse).collect::<Result<_, String>>()?;
+        Ok(Endpoints { host: host.clone(), tls, urls, login: login.map(|(name, word)| (name.into(), word.into())) })
+    }
+}
+
+impl Endpoints {
+    /// Connects to a member, and logs in.
+    pub async fn connect(&self, url: &Url) -> Result<Client, CallError> {
+        let handshake = async {
+            let stream = TokioIo::new(self.tls.dial(url, Http::Two).await?);
+            let mut builder = http2::Builder::new(Spawner(self.host.clone()));
+            builder.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+            builder.handshake(stream).await.map_err(cause)
+        };
+        let connected = self.host.within(CONNECT_TIMEOUT, handshake).await.unwrap_or_else(|| Err(timed_out()));
+        let (sender, connection) = connected.map_err(|error| CallError::new(url, error))?;
+        let (host, login, task) =
+            (self.host.clone(), self.login.clone(), self.host.spawn(async { drop(connection.await) }));
+        let client = Client { host, url: url.clone(), sender, login, token: Mutex::default(), _connection: task };
+        client.log_in().await?;
+        Ok(client)
+    }
+
+    /// Connects to the first endpoint that serves a linearizable request.
+    pub async fn connect_any(&self) -> Result<Client, String> {
+        let mut errors = Vec::new();
+        for (_, url) in &self.urls {
+            let attempt = async {
+                let client = self.connect(url).await?;
+                client.members().await.map(|_| client)
+            };
+            match attempt.await {
+                Ok(client) => return Ok(client),
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        Err(errors.join("; "))
+    }
+}
+
+#[derive(Clone)]
+struct Spawner(Host);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Spawner {
+    fn execute(&self, future: F) {
+        self.0.spawn_detached(future);
+    }
+}
+
+/// Unwraps an error of hyper, whose own message says only "connection error".
+pub(crate) fn cause(error: hyper::Error) -> io::Error {
+    io::Error::other(error.source().unwrap_or(&error).to_string())
+}
+
+fn timed_out() -> io::Error {
+    io::ErrorKind::TimedOut.into()
+}
+
+/// A failed call. A write may have taken effect all the same.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{url}: {}", message.escape_debug().to_string().replace("\\\"", "\"").replace("\\'", "'"))]
+pub(crate) struct CallError {
+    url: Url,
+    /// The server's message, or the transport's.
+    pub message: String,
+}
+
+impl CallError {
+    fn new(url: &Url, message: impl ToString) -> CallError {
+        CallError { url: url.clone(), message: message.to_string() }
+    }
+
+    /// Returns whether the server has returned this error.
+    pub fn is(&self, status: Status) -> bool {
+        self.message == status.message()
+    }
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.to_string()
+    }
+}
+
+type Requests = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+
+/// A connection to one member.
+pub(crate) struct Client {
+    host: Host,
+    pub url: Url,
+    sender: SendRequest<Requests>,
+    login: Option<(String, String)>,
+    token: Mutex<Option<String>>,
+    _connection: Task,
+}
+
+impl Client {
+    /// Makes a unary call of a method such as `KV/Range`. It logs in again if the token is no longer valid.
+    pub async fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, CallError> {
+        match self.call_once(method, request).await {
+            Err(error) if error.is(Status::InvalidAuthToken) || error.is(Status::AuthOldRevision) => {
+                self.log_in().await?;
+                self.call_once(method, request).await
+            }
+            result => result,
+        }
+    }
+
+    /// Returns the member list, linearizably.
+    pub async fn members(&self) -> Result<pb::MemberListResponse, CallError> {
+        self.call("Cluster/MemberList", &pb::MemberListRequest { linearizable: true }).await
+    }
+
+    async fn call_once<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, CallError> {
+        let mut responses = self.stream(method, stream::iter([request.encode_to_vec()]).boxed()).await?;
+        let response = responses.next().await?;
+        responses.next().await?;
+        response.ok_or_else(|| CallError::new(&self.url, "the call ended without a response"))
+    }
+
+    /// Obtains a new token. Like etcdctl, it continues without one if authentication is disabled.
+    pub async fn log_in(&self) -> Result<(), CallError> {
+        let Some((name, password)) = self.login.clone() else { return Ok(()) };
+        self.token.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let request = pb::AuthenticateRequest { name, password };
+        match self.call_once::<pb::AuthenticateResponse>("Auth/Authenticate", &request).await {
+            Ok(response) => *self.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.token),
+            Err(error) if error.is(Status::AuthNotEnabled) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Starts a call with a stream of encoded requests.
+    pub async fn stream<R>(
+        &self,
+        method: &str,
+        requests: BoxStream<'static, Vec<u8>>,
+    ) -> Result<Responses<R>, CallError> {
+        let frame = |message: Vec<u8>| {
+            let length = u32::try_from(message.len()).expect("a request is shorter than 4 GiB").to_be_bytes();
+            Ok(Frame::data([&[0], &length[..], &message].concat().into()))
+        };
+        let origin = match (self.url.socket(), self.url.is_tls()) {
+            (None, _) => self.url.to_string(),
+            (Some(_), is_tls) => format!("http{}://localhost", if is_tls { "s" } else { "" }),
+        };
+        let mut request = http::Request::post(format!("{origin}/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        if let Some(token) = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+            request = request.header("token", token);
+        }
+        let exchange = async {
+            let request = request.body(StreamBody::new(requests.map(frame).boxed())).map_err(io::Error::other)?;
+            let response = self.host.within(RESPONSE_TIMEOUT, self.sender.clone().send_request(request)).await;
+            let (head, body) = response.ok_or_else(timed_out)?.map_err(cause)?.into_parts();
+            match head.status.is_success() {
+                true => Ok((head.headers, body)),
+                false => Err(io::Error::other(format!("not an etcd server: HTTP status {}", head.status))),
+            }
+        };
+        let (trailers, body) = exchange.await.map_err(|error: io::Error| CallError::new(&self.url, error))?;
+        let (host, url) = (self.host.clone(), self.url.clone());
+        Ok(Responses { host, url, body, buffer: BytesMut::new(), trailers, message: PhantomData })
+    }
+}
+
+/// The responses of a call.
+pub(crate) struct Responses<R> {
+    host: Host,
+    url: Url,
+    body: Incoming,
+    buffer: BytesMut,
+    /// At first the headers, which have the status if there is no response.
+    trailers: HeaderMap,
+    message: PhantomData<R>,
+}
+
+impl<R: Message + Default> Responses<R> {
+    /// Returns the next response, or `None` if the call has ended with OK.
+    pub async fn next(&mut self) -> Result<Option<R>, CallError> {
+        let received = self.receive().await;
+        received.map_err(|error| CallError::new(&self.url, error))
+    }
+
+    async fn receive(&mut self) -> io::Result<Option<R>> {
+        loop {
+            if let Some([_, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>()
+                && let length = u32::from_be_bytes(*length) as usize
+                && self.buffer.len() >= PREFIX_BYTES + length
+            {
+                self.buffer.advance(PREFIX_BYTES);
+                return R::decode(self.buffer.split_to(length).freeze()).map(Some).map_err(io::Error::other);
+            }
+            let Some(frame) = self.host.within(RESPONSE_TIMEOUT, self.body.frame()).await.ok_or_else(timed_out)? else {
+                break;
+            };
+            match frame.map_err(cause)?.into_data() {
+                Ok(data) => self.buffer.extend_from_slice(&data),
+                Err(frame) => self.trailers = frame.into_trailers().unwrap_or_default(),
+            }
+        }
+        match (self.trailers.get("grpc-status"), self.trailers.get("grpc-message")) {
+            (Some(code), _) if code == "0" && self.buffer.is_empty() => Ok(None),
+            (_, Some(text)) => {
+                Err(io::Error::other(percent_encoding::percent_decode(text.as_bytes()).decode_utf8_lossy()))
+            }
+            (_, None) => Err(io::Error::other("the response is incomplete")),
+        }
+    }
+}

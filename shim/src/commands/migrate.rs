@@ -1,0 +1,307 @@
+//! `detcd migrate`: stops the writes of a running etcd at one log index, and saves a backup with all earlier ones.
+//!
+//! The fence is a CORRUPT alarm for a member ID that does not exist. etcd then rejects, at apply time and on every
+//! member, all requests that change keys or leases. The alarm is the only state, so a killed run can be repeated or
+//! undone from anywhere. Reads and changes of users and members go on. In 3.5, raising or clearing NOSPACE replaces the
+//! applier, and lifts the fence although the alarm stays listed. So the fence is probed, and everything that it does not
+//! stop is compared again after the fetch.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use detcd_core::api::{ReadRequest, Response, Status, read};
+use detcd_core::backup::{Restored, Revisions, restore_with_warnings};
+use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
+use detcd_core::types::{ClusterId, NodeId, Revision, Term};
+use detcd_core::{Member, NodeConfig, StoreView};
+use futures_util::StreamExt as _;
+use prost::Message as _;
+
+use super::newest::names;
+use super::point_in_time::save;
+use super::progress::Progress;
+use super::restore::check_checksum;
+use super::verify::Examined;
+use crate::client::{CallError, Client, ClientFlags, Endpoints};
+use crate::config::urls::Url;
+use crate::disk::fs::{File, OpenMode, fs};
+use crate::disk::{ReadOnlyDir, durable, etcd_files};
+use crate::encryption::KeyFlags;
+use crate::runtime::blocking::Blocking;
+
+/// The member ID of the alarm: "migrate" in ASCII.
+const FENCE_ID: u64 = 0x6d_6967_7261_7465;
+
+/// The arguments of `detcd migrate`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Migrate {
+    /// How to reach the old cluster.
+    pub client: ClientFlags,
+    /// The backup to write.
+    pub save: Option<PathBuf>,
+    /// Whether to lift the fence instead.
+    pub undoes: bool,
+    /// For an undo, the data directories of the stopped new members.
+    pub new_dirs: Vec<PathBuf>,
+    /// Their keys.
+    pub keys: KeyFlags,
+}
+
+/// What must not change while the data is fetched.
+#[derive(Debug, PartialEq)]
+struct Standing {
+    cluster_id: u64,
+    revision: Revision,
+    /// Whether authentication is enabled, and its revision. etcd 3.4 does not report them.
+    auth: Option<(bool, u64)>,
+    members: Vec<pb::Member>,
+}
+
+/// Migrates, or undoes a migration. Returns the next steps, or a one-line error.
+pub fn migrate(args: &Migrate) -> Result<String, String> {
+    let blocking = Blocking::new()?;
+    match (&args.save, args.undoes) {
+        (Some(file), false) if args.new_dirs.is_empty() => {
+            blocking.run(begin(&args.client.resolve(&blocking.host)?, file))
+        }
+        (None, true) => blocking.run(undo(&args.client.resolve(&blocking.host)?, args)),
+        _ => Err("usage: detcd migrate --save FILE, or detcd migrate --undo [DIR...]".into()),
+    }
+}
+
+fn say(step: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "{step}");
+}
+
+async fn alarm(client: &Client, action: AlarmAction) -> Result<Vec<pb::AlarmMember>, CallError> {
+    let request = pb::AlarmRequest { action: action.into(), member_id: FENCE_ID, alarm: AlarmType::Corrupt.into() };
+    let mut alarms = client.call::<pb::AlarmResponse>("Maintenance/Alarm", &request).await?.alarms;
+    alarms.retain(|alarm| alarm.alarm == request.alarm);
+    Ok(alarms)
+}
+
+/// Returns whether a member rejects writes. The probe goes through the log, so the member has then applied the fence.
+async fn rejects_writes(client: &Client) -> Result<bool, CallError> {
+    match client.call::<pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 0 }).await {
+        Err(error) if error.is(Status::Corrupt) => Ok(true),
+        Err(error) if !error.is(Status::LeaseNotFound) => Err(error),
+        _ => Ok(false),
+    }
+}
+
+async fn standing(client: &Client) -> Result<Standing, CallError> {
+    let request = pb::RangeRequest { key: "\0".into(), count_only: true, ..Default::default() };
+    let header = client.call::<pb::RangeResponse>("KV/Range", &request).await?.header.unwrap_or_default();
+    let auth = match client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await {
+        Err(error) if error.message.starts_with("unknown method") => None,
+        status => status.map(|status| Some((status.enabled, status.auth_revision)))?,
+    };
+    let mut members = client.members().await?.members;
+    members.sort_by_key(|member| member.id);
+    Ok(Standing { cluster_id: header.cluster_id, revision: header.revision, auth, members })
+}
+
+/// Connects to each voter, through the given endpoints or else its advertised URLs. Also returns the others.
+async fn connect_voters(endpoints: &Endpoints, first: &Client) -> Result<(Vec<Client>, Vec<pb::Member>), String> {
+    let listed = first.members().await?;
+    let cluster_id = listed.header.unwrap_or_default().cluster_id;
+    let mut unreached: Vec<pb::Member> = listed.members.into_iter().filter(|member| !member.is_learner).collect();
+    let advertised =
+        unreached.iter().flat_map(|it| it.client_ur_ls.iter().map(|url| (Some(it.id), Url::parse(url).ok())));
+    let given = endpoints.urls.iter().map(|(_, url)| (None, Some(url.clone())));
+    let mut clients = Vec::new();
+    for (id, url) in given.chain(advertised).collect::<Vec<_>>() {
+        let Some(url) = url.filter(|_| id.is_none_or(|id| unreached.iter().any(|it| it.id == id))) else { continue };
+        let Ok(client) = endpoints.connect(&url).await else { continue };
+        let Ok(status) = client.call::<pb::StatusResponse>("Maintenance/Status", &pb::StatusRequest {}).await else {
+            continue;
+        };
+        let header = status.header.unwrap_or_default();
+        if header.cluster_id != cluster_id && id.is_none() {
+            return Err(format!("--endpoints: {url} and {} belong to different clusters", first.url));
+        }
+        if let Some(at) = unreached.iter().position(|it| it.id == header.member_id && header.cluster_id == cluster_id) {
+            unreached.remove(at);
+            clients.push(client);
+        }
+    }
+    if clients.is_empty() {
+        Err("no voting member reports its status; the user needs the root role".into())
+    } else {
+        Ok((clients, unreached))
+    }
+}
+
+async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
+    let (voters, unreached) = connect_voters(endpoints, &endpoints.connect_any().await?).await?;
+    let alarms = alarm(&voters[0], AlarmAction::Get).await?;
+    if let Some(real) = alarms.iter().find(|alarm| alarm.member_id != FENCE_ID) {
+        return Err(format!("member {:x} has a CORRUPT alarm; repair the cluster first", real.member_id));
+    }
+    let is_repeated = !alarms.is_empty();
+    if !is_repeated && fs().exists(file) {
+        return Err(format!("--save: {} exists, and may lack newer writes; delete it", file.display()));
+    }
+    let part = file.with_added_extension("part");
+    let opened = fs().open(&part, OpenMode::Truncate).map_err(cannot_write(&part))?;
+    let result = async {
+        if is_repeated && !rejects_writes(&voters[0]).await? {
+            alarm(&voters[0], AlarmAction::Deactivate).await?;
+        }
+        alarm(&voters[0], AlarmAction::Activate).await?;
+        fetch_and_save(endpoints, &voters, &opened, file).await
+    };
+    let result = result.await;
+    drop(fs().remove_file(&part));
+    let (standing, mut warnings) = match result {
+        Ok(done) => done,
+        Err(why) if !is_repeated && alarm(&voters[0], AlarmAction::Deactivate).await.is_ok() => {
+            return Err(format!("{why}; the cluster accepts writes again"));
+        }
+        Err(why) => return Err(format!("{why}; writes may be stopped: repeat this command, or run it with --undo")),
+    };
+    if !unreached.is_empty() {
+        warnings.push(format!("{} did not answer; make sure that they are stopped, too", names(&unreached)));
+    }
+    Ok(warnings.iter().fold(next_steps(&standing, file), |text, warning| format!("{text}warning: {warning}\n")))
+}
+
+fn cannot_write(file: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("--save: cannot write {}: {error}", file.display())
+}
+
+/// Checks that every member rejects writes, and returns the state of the cluster.
+async fn fenced_standing(voters: &[Client]) -> Result<Standing, String> {
+    for voter in voters {
+        if !rejects_writes(voter).await? {
+            return Err(format!("{} accepts writes, because an alarm was raised or cleared meanwhile", voter.url));
+        }
+    }
+    Ok(standing(&voters[0]).await?)
+}
+
+async fn fetch_and_save(
+    endpoints: &Endpoints,
+    voters: &[Client],
+    part: &File,
+    file: &Path,
+) -> Result<(Standing, Vec<String>), String> {
+    let before = fenced_standing(voters).await?;
+    say(format!("stopped the writes at revision {}; `detcd migrate --undo` resumes them", before.revision));
+    let length = download(endpoints, &voters[0], part).await?;
+    say(format!("fetched {length} bytes from {}", voters[0].url));
+    check_checksum(part, length).map_err(|error| format!("the snapshot is damaged: {error}"))?;
+    let members = before.members.iter().filter(|member| !member.is_learner).map(Member::from).collect();
+    let config = NodeConfig::with_etcd_defaults(ClusterId(before.cluster_id), NodeId(0), members, 0);
+    // A restore leaves out the alarms.
+    let Restored { state, warnings } = restore_with_warnings(&etcd_files::reader(part), &config, Revisions::default())
+        .map_err(|error| error.to_string())?;
+    let view = state.view();
+    compare_hashes(voters, &view, before.revision, warnings.is_empty()).await?;
+    let new = file.with_added_extension("tmp");
+    drop(fs().remove_file(&new));
+    save(&new, &view, Term(1)).map_err(cannot_write(&new))?;
+    let finish = async {
+        if fenced_standing(voters).await? != before {
+            return Err("keys, users or members changed during the fetch".to_string());
+        }
+        fs().rename(&new, file).and_then(|()| durable::sync_ancestors(file)).map_err(cannot_write(file))
+    };
+    finish.await.inspect_err(|_| drop(fs().remove_file(&new)))?;
+    Ok((before, warnings.iter().map(ToString::to_string).collect()))
+}
+
+/// Writes a member's snapshot to `part`, and returns its size.
+async fn download(endpoints: &Endpoints, client: &Client, part: &File) -> Result<u64, String> {
+    let request = futures_util::stream::iter([pb::SnapshotRequest {}.encode_to_vec()]).boxed();
+    let mut responses = client.stream::<pb::SnapshotResponse>("Maintenance/Snapshot", request).await?;
+    let (mut length, mut progress) = (0, None);
+    while let Some(pb::SnapshotResponse { blob, remaining_bytes, .. }) = responses.next().await? {
+        part.write_all_at(&blob, length).map_err(|error| format!("--save: cannot write the snapshot: {error}"))?;
+        length += blob.len() as u64;
+        let new = || Progress::new(&endpoints.host, "fetching the snapshot", length + remaining_bytes);
+        progress.get_or_insert_with(new).advance(blob.len() as u64);
+    }
+    Ok(length)
+}
+
+/// Compares the members' `HashKV` with each other, and with that of `view` unless the restore has had to change it.
+async fn compare_hashes(voters: &[Client], view: &StoreView, revision: Revision, is_exact: bool) -> Result<(), String> {
+    if view.revision() != revision {
+        return Err(format!("the snapshot has revision {} instead of {revision}", view.revision()));
+    }
+    let request = pb::HashKvRequest { revision: 0 };
+    let own = read::execute(view, &ReadRequest::HashKv(request), pb::ResponseHeader::default());
+    let mut expected = match own {
+        Ok(Response::HashKv(own)) if is_exact => Some(own.hash),
+        _ => None,
+    };
+    for voter in voters {
+        let hash = voter.call::<pb::HashKvResponse>("Maintenance/HashKV", &request).await?.hash;
+        if hash != *expected.get_or_insert(hash) {
+            return Err(format!(
+                "{} has other data than the snapshot of {}: its hash is {hash}",
+                voter.url, voters[0].url
+            ));
+        }
+    }
+    say(format!("{} member(s) have the hash {}", voters.len(), expected.unwrap_or_default()));
+    Ok(())
+}
+
+fn next_steps(standing: &Standing, file: &Path) -> String {
+    let quoted = |word: &str| shlex::try_quote(word).map_or_else(|_| word.to_owned(), String::from);
+    let voters = || standing.members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
+    let pairs = voters().flat_map(|it| it.peer_ur_ls.iter().map(move |url| format!("{}={url}", it.name)));
+    let (cluster, file) = (quoted(&pairs.collect::<Vec<_>>().join(",")), quoted(&file.display().to_string()));
+    let restore = |member: &pb::Member| {
+        let [name, dir, urls] =
+            [&member.name, &format!("{}.detcd", member.name), &member.peer_ur_ls.join(",")].map(|it| quoted(it));
+        format!(
+            "   detcd restore {file} --name {name} --data-dir {dir} --initial-cluster {cluster} \
+             --initial-advertise-peer-urls {urls} --initial-cluster-token migrated-{}\n",
+            standing.revision
+        )
+    };
+    format!(
+        "saved revision {} to {file}; the old cluster now rejects writes\n\n\
+         1. Stop all old members ({}). They still serve reads, which would become stale.\n\
+         2. Copy the backup to each member's machine, and restore it into a new data directory:\n{}\
+         3. Start detcd on that directory, with the member's former flags.\n\n\
+         To go back before the new cluster's first write, stop it, start the old members, and run\n\
+         `detcd migrate --undo DIR...` with the new data directories. Leases that have expired are then revoked.\n",
+        standing.revision,
+        names(&standing.members),
+        voters().map(restore).collect::<String>()
+    )
+}
+
+async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
+    let client = endpoints.connect_any().await?;
+    if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != FENCE_ID) {
+        return Ok(format!("nothing to undo: no migration has stopped the writes of {}\n", client.url));
+    }
+    let (old, keyring) = (standing(&client).await?, args.keys.keyring()?);
+    for path in &args.new_dirs {
+        let dir = ReadOnlyDir::open(path)?;
+        let examined = Examined::read(&dir, &keyring, None).map_err(|why| format!("{}: {why}", path.display()))?;
+        let newest = examined.found.newest.filter(|_| dir.etcds_store.is_none());
+        let view = newest.ok_or_else(|| format!("{} is not the data directory of a new member", path.display()))?.view;
+        // A restore raises an auth revision of 1 to 2 if there are users.
+        if view.revision() > old.revision || old.auth.is_some_and(|(_, old)| view.auth().revision() > old.max(2)) {
+            return Err(format!(
+                "the new cluster has changed keys or users: {} has revision {}, and the old cluster {}. To keep these \
+                 writes, migrate back with `detcd verify --save`; to lose them, give no directories",
+                path.display(),
+                view.revision(),
+                old.revision
+            ));
+        }
+    }
+    alarm(&client, AlarmAction::Deactivate).await?;
+    Ok(format!(
+        "the old cluster accepts writes again, from revision {}; delete the backup and the new data directories\n",
+        old.revision
+    ))
+}

@@ -1,0 +1,102 @@
+//! What `restore`, `verify` and `migrate` share: choosing a revision, and saving a state as a backup.
+
+use std::io;
+use std::path::Path;
+
+use detcd_core::archive::{Archive, Target};
+use detcd_core::backup::{BackupWriter, Inspected, Revisions};
+use detcd_core::types::{NodeId, Revision, Term};
+use detcd_core::{Member, NodeConfig, StoreView};
+use sha2::{Digest as _, Sha256};
+
+use super::progress::Progress;
+use crate::disk::durable;
+use crate::disk::fs::{OpenMode, fs};
+use crate::runtime::host::Host;
+
+/// The size of the chunks in which a backup is written.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// The default bump of a restore from an archive, which etcd recommends for Kubernetes.
+const ARCHIVE_BUMP: Revision = 1_000_000_000;
+
+/// The flags that say which state to restore, and which revision it gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PointInTime {
+    /// `--revision` or `--time`.
+    pub target: Target,
+    /// `--bump-revision`, if it is given.
+    pub bump: Option<Revision>,
+    /// `--mark-compacted`, if it is given.
+    pub mark_compacted: Option<bool>,
+}
+
+impl PointInTime {
+    /// Returns the adjustment for a backup or a data directory, which is none by default.
+    pub(super) fn revisions(&self) -> Revisions {
+        Revisions { bump: self.bump.unwrap_or(0), mark_compacted: self.mark_compacted.unwrap_or(false) }
+    }
+
+    /// Returns the adjustment for an archive. Clients have seen later revisions, so they are made to list again.
+    pub(super) fn revisions_of_archive(&self) -> Revisions {
+        let bump = self.bump.unwrap_or(ARCHIVE_BUMP);
+        Revisions { bump, mark_compacted: self.mark_compacted.unwrap_or(bump > 0) }
+    }
+
+    /// Returns `--revision`, for a source that has no times.
+    pub(super) fn revision(&self) -> Result<Option<Revision>, String> {
+        match self.target {
+            Target::Newest => Ok(None),
+            Target::Revision(revision) => Ok(Some(revision)),
+            Target::Time(_) => Err("--time: only an archive has times; use --revision".into()),
+        }
+    }
+}
+
+/// Describes an adjustment that has led to the revision `new`, if there is one.
+pub(super) fn describe_bump(revisions: Revisions, new: Revision) -> String {
+    let bumped = if revisions.bump > 0 { format!(", bumped to {new}") } else { String::new() };
+    bumped + if revisions.mark_compacted { ", marked compacted" } else { "" }
+}
+
+pub(super) fn unavailable(revision: Revision, oldest: Revision, newest: Revision) -> String {
+    format!("revision {revision} is not available; revisions {oldest} to {newest} are")
+}
+
+/// Returns the state of a data directory from which `revision` can be restored.
+pub(super) fn wanted(found: &Inspected, revision: Revision) -> Result<StoreView, String> {
+    let newest = found.newest.as_ref().ok_or("no state can be recovered from this directory")?;
+    found.wanted.clone().ok_or_else(|| unavailable(revision, found.oldest_revision, newest.view.revision()))
+}
+
+/// Restores a state from an archive. Also returns a warning for each unusable object that it could do without.
+pub(super) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<(StoreView, Vec<String>), String> {
+    let view = archive.restore(target).map_err(|error| error.to_string())?;
+    Ok((view, archive.problems().iter().map(ToString::to_string).collect()))
+}
+
+/// Returns the settings of a cluster with the members of `view`, for a state that is only saved.
+pub(super) fn same_cluster(view: &StoreView) -> NodeConfig {
+    NodeConfig::with_etcd_defaults(view.cluster_id(), NodeId(0), view.members().map(Member::from).collect(), 0)
+}
+
+/// Writes the same file as `etcdctl snapshot save`: a database and its checksum. The file must not exist.
+pub(super) fn save(file: &Path, view: &StoreView, term: Term) -> io::Result<()> {
+    let written = fs().open(file, OpenMode::CreateNew)?;
+    let write = || {
+        let mut backup = BackupWriter::new(view.clone(), term);
+        let mut progress = Progress::new(&Host::start(), "writing the backup", backup.file_bytes());
+        let (mut checksum, mut offset) = (Sha256::new(), 0);
+        while let Some(piece) = backup.next_piece(PIECE_BYTES) {
+            checksum.update(&piece);
+            written.write_all_at(&piece, offset)?;
+            offset += piece.len() as u64;
+            progress.advance(piece.len() as u64);
+        }
+        written.write_all_at(&checksum.finalize(), offset)?;
+        written.sync_all()
+    };
+    // Remove a partial file, so that it cannot be mistaken for a backup.
+    write().inspect_err(|_| drop(fs().remove_file(file)))?;
+    durable::sync_ancestors(file)
+}

@@ -1,0 +1,99 @@
+//! `detcd verify` on an archive: lists its revisions, reads all its objects, or saves one state as a backup.
+
+use std::path::Path;
+
+use detcd_core::archive::{Archive, Break, History, Point, Span};
+use detcd_core::backup::restore_view;
+use detcd_core::encryption::Keyring;
+use detcd_core::types::Term;
+use serde_json::{Value, json};
+
+use super::report::line;
+use super::{Verified, Verify};
+use crate::archive::{ArchiveReader, Location, format_time};
+use crate::commands::point_in_time::{describe_bump, from_archive, same_cluster, save};
+use crate::disk::fs::fs;
+use crate::runtime::blocking::Blocking;
+
+/// Reports on each history at `location`.
+pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> Result<Verified, String> {
+    if !args.other_dirs.is_empty() || args.wal_dir.is_some() {
+        return Err("give one archive, without data directories or --wal-dir".into());
+    }
+    let blocking = Blocking::new()?;
+    let reader = ArchiveReader::new(&blocking, location)?;
+    if let Some(file) = &args.save {
+        return save_state(args, file, reader.open_only(keyring, None)?);
+    }
+    let (mut reports, mut is_undamaged) = (Vec::new(), true);
+    for history in &reader.histories {
+        let mut archive = Archive::open(&reader, *history, keyring)?;
+        if !args.lists_only {
+            archive.verify()?;
+        }
+        is_undamaged &= archive.problems().is_empty() && !archive.spans().is_empty();
+        let url = format!("{}/{history}", reader.root);
+        reports.push(if args.as_json {
+            format!("{}\n", json(&url, *history, &archive))
+        } else {
+            lines(args, &url, &archive)
+        });
+    }
+    Ok(Verified { text: reports.join(if args.as_json { "" } else { "\n" }), is_undamaged })
+}
+
+fn save_state(args: &Verify, file: &Path, mut archive: Archive<'_>) -> Result<Verified, String> {
+    if fs().exists(file) {
+        return Err(format!("--save: {} exists", file.display()));
+    }
+    let (view, warnings) = from_archive(&mut archive, args.point.target)?;
+    let revisions = args.point.revisions_of_archive();
+    let saved = restore_view(&view, &same_cluster(&view), revisions).map_err(|error| error.to_string())?.view();
+    save(file, &saved, Term(1)).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
+    let (revision, new) = (view.revision(), saved.revision());
+    let text = match args.as_json {
+        true => format!("{}\n", json!({"saved": file, "revision": revision, "newRevision": new, "warnings": warnings})),
+        false => {
+            let saved = format!("revision {revision}{}, in {}", describe_bump(revisions, new), file.display());
+            warnings.iter().fold(line("saved", saved), |text, warning| text + &line("warning", warning))
+        }
+    };
+    Ok(Verified { text, is_undamaged: true })
+}
+
+fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
+    let at = |point: Point| format!("{} ({})", point.revision, format_time(point.unix_ms));
+    let (mut text, spans, problems) = (line("history", url), archive.spans(), archive.problems());
+    for (number, Span { bases, last, then }) in spans.iter().enumerate() {
+        text += &line("revisions", format!("{} to {}, from {} base(s)", at(bases[0]), at(*last), bases.len()));
+        let why = if *then == Some(Break::Gap) { "" } else { ", because an object is missing or damaged" };
+        text += &match (then, spans.get(number + 1)) {
+            (None, _) => String::new(),
+            (_, Some(next)) => line("gap", format!("nothing can be restored until {}{why}", at(next.bases[0]))),
+            (_, None) => line("gap", format!("nothing later can be restored until a base follows{why}")),
+        };
+    }
+    problems.iter().for_each(|problem| text += &line("damaged", problem));
+    text + &match spans.last() {
+        None => line("intact", "nothing; there is no usable base"),
+        Some(span) if !problems.is_empty() => {
+            line("intact", format!("the last revision that can be restored is {}", span.last.revision))
+        }
+        Some(_) if args.lists_only => line("ok", "no segment is missing; the objects were not read"),
+        Some(_) => line("ok", "every object was read, and the log leads to the recorded state digests"),
+    }
+}
+
+fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
+    let at = |at: &Point| json!({ "revision": at.revision, "index": at.index.0, "time": format_time(at.unix_ms) });
+    let span = |span: &Span| {
+        let bases: Vec<Value> = span.bases.iter().map(at).collect();
+        json!({ "first": bases[0], "last": at(&span.last), "bases": bases, "gapAfter": span.then.is_some() })
+    };
+    let (spans, problems) = (archive.spans(), archive.problems());
+    json!({
+        "history": url, "cluster": format!("{:x}", history.cluster_id.0),
+        "whole": problems.is_empty() && !spans.is_empty(), "spans": spans.iter().map(span).collect::<Vec<_>>(),
+        "damage": problems.iter().map(|it| json!({ "object": it.object, "what": it.what })).collect::<Vec<_>>(),
+    })
+}

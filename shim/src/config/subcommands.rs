@@ -1,0 +1,439 @@
+//! Parses the flags that only subcommands have, and holds their part of `--help`.
+
+use std::collections::BTreeMap;
+
+use detcd_core::archive::Target;
+
+use super::durations;
+use super::flags::{Command, FlagsError, boolean, flag};
+use super::urls::{Url, UrlError};
+use crate::client::ClientFlags;
+use crate::commands::migrate::Migrate;
+use crate::commands::point_in_time::PointInTime;
+use crate::commands::restore::Restore;
+use crate::commands::tcp_proxy::Gateway;
+use crate::commands::top::Top;
+use crate::commands::undelete::{Matching, Undelete};
+use crate::commands::verify::Verify;
+use crate::encryption::KeyFlags;
+
+/// The subcommands that take no flags of a member.
+pub(super) const WITH_OWN_FLAGS: [&str; 5] = ["verify", "top", "gateway", "undelete", "migrate"];
+
+/// The flags of [`ClientFlags`]. etcdctl's environment variables supply their defaults.
+const CLIENT_FLAGS: [&str; 6] = ["endpoints", "user", "password", "cacert", "cert", "key"];
+
+/// A flag on the command line, whose value may be the next argument.
+struct Given<'a> {
+    name: &'a str,
+    value: Option<String>,
+    rest: &'a mut dyn Iterator<Item = String>,
+}
+
+impl Given<'_> {
+    fn text(&mut self, name: &'static str, about: &'static str) -> Result<String, FlagsError> {
+        self.value.take().or_else(|| self.rest.next()).ok_or(FlagsError::MissingValue { name, about })
+    }
+
+    fn switch(&mut self, name: &'static str) -> Result<bool, FlagsError> {
+        boolean(name, self.value.take())
+    }
+
+    fn is_json(&mut self) -> Result<bool, FlagsError> {
+        match self.text("write-out", "Output format: simple or json")?.as_str() {
+            "json" => Ok(true),
+            "simple" => Ok(false),
+            other => Err(FlagsError::NotAFormat(other.into())),
+        }
+    }
+
+    /// Parses `--revision` and `--time`. Like the following methods, it returns false for any other flag.
+    fn target(&mut self, target: &mut Target) -> Result<bool, FlagsError> {
+        let new = match self.name {
+            "revision" => {
+                let value = self.text("revision", "The revision to restore")?;
+                Target::Revision(value.parse().ok().filter(|it| *it > 0).ok_or(FlagsError::NotARevision(value))?)
+            }
+            "time" => {
+                let value = self.text("time", "An RFC 3339 timestamp")?;
+                let time = chrono::DateTime::parse_from_rfc3339(&value).ok();
+                let unix_ms = time.and_then(|time| time.timestamp_millis().try_into().ok());
+                Target::Time(unix_ms.ok_or(FlagsError::NotATimestamp(value))?)
+            }
+            _ => return Ok(false),
+        };
+        match (std::mem::replace(target, new), new) {
+            (Target::Time(_), Target::Revision(_)) | (Target::Revision(_), Target::Time(_)) => {
+                Err(FlagsError::Conflict("revision", "time"))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    fn point(&mut self, point: &mut PointInTime) -> Result<bool, FlagsError> {
+        match self.name {
+            "mark-compacted" => point.mark_compacted = Some(self.switch("mark-compacted")?),
+            "bump-revision" => {
+                let (name, value) =
+                    ("bump-revision", self.text("bump-revision", "Amount to add to the restored revision")?);
+                let number = value.parse().ok().filter(|number| *number >= 0);
+                point.bump = Some(number.ok_or(FlagsError::NotANumber { name, value })?);
+            }
+            _ => return self.target(&mut point.target),
+        }
+        Ok(true)
+    }
+
+    fn keys(&mut self, keys: &mut KeyFlags) -> Result<bool, FlagsError> {
+        match self.name {
+            "encryption-key-file" => keys.file = Some(self.text("encryption-key-file", "Path to the key file")?),
+            "encryption-key-command" => keys.command = Some(self.text("encryption-key-command", "Shell command")?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn client(&mut self, client: &mut ClientFlags) -> Result<bool, FlagsError> {
+        let Some(name) = CLIENT_FLAGS.into_iter().find(|name| *name == self.name) else { return Ok(false) };
+        client.set(name, self.text(name, "see detcd --help")?);
+        Ok(true)
+    }
+}
+
+impl ClientFlags {
+    fn of_environment(environment: impl IntoIterator<Item = (String, String)>) -> ClientFlags {
+        let (mut environment, mut client) = (BTreeMap::from_iter(environment), ClientFlags::default());
+        for name in CLIENT_FLAGS {
+            client.set(name, environment.remove(&format!("ETCDCTL_{}", name.to_uppercase())).unwrap_or_default());
+        }
+        client
+    }
+
+    /// Sets one of [`CLIENT_FLAGS`]. An empty value selects its default.
+    fn set(&mut self, name: &str, value: String) {
+        let value = Some(value).filter(|value| !value.is_empty());
+        match name {
+            "endpoints" => self.endpoints = value.unwrap_or_else(|| "127.0.0.1:2379".into()),
+            "user" => self.user = value,
+            "password" => self.password = value,
+            "cacert" => self.cacert = value.map(Into::into),
+            "cert" => self.cert = value.map(Into::into),
+            _ => self.key = value.map(Into::into),
+        }
+    }
+}
+
+/// Passes each flag to `take`, which returns whether it knows it. Returns the other arguments, or `None` for `--help`.
+fn each_flag(
+    mut arguments: impl Iterator<Item = String>,
+    mut take: impl FnMut(&mut Given<'_>) -> Result<bool, FlagsError>,
+) -> Result<Option<Vec<String>>, FlagsError> {
+    let mut others = Vec::new();
+    while let Some(argument) = arguments.next() {
+        if argument == "--" {
+            others.extend(arguments.by_ref());
+        } else if !argument.starts_with('-') {
+            others.push(argument);
+        } else {
+            let (name, value) = flag(&argument)?;
+            let mut given = Given { name, value, rest: &mut arguments };
+            if matches!(name, "help" | "h") && given.switch("help")? {
+                return Ok(None);
+            } else if !take(&mut given)? {
+                return Err(FlagsError::Unknown(name.into()));
+            }
+        }
+    }
+    Ok(Some(others))
+}
+
+/// Parses the arguments of one of [`WITH_OWN_FLAGS`].
+pub(super) fn parse(
+    name: &str,
+    arguments: impl Iterator<Item = String>,
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Command, FlagsError> {
+    let client = ClientFlags::of_environment(environment);
+    match name {
+        "verify" => verify(arguments),
+        "top" => top(arguments, client),
+        "undelete" => undelete(arguments, client),
+        "migrate" => migrate(arguments, client),
+        // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
+        _ => gateway(arguments.filter(|argument| argument != "start")),
+    }
+}
+
+fn verify(arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
+    let mut args = Verify::default();
+    let dirs = each_flag(arguments, |given| {
+        match given.name {
+            "save" => args.save = Some(given.text("save", "Path of the backup file to write")?.into()),
+            "wal-dir" => args.wal_dir = Some(given.text("wal-dir", "Path to the member's WAL directory")?.into()),
+            "list" => args.lists_only = given.switch("list")?,
+            "write-out" | "w" => args.as_json = given.is_json()?,
+            _ => return Ok(given.keys(&mut args.keys)? || given.point(&mut args.point)?),
+        }
+        Ok(true)
+    })?;
+    let Some(dirs) = dirs else { return Ok(Command::Help) };
+    let mut dirs = dirs.into_iter().filter(|dir| !dir.is_empty()).map(Into::into);
+    if args.lists_only && args.save.is_some() {
+        return Err(FlagsError::Conflict("list", "save"));
+    }
+    Ok(Command::Verify(Verify { dir: dirs.next().ok_or(FlagsError::NoDirectory)?, other_dirs: dirs.collect(), ..args }))
+}
+
+fn top(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let mut args = Top { client, as_json: false };
+    let others = each_flag(arguments, |given| match given.name {
+        "write-out" | "w" => given.is_json().map(|is_json| args.as_json = is_json).map(|()| true),
+        _ => given.client(&mut args.client),
+    })?;
+    match others.map(|others| others.into_iter().next()) {
+        None => Ok(Command::Help),
+        Some(None) => Ok(Command::Top(args)),
+        Some(Some(stray)) => Err(FlagsError::NotAFlag(stray)),
+    }
+}
+
+fn undelete(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let (mut args, mut is_prefix, mut is_glob) = (Undelete { client, ..Undelete::default() }, false, false);
+    let patterns = each_flag(arguments, |given| {
+        match given.name {
+            "prefix" => is_prefix = given.switch("prefix")?,
+            "glob" => is_glob = given.switch("glob")?,
+            "dry-run" => args.is_dry_run = given.switch("dry-run")?,
+            "overwrite" => args.overwrites = given.switch("overwrite")?,
+            "without-lease" => args.drops_leases = given.switch("without-lease")?,
+            "archive-url" => args.archive = Some(given.text("archive-url", "s3://BUCKET/PREFIX or a directory")?),
+            _ => {
+                return Ok(given.target(&mut args.target)?
+                    || given.keys(&mut args.keys)?
+                    || given.client(&mut args.client)?);
+            }
+        }
+        Ok(true)
+    })?;
+    let matching = match (is_prefix, is_glob) {
+        (true, true) => return Err(FlagsError::Conflict("prefix", "glob")),
+        (true, _) => Matching::Prefix,
+        (_, true) => Matching::Glob,
+        _ => Matching::Exact,
+    };
+    Ok(patterns.map_or(Command::Help, |patterns| Command::Undelete(Undelete { patterns, matching, ..args })))
+}
+
+fn migrate(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let mut args = Migrate { client, ..Migrate::default() };
+    let dirs = each_flag(arguments, |given| {
+        match given.name {
+            "save" => args.save = Some(given.text("save", "Path of the backup file to write")?.into()),
+            "undo" => args.undoes = given.switch("undo")?,
+            _ => return Ok(given.keys(&mut args.keys)? || given.client(&mut args.client)?),
+        }
+        Ok(true)
+    })?;
+    let with_dirs = |dirs: Vec<String>| Migrate { new_dirs: dirs.into_iter().map(Into::into).collect(), ..args };
+    Ok(dirs.map(with_dirs).map_or(Command::Help, Command::Migrate))
+}
+
+/// Parses the arguments of `detcd gateway start`.
+fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
+    let mut args = Gateway::default();
+    let non_empty = |value: String| Some(value).filter(|value| !value.is_empty());
+    while let Some(argument) = arguments.next() {
+        let (name, value) = flag(&argument)?;
+        let mut value_of =
+            |name, about| value.clone().or_else(|| arguments.next()).ok_or(FlagsError::MissingValue { name, about });
+        match name {
+            "endpoints" => {
+                let about = "Comma-separated list of member endpoints (host:port)";
+                args.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
+            }
+            "listen-addr" => {
+                let value = value_of("listen-addr", "Address to listen on (host:port)")?;
+                args.listen = addresses("listen-addr", &value)?.swap_remove(0);
+            }
+            "discovery-srv" => args.discovery_domain = non_empty(value_of("discovery-srv", "DNS domain")?),
+            "discovery-srv-name" => args.discovery_suffix = non_empty(value_of("discovery-srv-name", "Suffix")?),
+            "insecure-discovery" => args.insecure_discovery = boolean("insecure-discovery", value.clone())?,
+            "trusted-ca-file" => args.has_ca_file = !value_of("trusted-ca-file", "Path")?.is_empty(),
+            "retry-delay" => {
+                let value = value_of("retry-delay", "Duration, such as 1m0s")?;
+                args.retry_delay =
+                    durations::parse(&value).ok_or(FlagsError::NotATime { name: "retry-delay", value })?;
+            }
+            "help" | "h" if boolean("help", value.clone())? => return Ok(Command::Help),
+            _ => return Err(FlagsError::Unknown(name.into())),
+        }
+    }
+    Ok(Command::Gateway(args))
+}
+
+/// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without a scheme.
+fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
+    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+    let urls: Result<Vec<Url>, UrlError> = parts
+        .map(|part| {
+            Url::parse(&format!("http://{}", part.trim_start_matches("http://").trim_start_matches("https://")))
+        })
+        .collect();
+    match urls {
+        Ok(urls) if !urls.is_empty() => Ok(urls),
+        _ => Err(FlagsError::NotAnAddress { name, value: text.into() }),
+    }
+}
+
+impl Restore {
+    /// Parses a flag that only `detcd restore` has. Returns false for any other flag.
+    pub(super) fn takes(
+        &mut self,
+        name: &str,
+        value: &Option<String>,
+        rest: &mut impl Iterator<Item = String>,
+    ) -> Result<bool, FlagsError> {
+        let mut given = Given { name, value: value.clone(), rest };
+        match name {
+            "skip-hash-check" => self.skip_hash_check = given.switch("skip-hash-check")?,
+            "source-wal-dir" => {
+                let dir = given.text("source-wal-dir", "The stopped member's --wal-dir")?.into();
+                match self.source_wal_dir.is_none() || self.other_dirs.is_empty() {
+                    true => self.source_wal_dir = Some(dir),
+                    false => self.other_wal_dirs.push(dir),
+                }
+            }
+            _ => return given.point(&mut self.point),
+        }
+        Ok(true)
+    }
+}
+
+/// The part of `--help` that lists the subcommands' flags.
+pub(super) const SUBCOMMANDS: &str =
+    "Flags of detcd restore (also --name, --data-dir, --wal-dir, --initial-* and --encryption-*):
+  --skip-hash-check 'false'
+    Do not verify the backup's checksum. Required for a db file copied from an etcd data directory.
+  --revision ''
+    Restore this revision instead of the newest. `detcd verify` prints the available ones.
+  --time ''
+    Restore an archive as it was at this RFC 3339 time, such as 2026-01-31T12:00:00Z.
+  --bump-revision '0'
+    Amount to add to the restored revision, so that revisions do not go backwards for existing clients. For an
+    archive, the default is 1000000000.
+  --mark-compacted 'false'
+    Mark all earlier revisions as compacted, so that watchers get a compaction error and resynchronize. For an
+    archive, this is the default if the revision is bumped.
+  --source-wal-dir ''
+    The --wal-dir of the stopped member, if it had one. Repeat it for each data directory, in the same order.
+
+Flags of detcd verify:
+  --save ''
+    Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
+  --revision '', --time '', --bump-revision '0', --mark-compacted 'false'
+    Which state to save, and with which revision. They work as for detcd restore.
+  --list 'false'
+    Only list the revisions of an archive, without reading its objects.
+  --wal-dir ''
+    Read the WAL from this directory. Needed only if the symlink member/wal does not lead to it.
+  --encryption-key-file '', --encryption-key-command ''
+    The member's keys, if its data is encrypted. A saved backup is not encrypted.
+  -w, --write-out 'simple'
+    Output format: simple or json.
+
+Flags of detcd undelete (also those of detcd top that reach the cluster):
+  --prefix 'false', --glob 'false'
+    The arguments are prefixes, or patterns in which * matches any bytes.
+  --revision '', --time ''
+    Take the values from this revision or RFC 3339 time. The default is just before the last deletion of a key.
+  --archive-url ''
+    The cluster's archive, for revisions that are compacted, and for --time.
+  --encryption-key-file '', --encryption-key-command ''
+    The keys of an encrypted archive.
+  --dry-run 'false'
+    Show the changes and all former values, and write nothing.
+  --overwrite 'false'
+    Also replace values that were written later.
+  --without-lease 'false'
+    Also restore keys whose leases are gone. They will not expire.
+
+Flags of detcd migrate (also those of detcd top that reach the cluster):
+  --save ''
+    Stop the writes, and write the backup to this file.
+  --undo 'false'
+    Let the old cluster accept writes again, unless one of the given data directories of new members has newer ones.
+  --encryption-key-file '', --encryption-key-command ''
+    The keys of those directories.
+
+Flags of detcd check-certs (it also takes all flags of a member):
+  --client ''
+    Also verify this PEM certificate chain as a client's. May be repeated.
+  --peer ''
+    Also verify this PEM certificate chain as that of a connecting peer. May be repeated.
+
+Flags of detcd top (it also reads ETCDCTL_ENDPOINTS, ETCDCTL_USER and so on):
+  --endpoints '127.0.0.1:2379'
+    Comma-separated list of client URLs. Each member knows only its own clients.
+  --user ''
+    A user with the root role, as name:password.
+  --password ''
+    The password, if --user is only a name.
+  --cacert ''
+    Path to the PEM CA certificates that verify the members.
+  --cert ''
+    Path to the PEM client certificate.
+  --key ''
+    Path to the private key of the client certificate.
+  -w, --write-out 'simple'
+    Output format: simple or json.
+
+Flags of detcd gateway start:
+  --endpoints '127.0.0.1:2379'
+    Comma-separated list of member endpoints (host:port) to forward connections to.
+  --listen-addr '127.0.0.1:23790'
+    Address to listen on for client connections.
+  --retry-delay '1m0s'
+    How long to avoid an unreachable endpoint before trying it again.
+  --discovery-srv ''
+    DNS domain whose SRV records list the endpoints, instead of --endpoints.
+  --discovery-srv-name ''
+    Suffix of the service name in those SRV records.
+  --insecure-discovery 'false'
+    Also use the SRV records of endpoints without TLS.
+";
+
+/// The start of `--help`.
+pub(super) const USAGE: &str = "Usage:
+
+  detcd [flags]
+    Start a cluster member. Every flag can also be set in the environment: ETCD_NAME, ETCD_DATA_DIR and so on.
+
+  detcd restore FILE|ARCHIVE|DIR... [flags]
+    Create a data directory from a backup (etcdctl snapshot save), from an archive (--archive-url), or from the newest
+    of the data directories of stopped members. Backups and directories may be detcd's or etcd's.
+
+  detcd verify ARCHIVE|DIR... [flags]
+    Check an archive, or the data directories of stopped members, without modifying them, and print the revisions that
+    can be restored. Exits with status 0 if all are undamaged.
+
+  detcd undelete KEY... [flags]
+    Show when keys changed, and write their former values back into the running cluster.
+
+  detcd migrate --save FILE | --undo [DIR...] [flags]
+    Stop the writes of a running etcd, save a backup with all of them, and print the next steps. Or undo that.
+
+  detcd check-certs [flags]
+    Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.
+
+  detcd top [flags]
+    Print the heaviest prefixes, clients, reads and watchers of members that run with --enable-console.
+
+  detcd gateway start [flags]
+    Run a TCP proxy that spreads client connections over the members.
+
+  detcd --version
+    Print the version and exit.
+
+  detcd -h | --help
+    Print this help and exit.
+";

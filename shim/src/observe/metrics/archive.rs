@@ -1,0 +1,50 @@
+//! The metrics of continuous backup. Only a member with `--archive-url` has them.
+
+use std::time::Duration;
+
+use detcd_core::archive::Point;
+use prometheus::{Gauge, IntCounter, IntGauge, Registry};
+
+use super::{add, counter, gauge};
+
+/// How far the archive reaches, and what it has cost.
+pub struct ArchiveMetrics {
+    lag: Gauge,
+    revision: IntGauge,
+    timestamp: IntGauge,
+    buffer_bytes: IntGauge,
+    /// The size of the objects that this member has stored.
+    pub uploaded_bytes: IntCounter,
+    /// Failed requests, and rounds that found another history.
+    pub failures: IntCounter,
+    /// The bases that this member has begun because of a gap.
+    pub gaps: IntCounter,
+}
+
+impl ArchiveMetrics {
+    pub(super) fn new(registry: &Registry) -> ArchiveMetrics {
+        let lag = Gauge::new("detcd_archive_lag_seconds", "Age of the oldest applied entry that is not archived.");
+        ArchiveMetrics {
+            lag: add(registry, lag.expect("a valid name")),
+            revision: gauge(registry, "detcd_archive_revision", "The newest revision that the archive can restore."),
+            timestamp: gauge(registry, "detcd_archive_timestamp_seconds", "Unix time of the newest archived entry."),
+            buffer_bytes: gauge(
+                registry,
+                "detcd_archive_buffer_bytes",
+                "Size of the entries that wait for the archive.",
+            ),
+            uploaded_bytes: counter(registry, "detcd_archive_uploaded_bytes_total", "Bytes stored in the archive."),
+            failures: counter(registry, "detcd_archive_failures_total", "Number of failed attempts to archive."),
+            gaps: counter(registry, "detcd_archive_gaps_total", "Number of base images begun because of a gap."),
+        }
+    }
+
+    /// Sets the gauges.
+    pub fn set(&self, restorable: Option<Point>, lag: Duration, buffer_bytes: u64) {
+        let Point { revision, unix_ms, .. } = restorable.unwrap_or_default();
+        self.lag.set(lag.as_secs_f64());
+        self.revision.set(revision);
+        self.timestamp.set((unix_ms / 1_000).cast_signed());
+        self.buffer_bytes.set(buffer_bytes.cast_signed());
+    }
+}

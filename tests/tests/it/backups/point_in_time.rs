@@ -1,0 +1,173 @@
+//! Tests restores to a revision, archives in a directory, and `detcd undelete`. `tests/archives` adds an S3 store.
+
+use std::time::{Duration, Instant};
+
+use super::*;
+
+/// Runs a subcommand, and returns whether it succeeded and its output.
+pub(super) fn detcd(arguments: &[&str]) -> (bool, String) {
+    let output = Command::new(launch::detcd()).args(arguments).output().expect("it starts");
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
+}
+
+pub(super) fn text(path: &Path) -> &str {
+    path.to_str().expect("a name")
+}
+
+pub(super) fn with_client<T>(cluster: &Cluster, work: impl AsyncFnOnce(&mut Client) -> T) -> T {
+    block_on(async { work(&mut Client::connect(cluster.endpoints(), None).await.expect("it serves")).await })
+}
+
+/// Returns all keys with their values, versions and leases, and the revision.
+pub(super) fn keys(cluster: &Cluster) -> (Vec<String>, i64) {
+    let all = with_client(cluster, async |client| client.get("", Some(GetOptions::new().with_all_keys())).await);
+    let all = all.expect("it reads");
+    (all.kvs().iter().map(|kv| format!("{kv:?}")).collect(), all.header().expect("a header").revision())
+}
+
+/// Deletes all keys, and compacts their history.
+fn lose_everything(cluster: &Cluster) {
+    with_client(cluster, async |client| {
+        client.delete("", Some(etcd_client::DeleteOptions::new().with_all_keys())).await.expect("it deletes");
+        let put = client.put("later", "", None).await.expect("it writes");
+        client.compact(put.header().expect("a header").revision(), None).await.expect("it compacts");
+    });
+}
+
+/// Starts one member that archives to the returned directory.
+fn archiving(flags: &[&str]) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let archive = cluster.folder().join("archive");
+    let own = ["--archive-url", text(&archive)];
+    let mut arguments = cluster.members()[0].arguments().to_vec();
+    arguments.extend(own.iter().chain(flags).map(ToString::to_string));
+    cluster.set_arguments(0, arguments);
+    cluster.start_all().expect("it comes up");
+    (cluster, archive)
+}
+
+/// Restores one member from `source`, and starts it.
+fn restored(source: &Path, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let (is_done, said) = restore(&cluster, 0, source, flags);
+    assert!(is_done, "{said}");
+    cluster.start_all().expect("it opens");
+    cluster
+}
+
+fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let end = Instant::now() + Duration::from_secs(60);
+    while !is_done() {
+        assert!(Instant::now() < end, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_data_directory_restores_a_compacted_revision_and_says_which_it_has() {
+    let mut cluster = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    with_client(&cluster, fill);
+    let before = keys(&cluster);
+    lose_everything(&cluster);
+    cluster.terminate(0).expect("it stops");
+    let (dir, file) = (cluster.members()[0].data_dir(), cluster.folder().join("earlier.db"));
+    assert_eq!(keys(&restored(&dir, &["--revision", "404"])), before);
+    let (is_done, said) = detcd(&["verify", text(&dir), "--revision", "404", "--save", text(&file)]);
+    assert!(is_done && said.contains("\nrevisions   1 to 406 can be restored\n"), "{said}");
+    let mut from_backup = restored(&file, &[]);
+    assert_eq!(keys(&from_backup), before);
+
+    // This one's WAL begins at revision 404, so earlier ones come from the history, in which the lease has ended.
+    with_client(&from_backup, async |client| client.lease_revoke(LEASE).await.expect("it revokes"));
+    let backup = from_backup.folder().join("later.db");
+    from_backup.terminate(0).expect("it stops");
+    let dir = from_backup.members()[0].data_dir();
+    assert!(detcd(&["verify", text(&dir), "--save", text(&backup)]).0);
+    assert_eq!(keys(&restored(&backup, &["--revision", "404"])), before);
+    assert_eq!(keys(&restored(&dir, &["--revision", "300"])).0.len(), 299);
+    let unused = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    for (source, revision) in [(&dir, "149"), (&dir, "406"), (&backup, "149")] {
+        let (is_done, said) = restore(&unused, 0, source, &["--revision", revision]);
+        assert!(!is_done && said.ends_with("is not available; revisions 150 to 405 are\n"), "{said}");
+    }
+}
+
+#[test]
+fn an_encrypted_archive_has_no_gap_after_a_crash_and_opens_with_the_rotated_key() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let key_file = folder.path().join("key");
+    let set_keys = |keys: &[&str]| std::fs::write(&key_file, keys.join("\n")).expect("it is writable");
+    let (old, new) = ("3f".repeat(32), "7a".repeat(32));
+    set_keys(&[&old]);
+    let key = ["--encryption-key-file", text(&key_file)];
+    // With this lag, only a clean stop uploads anything after the first round. Checkpoints overtake the archive.
+    let (mut cluster, archive) =
+        archiving(&[&key[..], &["--archive-max-lag", "1h", "--snapshot-count", "20"]].concat());
+    cluster.terminate(0).expect("it stops");
+    cluster.start_all().expect("it restarts");
+    with_client(&cluster, fill);
+    let (before, _) = keys(&cluster);
+    lose_everything(&cluster);
+    cluster.kill(0);
+    set_keys(&[&new, &old]);
+    cluster.start_all().expect("it restarts");
+    cluster.terminate(0).expect("it stops");
+    set_keys(&[&new]);
+
+    let (is_done, said) = detcd(&[&["verify", text(&archive), "-w", "json"], &key[..]].concat());
+    let report: Value = serde_json::from_str(&said).expect("JSON");
+    assert!(is_done && report["spans"][0]["first"]["revision"] == 1, "{said}");
+    assert_eq!(report["spans"][0]["last"]["revision"], 406, "{said}");
+    let file = folder.path().join("earlier.db");
+    let save = ["verify", text(&archive), "--revision", "404", "--save", text(&file)];
+    let (is_done, said) = detcd(&save);
+    assert!(!is_done && said.contains("no key was given"), "{said}");
+    assert!(detcd(&[&save[..], &key[..]].concat()).0);
+    let bumped = restored(&file, &[]);
+    assert_eq!(keys(&bumped), (before, 1_000_000_404));
+    let earlier =
+        with_client(&bumped, async |client| client.get("a", Some(GetOptions::new().with_revision(404))).await);
+    assert!(earlier.is_err_and(|error| error.to_string().contains("compacted")));
+}
+
+#[test]
+fn undelete_writes_back_from_the_history_or_the_archive_and_keeps_newer_writes() {
+    let (cluster, archive) = archiving(&["--archive-max-lag", "200ms"]);
+    let endpoint = &cluster.endpoints()[0];
+    let undelete = |more: &[&str]| detcd(&[&["undelete", "--endpoints", endpoint], more].concat());
+    let value = |key: &'static str| {
+        let found = with_client(&cluster, async |client| client.get(key, None).await.expect("it reads"));
+        found.kvs().first().map(|kv| (kv.value().to_vec(), kv.lease()))
+    };
+    wait_until("a base", || detcd(&["verify", text(&archive), "--list"]).0);
+    with_client(&cluster, fill);
+    with_client(&cluster, async |client| client.delete("leased", None).await.expect("it deletes"));
+    let (is_done, said) = undelete(&["leased"]);
+    assert!(
+        is_done && said.contains("revision 404, from the cluster's history") && said.contains("wrote 1 "),
+        "{said}"
+    );
+    assert_eq!(value("leased"), Some((b"as long as that".to_vec(), LEASE)));
+
+    lose_everything(&cluster);
+    with_client(&cluster, async |client| {
+        client.lease_revoke(LEASE).await.expect("it revokes");
+        client.put("key 000", "newer", None).await.expect("it writes");
+    });
+    let (is_done, said) = undelete(&["--prefix", "key 3"]);
+    assert!(!is_done && said.contains("give --archive-url"), "{said}");
+    let all = ["--prefix", "", "--archive-url", text(&archive)];
+    let (before, (is_done, said)) = (keys(&cluster), undelete(&[&all[..], &["--dry-run"]].concat()));
+    assert!(is_done && said.contains("\nrestore    key 001  b\n") && said.contains("would write 397 key(s)"), "{said}");
+    assert_eq!(keys(&cluster), before);
+    let (is_done, said) = undelete(&all);
+    for line in ["revision 406, from the archive", "wrote 397 ", "1 key(s) have a newer value", "1 key(s) stay deleted"]
+    {
+        assert!(is_done && said.contains(line), "{line}: {said}");
+    }
+    assert_eq!((value("key 000"), value("leased")), (Some((b"newer".to_vec(), 0)), None));
+    assert_eq!(value("key 007"), Some((vec![b'v'; 20_000], 0)));
+    let (is_done, said) = undelete(&[&all[..], &["--overwrite", "--without-lease"]].concat());
+    assert!(is_done && said.contains("wrote 2 key(s)\n397 key(s) still have that value"), "{said}");
+    assert_eq!((value("key 000"), value("leased")), (Some((b"a".to_vec(), 0)), Some((b"as long as that".to_vec(), 0))));
+}
