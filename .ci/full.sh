@@ -171,6 +171,7 @@ section_clients() {
     heading "the guides"
     tests/operating target/debug/detcd target/ci/etcd
     tests/operating target/debug/detcd target/ci/etcd docs/server/security.md
+    tests/operating target/debug/detcd target/ci/etcd docs/server/continuous-backup.md
     heading "etcdctl in front of detcd and of etcd"
     tests/etcdctl/compare target/debug/detcd target/ci/etcd/etcd target/ci/etcd/etcdctl
     heading "PostgreSQL under Patroni"
@@ -178,7 +179,7 @@ section_clients() {
     heading "lints of these clients"
     etcd_go vet ./...
     local scripts=(tests/clients tests/clients/patroni tests/etcdctl/compare examples/mistakes
-        testbed/pytest-detcd)
+        testbed/pytest-detcd tests/procedures)
     $built/python/bin/ruff check --no-cache --line-length 120 "${scripts[@]}"
     $built/python/bin/ruff format --no-cache --check --line-length 120 "${scripts[@]}"
     cp examples/mistakes/libraries/stm.js $built/node
@@ -210,6 +211,33 @@ section_libraries() {
     rm -rf target/libraries/*-report
     tests/libraries target/debug
     replay/page/check target/libraries/stm-report/*.html program.test.js
+}
+
+# Installs a conda-forge package, as NAME=VERSION, into target/ci/NAME.
+needs_conda() {
+    [ ! -d "target/ci/${1%=*}/bin" ] || return 0
+    command -v micromamba >/dev/null || { echo "micromamba is required for $1" && return 1; }
+    micromamba create --quiet --yes --prefix "$PWD/target/ci/${1%=*}" --channel conda-forge "$1"
+}
+
+# Continuous backup to a real MinIO, through crashes and an outage.
+section_archives() {
+    needs_etcd
+    needs_conda minio-server=2025.01.20.14.49.07
+    programs
+    python3 -B tests/procedures/archive.py target/debug/detcd target/ci/etcd target/ci/minio-server/bin/minio
+}
+
+# A Kubernetes namespace is undeleted, and clusters of etcd 3.5 and 3.7 are migrated.
+section_recovery() {
+    needs_etcd
+    needs_conda kubernetes-server=1.34.3
+    programs
+    python3 -B tests/procedures/kubernetes.py target/debug/detcd target/ci/kubernetes-server/bin
+    heading "recovery: migrations"
+    CGO_ENABLED=0 GOTOOLCHAIN=auto go -C tests/etcd/v3.5 build -trimpath -o "$PWD/target/ci/etcd/etcd-3.5" \
+        go.etcd.io/etcd/server/v3
+    python3 -B tests/procedures/migration.py target/debug/detcd target/ci/etcd/{etcdctl,etcd-3.5,etcd}
 }
 
 # The console's lints, types and committed bundle, and its pages in a browser.
