@@ -171,7 +171,7 @@ pub struct Listing {
 
 impl Listing {
     /// Returns whether the directory has a file with this path.
-    pub(crate) fn has(&self, path: &str) -> bool {
+    pub fn has(&self, path: &str) -> bool {
         self.files.iter().any(|(file, _)| file == path)
     }
 }

@@ -142,8 +142,7 @@ impl Plan {
         let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
         let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
         let pick = |choice: Choice, span: Span| span.pick(prng.choose(choice, []));
-        let nodes = nodes.min;
-        let begin = pick(Choice::Warmup, scenario.phases.warmup_ms) * MS;
+        let (nodes, begin) = (nodes.min, pick(Choice::Warmup, scenario.phases.warmup_ms) * MS);
         let heal_at = begin + pick(Choice::FaultTime, scenario.phases.faults_ms) * MS;
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(prng.choose(Choice::Changes, [2])));
 

@@ -273,9 +273,10 @@ impl Archiver {
             }
             None => None,
         };
-        let has_base = |run: &Run| self.bases.iter().any(|base| (run.since..=run.end.index).contains(&base.at.index));
-        if let Some(run) = self.run.filter(|run| run.end.index == backlog.start() && has_base(run)) {
-            self.restorable = Some(run.end);
+        if let Some(run) = self.run.filter(|run| run.end.index == backlog.start())
+            && let Some(base) = self.bases.iter().find(|base| base.at.index >= run.since)
+        {
+            self.restorable = Some(run.end.max(base.at));
             backlog.confirm();
         }
         self.job = segment.or_else(|| self.next_job(member, backlog));

@@ -170,8 +170,8 @@ pub(super) fn load(
     Ok((meta, state))
 }
 
-/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint. Also returns the
-/// last state with the revision `wanted`, or the checkpoint's if that is later.
+/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint. Also returns
+/// the last state with the revision `wanted`, or the checkpoint's if that is later.
 fn rebuild(
     base: Option<(SnapshotMeta, StateMachine)>,
     log: &Salvaged,

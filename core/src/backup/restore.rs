@@ -87,8 +87,8 @@ impl fmt::Display for RestoreWarning {
             ),
             RestoreWarning::Rewound { from, leases } => write!(
                 f,
-                "the WAL does not reach back to this revision, so users, roles and leases are those of revision {from}; \
-                {leases} lease(s) that had ended by then were granted again, for {REGRANTED_TTL_S} s"
+                "the WAL does not reach back to this revision, so users, roles and leases are those of revision \
+                {from}; {leases} lease(s) that had ended by then were granted again, for {REGRANTED_TTL_S} s"
             ),
             RestoreWarning::InvalidName(name) => write!(
                 f,

@@ -140,7 +140,8 @@ fn the_archive_is_within_the_lag_whether_the_leader_or_only_a_follower_reaches_i
             member.write_for(1, &mut store, true);
             let newest_ms = open(&store).spans().last().map_or(0, |span| span.last.unix_ms);
             assert!(member.now_ms - newest_ms <= 7_000, "{newest_ms} at {}", member.now_ms);
-            assert!(member.backlog.lag(Instant::from_millis(member.now_ms)) <= Duration::from_secs(7));
+            let lag = member.backlog.lag(Instant::from_millis(member.now_ms));
+            assert!(lag <= Duration::from_secs(7), "{lag:?} at {} ms, as leader: {is_leader}", member.now_ms);
         }
     }
 }
@@ -208,7 +209,7 @@ fn retention_bounds_the_archive_and_keeps_every_younger_revision() {
     let (store, newest) = archived(1_500);
     let mut archive = open(&store);
     let [span] = &archive.spans()[..] else { panic!("{:?}", archive.spans()) };
-    let age_ms = span.last.unix_ms - span.bases[0].unix_ms;
+    let age_ms = 1_500_000 + TICK_MS - span.bases[0].unix_ms;
     assert!((400_000..=610_000).contains(&age_ms), "{age_ms}");
     assert!(names(&store, "log").len() <= 160);
     assert_restores(&mut archive, newest - 4_000);

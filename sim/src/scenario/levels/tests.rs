@@ -6,7 +6,7 @@ use crate::scenario::Scenario;
 const HEAD: &str = "name = 'x'\nwhy = ''\nnodes = 3\n";
 
 /// Uses every section and field of the table, and so fits no level.
-const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}
+const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\narchive = {}
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
     network = { duplicate_permille = 1, snapshot_scale = 2 }\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
