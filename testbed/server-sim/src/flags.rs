@@ -139,9 +139,11 @@ fn security(world: &World, machine: MachineId) -> Vec<String> {
         flags.extend(["--tls-max-version=TLS1.2".into(), format!("--cipher-suites={suites}")]);
     }
     for (side, crl) in [("", "client-crl-file"), ("peer-", "peer-crl-file")] {
-        let files = ["cert-file=/own.crt", "key-file=/own.key", "trusted-ca-file=/ca.crt", "client-cert-auth"];
-        let all = files.map(|flag| format!("--{side}{flag}")).into_iter().chain([format!("--{crl}=/ca.crl")]);
-        flags.extend(all.take(if side.is_empty() && !settings.requires_client_certs { 2 } else { usize::MAX }));
+        flags.extend(["cert-file=/own.crt", "key-file=/own.key"].map(|flag| format!("--{side}{flag}")));
+        if !side.is_empty() || settings.requires_client_certs {
+            flags.extend(["trusted-ca-file=/ca.crt", "client-cert-auth"].map(|flag| format!("--{side}{flag}")));
+            flags.push(format!("--{crl}=/ca.crl"));
+        }
     }
     if settings.has_allowed_hosts() {
         let hosts: Vec<String> = world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect();

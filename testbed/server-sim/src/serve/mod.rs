@@ -50,11 +50,34 @@ fn say(line: impl Display) {
 }
 
 fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
-    let (mut scenario, interrupt) = (catalogue::one(&args.scenario)?.scenario, &Interrupt::catch());
+    let (mut results, interrupt) = (Results { args, cases: Vec::new() }, Interrupt::catch());
+    // An error in a later run must not lose the results of the earlier ones.
+    let error = match serve_seeds(&mut results, &interrupt) {
+        Err(error) if results.cases.is_empty() => return Err(error),
+        ended => ended.err(),
+    };
+    if results.cases.len() > 1 || args.each_call.is_some() {
+        say(results.summary());
+    }
+    let status = error.as_ref().map(|_| usage::EXIT_USAGE).or(interrupt.status()).unwrap_or(results.status());
+    if args.json || args.driven {
+        let _ = writeln!(io::stdout(), "{}", results.json(status));
+    }
+    if let Some(path) = &args.junit {
+        let written = path.parent().map_or(Ok(()), std::fs::create_dir_all).and(std::fs::write(path, results.junit()));
+        written.map_err(|error| UsageError(format!("--junit {}: {error}", path.display())))?;
+    }
+    error.map_or(Ok(status), Err)
+}
+
+/// Makes the runs of each seed, until one fails.
+fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), UsageError> {
+    let args = results.args;
+    let mut scenario = catalogue::one(&args.scenario)?.scenario;
     if let Some(time) = args.faults_for {
         scenario.phases.faults_ms = Span::fixed(time.as_millis() as u64);
     }
-    let (mut results, mut reported) = (Results { args, cases: Vec::new() }, Default::default());
+    let mut reported = Default::default();
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {
         let (source, left_out) = adapt(&scenario, seed, "")?;
         if !args.scenario.eq_ignore_ascii_case(DEFAULT_SCENARIO) {
@@ -65,22 +88,11 @@ fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
         let only = args.each_call.as_ref().map(|_| Selection::default()).or(args.only.clone());
         let (source, timeout) = (Rc::new(source), args.timeout);
         let trial = Trial { args, interrupt, source, declares_faults, seed, only, is_rerun: false, timeout };
-        if !serve_seed(trial, &mut results)? || interrupt.status().is_some() {
+        if !serve_seed(trial, results)? || interrupt.status().is_some() {
             break;
         }
     }
-    if results.cases.len() > 1 || args.each_call.is_some() {
-        say(results.summary());
-    }
-    let status = interrupt.status().unwrap_or(results.status());
-    if args.json || args.driven {
-        let _ = writeln!(io::stdout(), "{}", results.json(status));
-    }
-    if let Some(path) = &args.junit {
-        let written = path.parent().map_or(Ok(()), std::fs::create_dir_all).and(std::fs::write(path, results.junit()));
-        written.map_err(|error| UsageError(format!("--junit {}: {error}", path.display())))?;
-    }
-    Ok(status)
+    Ok(())
 }
 
 /// Makes the runs of one seed, and returns whether all have passed.

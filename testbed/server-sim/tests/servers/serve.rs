@@ -45,6 +45,18 @@ fn mistakes_on_the_command_line_and_omitted_faults_are_named() {
 }
 
 #[test]
+fn an_error_in_a_later_run_keeps_the_results_of_the_earlier_ones() {
+    let out = tempfile::tempdir().expect("a directory");
+    std::os::unix::fs::symlink("/bin/sh", out.path().join("sh")).expect("a link");
+    let mut command = Command::new(PROGRAM);
+    command.args(["serve", "healthy", "--seeds=0..2", "--json", "--junit=junit.xml", "--", "./sh", "-c", "rm sh"]);
+    let output = command.current_dir(&out).output().expect("it starts");
+    let json: Value = serde_json::from_slice(&output.stdout).expect("only JSON");
+    assert!(output.status.code() == Some(64) && json["status"] == 64 && json["runs"][0]["seed"] == 0, "{output:?}");
+    assert!(out.path().join("junit.xml").exists());
+}
+
+#[test]
 fn a_run_that_has_tested_nothing_is_inconclusive_unless_its_scenario_has_no_faults() {
     for (line, status, expected) in [
         ("serve --faults-for forever -- true", 0, "inconclusive: the program made no call"),
