@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use detcd_core::api::Status;
+use detcd_core::archive::History;
 use detcd_core::proto::etcdserverpb as pb;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
@@ -21,6 +22,7 @@ use prost::Message;
 
 use crate::config::urls::Url;
 use crate::net::tls::{FlagFile, Http, Pair, Tls, TlsConfig};
+use crate::observe::http::HISTORY_PATH;
 use crate::runtime::host::{Host, Task};
 
 /// How long a connection, and each piece of a response, may take. `HashKV` reads the whole store.
@@ -45,6 +47,10 @@ pub struct ClientFlags {
     pub cert: Option<PathBuf>,
     /// The private key of the client certificate.
     pub key: Option<PathBuf>,
+    /// Whether endpoints without a scheme use TLS even without any of these files.
+    pub requires_tls: bool,
+    /// Whether any server certificate is accepted.
+    pub skips_verification: bool,
 }
 
 impl std::fmt::Debug for ClientFlags {
@@ -72,8 +78,10 @@ impl ClientFlags {
         }
         let pair = file("cert", &self.cert).zip(file("key", &self.key));
         let identity = pair.map(|(certificate, key)| Pair { certificate, key });
-        let scheme = if identity.is_some() || self.cacert.is_some() { "https" } else { "http" };
+        let has_tls = identity.is_some() || self.cacert.is_some() || self.requires_tls || self.skips_verification;
+        let scheme = if has_tls { "https" } else { "http" };
         let config = TlsConfig { identity, trusted_cas: file("cacert", &self.cacert), ..TlsConfig::default() };
+        let config = TlsConfig { takes_any_server: self.skips_verification, ..config };
         let tls = Tls::new(host.clone(), config).map_err(|error| error.to_string())?;
         let login = match (self.user.as_deref(), self.password.as_deref()) {
             (Some(user), None) => Some(user.split_once(':').ok_or("--user must be name:password without --password")?),
@@ -108,13 +116,18 @@ impl Endpoints {
 
     /// Connects to the first endpoint that serves a linearizable request.
     pub async fn connect_any(&self) -> Result<Client, String> {
+        self.connect_any_within(CONNECT_TIMEOUT * 2).await
+    }
+
+    /// Like [`Endpoints::connect_any`], and gives each endpoint `timeout`.
+    pub async fn connect_any_within(&self, timeout: Duration) -> Result<Client, String> {
         let mut errors = Vec::new();
         for (_, url) in &self.urls {
             let attempt = async {
                 let client = self.connect(url).await?;
                 client.members().await.map(|_| client)
             };
-            match attempt.await {
+            match self.host.within(timeout, attempt).await.unwrap_or_else(|| Err(CallError::new(url, timed_out()))) {
                 Ok(client) => return Ok(client),
                 Err(error) => errors.push(error.to_string()),
             }
@@ -135,6 +148,14 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Spawner
 /// Unwraps an error of hyper, whose own message says only "connection error".
 pub(crate) fn cause(error: hyper::Error) -> io::Error {
     io::Error::other(error.source().unwrap_or(&error).to_string())
+}
+
+/// Returns the `key` and `range_end` that select the keys with a UTF-8 prefix, in which no byte is 0xff.
+pub(crate) fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
+    match prefix.split_last() {
+        Some((last, rest)) => (prefix.clone(), [rest, &[last + 1]].concat().into()),
+        None => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
+    }
 }
 
 fn timed_out() -> io::Error {
@@ -196,6 +217,25 @@ impl Client {
         self.call("Cluster/MemberList", &pb::MemberListRequest { linearizable: true }).await
     }
 
+    /// Returns the cluster's history, unless the server does not say it, as etcd does not.
+    pub async fn history(&self) -> Option<History> {
+        let request = http::Request::get(format!("{}{HISTORY_PATH}", self.origin()));
+        let request = request.body(StreamBody::new(stream::empty().boxed())).ok()?;
+        let exchange = async {
+            let body = self.sender.clone().send_request(request).await.ok()?.into_body();
+            let text = http_body_util::Limited::new(body, 64).collect().await.ok()?.to_bytes();
+            History::parse(str::from_utf8(&text).ok()?.trim_end())
+        };
+        self.host.within(RESPONSE_TIMEOUT, exchange).await?
+    }
+
+    fn origin(&self) -> String {
+        match (self.url.socket(), self.url.is_tls()) {
+            (None, _) => self.url.to_string(),
+            (Some(_), is_tls) => format!("http{}://localhost", if is_tls { "s" } else { "" }),
+        }
+    }
+
     async fn call_once<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, CallError> {
         let mut responses = self.stream(method, stream::iter([request.encode_to_vec()]).boxed()).await?;
         let response = responses.next().await?;
@@ -226,11 +266,7 @@ impl Client {
             let length = u32::try_from(message.len()).expect("a request is shorter than 4 GiB").to_be_bytes();
             Ok(Frame::data([&[0], &length[..], &message].concat().into()))
         };
-        let origin = match (self.url.socket(), self.url.is_tls()) {
-            (None, _) => self.url.to_string(),
-            (Some(_), is_tls) => format!("http{}://localhost", if is_tls { "s" } else { "" }),
-        };
-        let mut request = http::Request::post(format!("{origin}/etcdserverpb.{method}"))
+        let mut request = http::Request::post(format!("{}/etcdserverpb.{method}", self.origin()))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         if let Some(token) = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone() {

@@ -45,8 +45,9 @@ fn main() -> ExitCode {
             }
             Err(why) => fail(&why, EXIT_FAILED),
         },
-        Ok(Command::Undelete(args)) => conclude(detcd::undelete::undelete(&args)),
+        Ok(Command::Undelete(args)) => conclude(detcd::undelete::undelete(&args).map(|()| String::new())),
         Ok(Command::Migrate(args)) => conclude(detcd::migrate::migrate(&args)),
+        Ok(Command::Reconcile(args)) => conclude(detcd::reconcile::reconcile(&args)),
         Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Top(args)) => top(&args),
         Ok(Command::Version) => {

@@ -20,9 +20,10 @@ use crate::archive::{self, Archiving, Feed};
 use crate::bootstrap::etcdutl::{self, RestoredDirError};
 use crate::bootstrap::force_new_cluster::{self, ForceError};
 use crate::bootstrap::join::{JoinError, Joining};
-use crate::bootstrap::{initial_cluster, replace};
+use crate::bootstrap::{initial_cluster, replace, restore};
 use crate::config::Config;
 use crate::config::urls::Url;
+use crate::disk::database_copy::{self, Copier};
 use crate::disk::marks_link::MarksLink;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
 use crate::encryption::{self, Keys};
@@ -119,6 +120,7 @@ pub struct Member {
     client_addresses: Vec<SocketAddr>,
     tasks: Vec<Task>,
     archiving: Option<Archiving>,
+    copier: Option<Copier>,
 }
 
 impl Member {
@@ -135,7 +137,8 @@ impl Member {
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
         let keys = Keys::load_in_background(&host, &config).await.map_err(StartError::Keys)?;
-        let archive = config.archive.as_ref().map(|it| archive::Prepared::new(&host, it, config.memory_limit_bytes));
+        let archive =
+            config.backups.archive.as_ref().map(|it| archive::Prepared::new(&host, it, config.memory_limit_bytes));
         let archive = archive.transpose().map_err(StartError::Archive)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
@@ -155,18 +158,13 @@ impl Member {
         let (published, end) =
             start_driver(&host, node, Arc::clone(&dir), &inbox, outboxes.clone(), observers, recorder)?;
 
-        // Peer connections start only after a successful load, so a member that rejects its data never contacts its
-        // peers.
+        let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
+        let start_copier = |interval| Copier::start(&host, Arc::clone(&dir), Arc::clone(&published), interval);
+        let copier = config.backups.database_copy_interval.map(start_copier).transpose()?;
         let listens = config.peer_urls_in_use();
         let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
-        let accept = |port| host.spawn(after_loading(published.status(), links.clone().accept(port)));
-        let mut tasks: Vec<Task> = peer_ports.into_iter().map(accept).collect();
-        tasks.push(host.spawn(after_loading(published.status(), links.dial())));
-        tasks.push(host.spawn(after_loading(published.status(), link_watermark(dir))));
-        let changes = log_changes(Arc::clone(&published), metrics.clone(), config.holds_version);
-        tasks.push(host.spawn(after_loading(published.status(), changes)));
+        let mut tasks = start_after_loading(&config, &calls, (links, peer_ports), dir, &metrics);
 
-        let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
         let chunk_bytes = host.limit(Limit::RangeChunk, config.request_bytes_max);
@@ -197,6 +195,7 @@ impl Member {
             client_addresses,
             tasks,
             archiving,
+            copier,
         })
     }
 
@@ -267,6 +266,9 @@ impl Member {
         if let Some(archiving) = self.archiving {
             archiving.finish(&self.host).await;
         }
+        if let Some(copier) = self.copier.filter(|_| end == Some(End::Stopped)) {
+            copier.finish().await;
+        }
         for task in self.tasks {
             task.end().await;
         }
@@ -306,6 +308,27 @@ impl Member {
     }
 }
 
+/// Starts the tasks that wait for a successful load. A member that rejects its data thus never contacts its peers.
+fn start_after_loading(
+    config: &Config,
+    calls: &Arc<Calls>,
+    (links, peer_ports): (Links, Vec<Port>),
+    dir: Arc<DataDir>,
+    metrics: &Metrics,
+) -> Vec<Task> {
+    let (host, published) = (calls.host(), calls.published());
+    if config.adds_itself {
+        links.accept_joins(calls);
+    }
+    let accept = |port| host.spawn(after_loading(published.status(), links.clone().accept(port)));
+    let mut tasks: Vec<Task> = peer_ports.into_iter().map(accept).collect();
+    tasks.push(host.spawn(after_loading(published.status(), links.dial())));
+    tasks.push(host.spawn(after_loading(published.status(), link_watermark(dir))));
+    let changes = log_changes(Arc::clone(calls), metrics.clone(), config.holds_version);
+    tasks.push(host.spawn(after_loading(published.status(), changes)));
+    tasks
+}
+
 /// Opens the ports that a flag names.
 async fn open(host: &Host, flag: &'static str, urls: &[Url], tls: &Arc<Tls>) -> Result<Vec<Port>, StartError> {
     Port::open_all(host, urls, tls).await.map_err(|(url, error)| StartError::Listen { flag, url, error })
@@ -321,8 +344,14 @@ async fn prepare_directory(
     let replacement = replace::begin(config, dialer).await?;
     let discards_data = replacement.is_some();
     let joining = if discards_data { replacement } else { Joining::begin(config, dialer).await? };
+    if joining.is_none() {
+        restore::before_bootstrap(config, host).await.map_err(JoinError::Restore)?;
+    }
     crate::disk::wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
     let dir = Arc::new(DataDir::open(&config.data_dir)?);
+    if config.backups.database_copy_interval.is_none() {
+        database_copy::remove(&dir)?;
+    }
     if discards_data {
         replace::discard_data(config, &dir, host)?;
     }
@@ -435,7 +464,8 @@ async fn after_loading(mut status: watch::Receiver<NodeStatus>, task: impl Futur
 }
 
 /// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
-async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version: bool) {
+async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: bool) {
+    let published = calls.published();
     let (mut status, mut led_by) = (published.status(), NodeId(0));
     let (mut logged_version, mut logged_rejection) = (0, None);
     let mut logged_encryption = EncryptionStatus::default();
@@ -445,7 +475,7 @@ async fn log_changes(published: Arc<Published>, metrics: Metrics, holds_version:
             encryption::log_status(encryption);
         }
         if let Some((peer, why)) = rejection.filter(|_| logged_rejection != rejection) {
-            log_rejection(&published, peer, why);
+            log_rejection(published, peer, why);
         }
         if version > logged_version {
             tracing::info!(version, "updated cluster version");

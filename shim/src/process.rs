@@ -37,16 +37,17 @@ pub async fn run(
 ) -> Result<Option<Signal>, Failure> {
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
     let advice = crate::restore::advice_for_damage(&config);
-    let (data_dir, replaces_itself) = (config.data_dir.clone(), config.replaces_itself);
     // A join can wait long for its peers.
     let member = tokio::select! {
         biased;
-        started = Member::start(config, host.clone()) => started,
+        started = Member::start(config.clone(), host.clone()) => started,
         signal = next_signal() => return Ok(Some(signal)),
     };
     let member = member.map_err(|error| (START_FAILED, error.to_string()))?;
+    let mut has_served = false;
     let running = async {
         member.ready().await?;
+        has_served = true;
         tracing::info!(urls = urls.join(","), "{READY}");
         for url in &urls {
             match url.starts_with("https:") || url.starts_with("unixs:") {
@@ -67,9 +68,15 @@ pub async fn run(
         biased;
         end = running => {
             if let Err(End::Halted(reason)) = &end {
-                replace::record_halt(&data_dir, replaces_itself, reason, &member.published().view());
+                replace::record_halt(&config, reason, &member.published().view());
             }
-            return exit_result(end, &advice).map(|()| None);
+            exit_result(end, &advice)?;
+            if !config.adds_itself || !has_served {
+                return Ok(None);
+            }
+            // If it exited, a supervisor that is about to stop it for good could restart it first.
+            tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
+            return Ok(Some(next_signal().await));
         }
         signal = next_signal() => signal,
     };

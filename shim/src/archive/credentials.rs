@@ -82,6 +82,11 @@ impl CredentialProvider for SharedFiles {
 /// Adds what the environment has not set from the shared files, and checks the endpoint. Without any credentials,
 /// `object_store` asks the instance metadata service.
 pub(super) fn configure(mut builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
+    let in_headers =
+        ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"];
+    if let Some(name) = in_headers.iter().find(|name| variable(name).is_some_and(|it| it.contains(char::is_control))) {
+        return Err(format!("{name} has a newline or another control character"));
+    }
     let files = SharedFiles::new();
     let mut settings = files.settings();
     for (key, name) in [(Key::Region, "region"), (Key::Endpoint, "endpoint_url")] {

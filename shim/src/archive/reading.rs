@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use detcd_core::archive::{Archive, Fetched, History, Objects};
 use detcd_core::encryption::Keyring;
-use detcd_core::types::ClusterId;
+use detcd_core::types::Revision;
 use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
@@ -22,6 +22,7 @@ pub(crate) struct ArchiveReader<'a> {
     store: Store,
     /// The directory that has the histories.
     pub root: Location,
+    /// All of them, or the one that was named.
     pub histories: Vec<History>,
 }
 
@@ -45,19 +46,31 @@ impl<'a> ArchiveReader<'a> {
         Ok(ArchiveReader { blocking, store, root, histories })
     }
 
-    /// Opens the only history, or the only one of `cluster_id`. The newest need not be the right one: a cluster that has
-    /// lost its data begins a history, too.
-    pub fn open_only(&self, keyring: &Keyring, cluster_id: Option<ClusterId>) -> Result<Archive<'_>, String> {
-        let own: Vec<History> = self.histories.iter().copied().filter(|it| Some(it.cluster_id) == cluster_id).collect();
-        if let ([history], _) | (_, [history]) = (&self.histories[..], &own[..]) {
-            return Archive::open(self, *history, keyring);
+    /// Returns the highest revision in any history of the archive, also in those that were not named.
+    pub fn highest_revision(&self) -> Result<Revision, String> {
+        let newest =
+            |history| Ok(Archive::open(self, history, &Keyring::default())?.newest().unwrap_or_default().revision);
+        let all = self.blocking.run(self.store.histories())?.into_iter().map(newest);
+        Ok(all.collect::<Result<Vec<_>, String>>()?.into_iter().max().unwrap_or(0))
+    }
+
+    /// Opens the only history. Of several, the newest need not be the right one: a cluster that has lost its data
+    /// begins a history, too.
+    pub fn open_only(&self, keyring: &Keyring) -> Result<Archive<'_>, String> {
+        if let [history] = self.histories[..] {
+            return Archive::open(self, history, keyring);
         }
+        Err(format!("the archive has several histories; give one of {}", self.describe_histories()?))
+    }
+
+    /// Lists the URLs of the histories, with their newest points.
+    pub fn describe_histories(&self) -> Result<String, String> {
+        let keyring = &Keyring::default();
         let describe = |history: &History| {
             let newest = Archive::open(self, *history, keyring)?.newest().unwrap_or_default();
             Ok(format!("{}/{history} (revision {} at {})", self.root, newest.revision, format_time(newest.unix_ms)))
         };
-        let described = self.histories.iter().map(describe).collect::<Result<Vec<_>, String>>()?;
-        Err(format!("the archive has several histories; give one of {}", described.join(", ")))
+        Ok(self.histories.iter().map(describe).collect::<Result<Vec<_>, String>>()?.join(", "))
     }
 }
 

@@ -63,7 +63,7 @@ impl Location {
     }
 
     /// Splits off the last component, if it is the directory of a history.
-    pub(super) fn split_history(&self) -> Option<(Location, History)> {
+    pub(crate) fn split_history(&self) -> Option<(Location, History)> {
         match self {
             Location::Dir(path) => {
                 let history = History::parse(path.file_name()?.to_str()?)?;

@@ -1,4 +1,4 @@
-//! Completes the initial cluster with name lookups: discovers its members in DNS SRV records, and recognizes this
+//! Completes the initial cluster: discovers its members in DNS SRV records or in another cluster, and recognizes this
 //! member under another name for the same address.
 
 use std::io;
@@ -25,10 +25,18 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 /// Fails if discovery does not find this member, or if the two sets of URLs resolve to different addresses.
 pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinError> {
     // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
-    config
-        .peering
-        .discovery
-        .take_if(|_| holds_checkpoint(&config.data_dir) && !super::replace::is_pending(&config.data_dir));
+    if holds_checkpoint(&config.data_dir) && !super::replace::is_pending(&config.data_dir) {
+        (config.peering.discovery, config.peering.token_discovery) = (None, None);
+    }
+    if let Some(discovery) = config.peering.token_discovery.clone() {
+        let has_data = DataDir::holds_member(&config.data_dir);
+        match super::discovery::discover(&mut config, &discovery, host, has_data).await {
+            Err(error) if has_data => {
+                tracing::warn!(error, "discovery failed; starting with the members in the data directory");
+            }
+            discovered => discovered.map_err(JoinError::TokenDiscovery)?,
+        }
+    }
     if let Some(discovery) = config.peering.discovery.clone() {
         match discover(&mut config, &discovery, host).await {
             Err(error) if DataDir::holds_member(&config.data_dir) => {

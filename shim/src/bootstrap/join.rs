@@ -17,13 +17,15 @@ use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
 use crate::observe::member_status::MemberStatus;
-use crate::peers::{Dialer, introduction, measure};
+use crate::peers::{Dialer, introduction, measure, request_addition};
 use crate::runtime::host::Host;
 
 /// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two rounds of requests to the peers.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The additional pause after all peers have refused to add this member, which each of them logs.
+const ADDITION_PAUSE: Duration = Duration::from_secs(1);
 /// How long a bootstrapping member waits to learn whether it has been started before. When all members start together,
 /// none answers this early.
 const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
@@ -69,6 +71,12 @@ pub enum JoinError {
     /// The SRV records do not list this member, or cannot be read.
     #[error("--discovery-srv: {0}")]
     Discovery(String),
+    /// The discovery service has no place for this member, or its settings are invalid.
+    #[error("--discovery-token: {0}")]
+    TokenDiscovery(String),
+    /// The source of `--restore-from` cannot be restored.
+    #[error("--restore-from: {0}")]
+    Restore(String),
     /// `--initial-cluster` lists this member at other addresses than it advertises.
     #[error(
         "--initial-advertise-peer-urls: is {advertised}, but the initial cluster has {listed} for this member: {why}"
@@ -116,7 +124,11 @@ impl Joining {
         }
         if !config.joins && !saved.is_ok_and(|saved| saved.is_some()) {
             // This check is best effort. If no peer answers in time, the peers reject a wiped member later.
-            let timeout = if config.replaces_itself { REPLACE_CHECK_TIMEOUT } else { BOOTSTRAP_CHECK_TIMEOUT };
+            let timeout = if config.replaces_itself || config.adds_itself {
+                REPLACE_CHECK_TIMEOUT
+            } else {
+                BOOTSTRAP_CHECK_TIMEOUT
+            };
             let has_begun = dialer.host.within(timeout, has_cluster_begun(config, dialer)).await;
             if has_begun != Some(true) {
                 return Ok(None);
@@ -135,9 +147,12 @@ impl Joining {
             match fetch_member_list(config, dialer).await {
                 Ok(joining) => return Ok(joining),
                 Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
-                Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT => return Err(error),
+                Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT && !config.adds_itself => return Err(error),
                 Err(error) => {
-                    let error = error.to_string();
+                    let error = match error {
+                        JoinError::NotAdded(own) if config.adds_itself => add_self(config, dialer, own).await,
+                        other => other.to_string(),
+                    };
                     if error != logged {
                         tracing::warn!(error, "failed to get cluster response");
                     }
@@ -285,6 +300,19 @@ async fn fetch_member_list(config: &Config, dialer: &Dialer) -> Result<Joining, 
     }
 }
 
+/// Asks the peers in turn to add this member, whose peer URLs are `own`. Returns why it cannot join yet.
+async fn add_self(config: &Config, dialer: &Dialer, own: String) -> String {
+    let mut refusals = Vec::new();
+    for url in config.other_peer_urls() {
+        match request_addition(dialer, url, own.clone()).await {
+            Ok(()) => return "this member has added itself, and waits to be listed".into(),
+            Err(error) => refusals.push(format!("{url}: {error}")),
+        }
+    }
+    dialer.host.sleep(ADDITION_PAUSE).await;
+    format!("cannot add this member yet: {}", refusals.join("; "))
+}
+
 /// Returns the status of each member in `--initial-cluster` that answers.
 pub(super) async fn peer_statuses(config: &Config, dialer: &Dialer) -> Vec<MemberStatus> {
     let mut probes = Vec::new();
@@ -307,7 +335,7 @@ async fn has_cluster_begun(config: &Config, dialer: &Dialer) -> bool {
         let has_data = list.header.as_ref().is_some_and(|header| header.revision > 1);
         let is_restored = is_ours && has_data && !list.members.iter().any(has_started);
         let own = find_own(&dialer.host, config, &list).await;
-        if own.map_or(is_ours, |own| own.name.is_empty() || has_started(own) || is_restored) {
+        if own.map_or(is_ours || config.adds_itself, |own| own.name.is_empty() || has_started(own) || is_restored) {
             return true;
         }
     }

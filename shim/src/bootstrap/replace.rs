@@ -17,20 +17,21 @@ use crate::peers::Dialer;
 use crate::runtime::host::Host;
 
 /// Leaves the marker that a halt for `reason` calls for. `view` is the member's last state.
-pub(crate) fn record_halt(data_dir: &Path, replaces_itself: bool, reason: &HaltReason, view: &StoreView) {
+pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView) {
     let marker = match reason {
         HaltReason::Displaced { .. } => Marker::Displaced,
         // It started empty while it was not a member. Its old ID must not keep it from joining once it is added.
         HaltReason::Removed if view.founding() == 0 && view.revision() <= 1 => Marker::Replacing,
+        HaltReason::Removed if config.adds_itself => Marker::Replacing,
         HaltReason::Damaged { .. } | HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. }
-            if replaces_itself =>
+            if config.replaces_itself =>
         {
             tracing::warn!("this member's data cannot be used; --auto-replace will replace it at the next start");
             Marker::Unusable
         }
         _ => return,
     };
-    if let Err(error) = marker.set(data_dir, true) {
+    if let Err(error) = marker.set(&config.data_dir, true) {
         tracing::warn!(%error, "failed to record why the member stopped");
     }
 }

@@ -3,14 +3,14 @@
 //! The fence is a CORRUPT alarm for a member ID that does not exist. etcd then rejects, at apply time and on every
 //! member, all requests that change keys or leases. The alarm is the only state, so a killed run can be repeated or
 //! undone from anywhere. Reads and changes of users and members go on. In 3.5, raising or clearing NOSPACE replaces the
-//! applier, and lifts the fence although the alarm stays listed. So the fence is probed, and everything that it does not
-//! stop is compared again after the fetch.
+//! applier, and lifts the fence although the alarm stays listed. So the fence is probed, and everything that it does
+//! not stop is compared again after the fetch.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
-use detcd_core::backup::{Restored, Revisions, restore_with_warnings};
+use detcd_core::backup::{Restored, Revisions, Source, restore_with_warnings};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
@@ -18,7 +18,7 @@ use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
 use prost::Message as _;
 
-use super::newest::names;
+use super::newest::{Selection, names};
 use super::point_in_time::save;
 use super::progress::Progress;
 use super::restore::check_checksum;
@@ -140,8 +140,11 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
         return Err(format!("member {:x} has a CORRUPT alarm; repair the cluster first", real.member_id));
     }
     let is_repeated = !alarms.is_empty();
+    let is_backup = |file: File| file.metadata().is_ok_and(|it| check_checksum(&file, it.len).is_ok());
     if !is_repeated && fs().exists(file) {
         return Err(format!("--save: {} exists, and may lack newer writes; delete it", file.display()));
+    } else if fs().exists(file) && !fs().open(file, OpenMode::Read).is_ok_and(is_backup) {
+        return Err(format!("--save: {} exists, and is not a backup", file.display()));
     }
     let part = file.with_added_extension("part");
     let opened = fs().open(&part, OpenMode::Truncate).map_err(cannot_write(&part))?;
@@ -158,6 +161,9 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
         Ok(done) => done,
         Err(why) if !is_repeated && alarm(&voters[0], AlarmAction::Deactivate).await.is_ok() => {
             return Err(format!("{why}; the cluster accepts writes again"));
+        }
+        Err(why) if why.ends_with(&*Status::PermissionDenied.message()) => {
+            return Err(format!("{why}; the user needs the root role"));
         }
         Err(why) => return Err(format!("{why}; writes may be stopped: repeat this command, or run it with --undo")),
     };
@@ -246,7 +252,8 @@ async fn compare_hashes(voters: &[Client], view: &StoreView, revision: Revision,
             ));
         }
     }
-    say(format!("{} member(s) have the hash {}", voters.len(), expected.unwrap_or_default()));
+    let backup = if is_exact { "and so has the backup" } else { "but the backup differs as the warnings say" };
+    say(format!("{} member(s) have the hash {}, {backup}", voters.len(), expected.unwrap_or_default()));
     Ok(())
 }
 
@@ -270,7 +277,7 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
          2. Copy the backup to each member's machine, and restore it into a new data directory:\n{}\
          3. Start detcd on that directory, with the member's former flags.\n\n\
          To go back before the new cluster's first write, stop it, start the old members, and run\n\
-         `detcd migrate --undo DIR...` with the new data directories. Leases that have expired are then revoked.\n",
+         `detcd migrate --undo DIR...` with all new data directories. Leases that have expired are then revoked.\n",
         standing.revision,
         names(&standing.members),
         voters().map(restore).collect::<String>()
@@ -280,28 +287,46 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
 async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
     let client = endpoints.connect_any().await?;
     if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != FENCE_ID) {
-        return Ok(format!("nothing to undo: no migration has stopped the writes of {}\n", client.url));
+        return match client.history().await {
+            Some(_) => Err(format!("{} is detcd, and not fenced; stop it, and start the old members", client.url)),
+            None => Ok(format!("nothing to undo: no migration has stopped the writes of {}\n", client.url)),
+        };
     }
-    let (old, keyring) = (standing(&client).await?, args.keys.keyring()?);
+    let old = standing(&client).await?;
+    let last = match args.new_dirs.is_empty() {
+        true => "a new cluster was not checked for writes, and must stay stopped",
+        false => {
+            check_unchanged(args, &old).map_err(|why| format!("{why}; to undo all the same, give no directories"))?;
+            "delete the backup and the new data directories"
+        }
+    };
+    alarm(&client, AlarmAction::Deactivate).await?;
+    Ok(format!("the old cluster accepts writes again, from revision {}; {last}\n", old.revision))
+}
+
+/// Checks that the new members' directories have every acknowledged entry, and that none has changed keys or users.
+fn check_unchanged(args: &Migrate, old: &Standing) -> Result<(), String> {
+    let (mut selection, keyring) = (Selection::new(), args.keys.keyring()?);
     for path in &args.new_dirs {
-        let dir = ReadOnlyDir::open(path)?;
-        let examined = Examined::read(&dir, &keyring, None).map_err(|why| format!("{}: {why}", path.display()))?;
-        let newest = examined.found.newest.filter(|_| dir.etcds_store.is_none());
-        let view = newest.ok_or_else(|| format!("{} is not the data directory of a new member", path.display()))?.view;
+        let (dir, name) = (ReadOnlyDir::open(path)?, path.display());
+        let examined = Examined::read(&dir, &keyring, None).map_err(|why| format!("{name}: {why}"))?;
+        let newest = examined.found.newest.as_ref().filter(|_| dir.etcds_store.is_none());
+        let view = &newest.ok_or_else(|| format!("{name} is not the data directory of a new member"))?.view;
         // A restore raises an auth revision of 1 to 2 if there are users.
-        if view.revision() > old.revision || old.auth.is_some_and(|(_, old)| view.auth().revision() > old.max(2)) {
+        let differs = |(is_enabled, old): (bool, u64)| {
+            view.auth().is_enabled() != is_enabled || view.auth().revision() > old.max(2)
+        };
+        if view.revision() > old.revision || old.auth.is_some_and(differs) {
             return Err(format!(
-                "the new cluster has changed keys or users: {} has revision {}, and the old cluster {}. To keep these \
-                 writes, migrate back with `detcd verify --save`; to lose them, give no directories",
-                path.display(),
+                "the new cluster has changed keys or users: {name} has revision {}, and the old cluster {}. To keep \
+                 these writes, migrate back with `detcd verify --save`",
                 view.revision(),
                 old.revision
             ));
+        } else if let Some(why) = examined.loss() {
+            return Err(format!("{name} may lack acknowledged writes: {why}"));
         }
+        selection.add(path, Source::of_member(&examined.found), true, ())?;
     }
-    alarm(&client, AlarmAction::Deactivate).await?;
-    Ok(format!(
-        "the old cluster accepts writes again, from revision {}; delete the backup and the new data directories\n",
-        old.revision
-    ))
+    selection.finish().1.map_or(Ok(()), Err)
 }

@@ -5,6 +5,7 @@ pub mod migrate;
 mod newest;
 pub(crate) mod point_in_time;
 pub(crate) mod progress;
+pub mod reconcile;
 pub mod restore;
 pub mod tcp_proxy;
 pub mod top;

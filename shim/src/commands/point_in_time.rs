@@ -5,11 +5,13 @@ use std::path::Path;
 
 use detcd_core::archive::{Archive, Target};
 use detcd_core::backup::{BackupWriter, Inspected, Revisions};
+use detcd_core::encryption::Keyring;
 use detcd_core::types::{NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
 use super::progress::Progress;
+use crate::archive::{ArchiveReader, format_time};
 use crate::disk::durable;
 use crate::disk::fs::{OpenMode, fs};
 use crate::runtime::host::Host;
@@ -29,6 +31,8 @@ pub struct PointInTime {
     pub bump: Option<Revision>,
     /// `--mark-compacted`, if it is given.
     pub mark_compacted: Option<bool>,
+    /// Whether no other member is restored, so that the bump may depend on the archive's other histories.
+    pub is_only_restore: bool,
 }
 
 impl PointInTime {
@@ -38,7 +42,7 @@ impl PointInTime {
     }
 
     /// Returns the adjustment for an archive. Clients have seen later revisions, so they are made to list again.
-    pub(super) fn revisions_of_archive(&self) -> Revisions {
+    fn revisions_of_archive(&self) -> Revisions {
         let bump = self.bump.unwrap_or(ARCHIVE_BUMP);
         Revisions { bump, mark_compacted: self.mark_compacted.unwrap_or(bump > 0) }
     }
@@ -73,6 +77,31 @@ pub(super) fn wanted(found: &Inspected, revision: Revision) -> Result<StoreView,
 pub(super) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<(StoreView, Vec<String>), String> {
     let view = archive.restore(target).map_err(|error| error.to_string())?;
     Ok((view, archive.problems().iter().map(ToString::to_string).collect()))
+}
+
+/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision, and warnings.
+pub(super) fn for_new_cluster(
+    reader: &ArchiveReader<'_>,
+    keyring: &Keyring,
+    point: PointInTime,
+) -> Result<(StoreView, Revisions, Vec<String>), String> {
+    let mut archive = reader.open_only(keyring)?;
+    let (view, mut warnings) = from_archive(&mut archive, point.target)?;
+    let end_ms = archive.newest().unwrap_or_default().unix_ms;
+    if matches!(point.target, Target::Time(unix_ms) if unix_ms > end_ms) {
+        warnings.push(format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)));
+    }
+    let (mut revisions, highest) = (point.revisions_of_archive(), reader.highest_revision()?);
+    let is_reused = view.revision().saturating_add(revisions.bump) < highest;
+    if is_reused && point.is_only_restore {
+        revisions.bump = highest.saturating_add(ARCHIVE_BUMP);
+    } else if is_reused {
+        warnings.push(format!(
+            "clients may have seen revisions up to {highest}; restart them, or give all members --bump-revision {}",
+            highest.saturating_add(ARCHIVE_BUMP)
+        ));
+    }
+    Ok((view, revisions, warnings))
 }
 
 /// Returns the settings of a cluster with the members of `view`, for a state that is only saved.

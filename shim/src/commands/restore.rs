@@ -15,7 +15,7 @@ use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
 use super::newest::{Selected, Selection, names, position};
-use super::point_in_time::{PointInTime, describe_bump, from_archive, unavailable, wanted};
+use super::point_in_time::{PointInTime, describe_bump, for_new_cluster, unavailable, wanted};
 use super::progress::Progress;
 use super::verify::Examined;
 use crate::archive::{ArchiveReader, Location};
@@ -98,9 +98,14 @@ impl Restore {
 /// error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
-    if config.peering.discovery.is_some() {
-        return Err("--discovery-srv: restore does not discover members; list them in --initial-cluster".into());
+    if let Some(flag) = ["discovery-srv", "discovery-token"].into_iter().find(|flag| args.given.get(flag).is_some()) {
+        return Err(format!("--{flag}: restore does not discover members; list them in --initial-cluster"));
     }
+    restore_with(args, &config)
+}
+
+/// Like [`restore`], with `config` in place of the flags in `args`.
+pub(crate) fn restore_with(args: &Restore, config: &Config) -> Result<String, String> {
     let dir = config.data_dir.display();
     if !wal_dir::is_unused(&config.data_dir) {
         return Err(format!("--data-dir: {dir} is not empty"));
@@ -137,7 +142,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
     }
     warnings.extend(changes.iter().map(ToString::to_string));
     let view = state.view();
-    write_directory(&config, &node, encryption, &view)?;
+    write_directory(config, &node, encryption, &view)?;
     let revision = view.revision();
     let done =
         format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}");
@@ -199,8 +204,7 @@ fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
 fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
     let blocking = Blocking::new()?;
     let reader = ArchiveReader::new(&blocking, location)?;
-    let (view, warnings) = from_archive(&mut reader.open_only(keyring, None)?, args.point.target)?;
-    let revisions = args.point.revisions_of_archive();
+    let (view, revisions, warnings) = for_new_cluster(&reader, keyring, args.point)?;
     let restored =
         backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
     let bump = describe_bump(revisions, restored.state.view().revision());

@@ -103,7 +103,7 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     if let Some(location) = Location::of_source(&args.dir)? {
         return archive::verify(args, &location, &args.keys.keyring()?);
     } else if args.lists_only {
-        return Err("--list: applies only to an archive".into());
+        return Err(format!("--list: there is no archive at {}", args.dir.display()));
     }
     let (is_alone, revision) = (args.other_dirs.is_empty(), args.point.revision()?);
     if args.wal_dir.is_some() && !is_alone {

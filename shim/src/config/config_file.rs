@@ -13,12 +13,14 @@ use crate::disk::DataDir;
 use crate::disk::fs::fs;
 
 /// The nested sections, each with the prefix that turns its keys into flag names.
-const GROUPS: [(&str, &str); 5] = [
+const GROUPS: [(&str, &str); 7] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
     ("socket-options", "socket-"),
     ("discovery-config", "discovery-"),
     ("discovery-client", "discovery-"),
+    ("discovery-secure", "discovery-"),
+    ("discovery-auth", "discovery-"),
 ];
 
 /// An error in reading the configuration file.
@@ -119,6 +121,7 @@ fn flag_of(prefix: &str, name: &str) -> String {
     let side = if prefix.is_empty() { "client-" } else { prefix };
     match name {
         "allowed-cn" | "allowed-hostname" => format!("{side}cert-{name}"),
+        "username" => format!("{prefix}user"),
         "crl-file" => format!("{side}{name}"),
         _ => format!("{prefix}{name}"),
     }

@@ -46,14 +46,9 @@ const GROUPS: &[Group] = &[
         why: "removed in etcd 3.4; use --trusted-ca-file and --peer-trusted-ca-file",
     },
     Group {
-        flags: &[
-            ("discovery", EMPTY),
-            ("discovery-token", EMPTY),
-            ("discovery-endpoints", EMPTY),
-            ("proxy", &["", "off"]),
-        ],
+        flags: &[("discovery", EMPTY), ("proxy", &["", "off"])],
         is_vital: true,
-        why: "the discovery service and the v2 proxy are not supported; use --initial-cluster or --discovery-srv",
+        why: "v2 discovery and the v2 proxy are not supported; use --discovery-endpoints",
     },
     Group {
         flags: &[("client-cert-file", EMPTY), ("client-key-file", EMPTY)],
@@ -62,17 +57,6 @@ const GROUPS: &[Group] = &[
     },
     Group {
         flags: &[
-            ("discovery-dial-timeout", EMPTY),
-            ("discovery-request-timeout", EMPTY),
-            ("discovery-keepalive-time", EMPTY),
-            ("discovery-keepalive-timeout", EMPTY),
-            ("discovery-insecure-transport", ON),
-            ("discovery-insecure-skip-tls-verify", OFF),
-            ("discovery-cert", EMPTY),
-            ("discovery-key", EMPTY),
-            ("discovery-cacert", EMPTY),
-            ("discovery-user", EMPTY),
-            ("discovery-password", EMPTY),
             ("discovery-fallback", EMPTY),
             ("discovery-proxy", EMPTY),
             ("proxy-failure-wait", EMPTY),
@@ -82,7 +66,12 @@ const GROUPS: &[Group] = &[
             ("proxy-read-timeout", EMPTY),
         ],
         is_vital: false,
-        why: "the discovery service and the v2 proxy are not supported",
+        why: "v2 discovery and the v2 proxy are not supported",
+    },
+    Group {
+        flags: &[("discovery-keepalive-time", EMPTY), ("discovery-keepalive-timeout", EMPTY)],
+        is_vital: false,
+        why: "discovery polls with a timeout, and needs no keepalives",
     },
     Group {
         flags: &[

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::commands::check_certs::CheckCerts;
 use crate::commands::migrate::Migrate;
+use crate::commands::reconcile::Reconcile;
 use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::top::Top;
@@ -91,6 +92,18 @@ flags! {
         "DNS domain whose SRV records list the initial members, instead of --initial-cluster. Used only when the data \
          directory is empty";
     "discovery-srv-name", "", "Suffix of the service name in the SRV records of --discovery-srv";
+    "discovery-endpoints", "",
+        "Comma-separated list of endpoints of another cluster, in which the initial members find each other";
+    "discovery-token", "", "Name of the new cluster there. /_etcd/registry/TOKEN/_config/size must hold its size";
+    "discovery-dial-timeout", "2s", "Timeout of a connection to the discovery cluster";
+    "discovery-request-timeout", "5s", "Timeout of a round of requests to it";
+    "discovery-insecure-transport", "true", "Use no TLS for its endpoints without a scheme, unless a file is given";
+    "discovery-insecure-skip-tls-verify", "false", "Accept any certificate of the discovery cluster";
+    "discovery-cacert", "", "Path to the PEM CA certificates that verify it";
+    "discovery-cert", "", "Path to the PEM client certificate for it";
+    "discovery-key", "", "Path to the private key of that certificate";
+    "discovery-user", "", "User in the discovery cluster, as name or name:password";
+    "discovery-password", "", "The password, if --discovery-user is only a name";
     "force-new-cluster", "false",
         "Force a new one-member cluster from this member's data, after the other members are permanently lost. Takes \
          effect once, until the member is started without it";
@@ -99,6 +112,9 @@ flags! {
     "auto-replace", "false",
         "If this member's data is lost or beyond repair, rejoin the cluster under the same member ID. Needs another \
          member in --initial-cluster, and a quorum of the others";
+    "auto-join", "false",
+        "If this member is not in its cluster, or starts after its removal, add it through the members in \
+         --initial-cluster, which need not list it. They need this flag, too, and then let any peer add a member";
     "hold-cluster-version", "false",
         "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
          finalizes the upgrade";
@@ -224,6 +240,12 @@ flags! {
     "archive-buffer-bytes", "0",
         "Memory for entries that are not archived yet. A longer outage of the store leaves a gap. 0 is 256 MiB, or an \
          eighth of the memory limit if that is less";
+    "restore-from", "",
+        "An archive or backup that the first member in --initial-cluster restores instead of bootstrapping an empty \
+         store. The others join it. It has no effect once the cluster exists";
+    "restore-to", "", "The revision or RFC 3339 time to restore, instead of the newest";
+    "snap-db-interval", "0s",
+        "Keep a copy of the store in etcd's format at member/snap/db, and renew it this often and at a clean stop";
     "record", "",
         "Directory in which to record every input of this member and a summary of its outputs, for debugging with \
          detcd-replay";
@@ -244,17 +266,20 @@ const SECTIONS: [(&str, &str); 12] = [
     ("auth-token", "Auth"),
     ("log-level", "Logging and monitoring"),
     ("encryption-key-file", "Encryption at rest"),
-    ("archive-url", "Continuous backup"),
+    ("archive-url", "Backups"),
     ("record", "Flight recorder"),
 ];
 
 /// The boolean flags, which may be given without a value.
 const SWITCHES: &[&str] = &[
+    "auto-join",
     "auto-promote-learner",
     "auto-replace",
     "auto-tls",
     "client-cert-auth",
     "compact-hash-check-enabled",
+    "discovery-insecure-skip-tls-verify",
+    "discovery-insecure-transport",
     "enable-console",
     "enable-grpc-gateway",
     "enable-log-rotation",
@@ -305,6 +330,8 @@ pub enum Command {
     Undelete(Undelete),
     /// Stop the writes of a running etcd and save its data, or undo that.
     Migrate(Migrate),
+    /// Remove unwanted members, and create users.
+    Reconcile(Reconcile),
     /// Print the version.
     Version,
     /// Print the help text.

@@ -14,9 +14,11 @@ use super::urls::Url;
 use super::{PERIOD_MIN, REQUEST_BYTES_MAX, durations, text};
 
 /// The flags for which 0, or a negative value, selects the default.
-const ZERO_IS_DEFAULT: [&str; 7] = [
+const ZERO_IS_DEFAULT: [&str; 9] = [
     "compaction-batch-limit",
     "compaction-sleep-interval",
+    "discovery-dial-timeout",
+    "discovery-request-timeout",
     "grpc-keepalive-timeout",
     "max-concurrent-streams",
     "self-signed-cert-validity",

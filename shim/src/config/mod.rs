@@ -1,5 +1,6 @@
 //! A member's configuration: turns flag values into a [`Config`], validating them as etcd does (contract, section 4).
 
+mod backups;
 pub mod config_file;
 pub(crate) mod durations;
 pub mod etcd_flags;
@@ -23,7 +24,7 @@ use detcd_core::{Member, NodeConfig};
 use detcd_wire::Manners;
 use detcd_wire::limits::STREAMS_MAX;
 
-use crate::archive::{ArchiveSettings, Location};
+pub use self::backups::Backups;
 use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
@@ -140,8 +141,10 @@ pub struct Config {
     pub users: UsersConfig,
     /// The settings of encryption at rest, or `None` if there is no key source.
     pub encryption: Option<EncryptionConfig>,
-    /// The settings of continuous backup, or `None` if it is off.
-    pub archive: Option<ArchiveSettings>,
+    /// Whether the member adds itself to its cluster, and lets others do so.
+    pub adds_itself: bool,
+    /// Continuous backup, the copy at `member/snap/db`, and a restore at the first start.
+    pub backups: Backups,
     /// The flight recorder's settings, or `None` if it is off.
     pub record: Option<RecordConfig>,
     /// How long a simple auth token stays valid after its last use.
@@ -176,24 +179,22 @@ impl Config {
     /// Validates the flag values and fills in the defaults.
     pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
         let (ref given, mut adjustments) = implied::resolve(given);
-        let name = text(given, "name").to_string();
+        let (name, wal_dir) = (text(given, "name").to_string(), given.get("wal-dir").map(PathBuf::from));
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
-        let wal_dir = given.get("wal-dir").map(PathBuf::from);
         let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
         check_unsupported(given, has_data)?;
         let (heartbeat_interval, election_timeout) = timing(given)?;
-        let peering = Peering::new(given)?;
+        let peering = Peering::new(given, has_data)?;
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
-        let listen_client_urls =
-            [urls(given, "listen-client-urls", Url::parse_list_to_bind)?, more_urls(given, "listen-client-http-urls")?]
-                .concat();
+        let mut listen_client_urls = urls(given, "listen-client-urls", Url::parse_list_to_bind)?;
+        listen_client_urls.extend(more_urls(given, "listen-client-http-urls")?);
         let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
         let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
         Ok(Config {
             peer_tls: security::with_members(given, &data_dir, &listen_peer_urls)?,
             users: security::users(given, &mut adjustments)?,
             record: record(given)?,
-            archive: archive(given, &data_dir)?,
+            backups: Backups::new(given, &data_dir)?,
             encryption: security::encryption(given)?,
             token_ttl: security::token_ttl(given)?,
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
@@ -215,7 +216,8 @@ impl Config {
             has_console: switch(given, "enable-console")?,
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
             advertise_client_urls: advertise_client_urls(given)?,
-            joins: either(given, "initial-cluster-state", ["new", "existing"])?,
+            joins: either(given, "initial-cluster-state", ["new", "existing"])? || peering::is_joining(given),
+            adds_itself: switch(given, "auto-join")?,
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
             holds_version: switch(given, "hold-cluster-version")?,
@@ -223,7 +225,7 @@ impl Config {
             compresses_values: switch(given, "compress-values")?,
             strict_reconfiguration: switch(given, "strict-reconfig-check")?,
             learners_max: usize_of(number(given, "max-learners", 0, u64::from(u32::MAX))?),
-            cluster_token: text(given, "initial-cluster-token").to_string(),
+            cluster_token: given.get("discovery-token").unwrap_or(text(given, "initial-cluster-token")).to_string(),
             heartbeat_interval,
             election_timeout,
             snapshot_count: number(given, "snapshot-count", 1, u64::MAX)?,
@@ -314,7 +316,7 @@ impl Config {
             watch_fragment_bytes: self.grpc_receive_bytes_max(),
             txn_ops_max: self.txn_ops_max,
             token_ttl: self.token_ttl,
-            notes_entries: self.archive.is_some(),
+            notes_entries: self.backups.archive.is_some(),
             ..NodeConfig::with_etcd_defaults(cluster_id, own_id, members, seed)
         }
     }
@@ -478,32 +480,6 @@ fn record(given: &FlagValues) -> Result<Option<RecordConfig>, ConfigError> {
     }
 }
 
-fn archive(given: &FlagValues, data_dir: &std::path::Path) -> Result<Option<ArchiveSettings>, ConfigError> {
-    const URL: &str = "archive-url";
-    let Some(url) = given.get(URL) else {
-        let stray = ["archive-max-lag", "archive-retention", "archive-buffer-bytes"]
-            .into_iter()
-            .find(|it| given.get(it).is_some());
-        return stray.map_or(Ok(None), |flag| Err(invalid(flag, "requires --archive-url")));
-    };
-    let location = Location::parse(url).map_err(|why| invalid(URL, why))?;
-    if matches!(&location, Location::Dir(path) if path.starts_with(data_dir)) {
-        return Err(invalid(URL, "must be outside the data directory"));
-    }
-    let between = |flag, min: Duration, max: Duration| match duration(given, flag)? {
-        time if (min..=max).contains(&time) => Ok(time),
-        _ => Err(invalid(flag, format!("must be between {min:?} and {}h", max.as_secs() / 3_600))),
-    };
-    let lag_max = between("archive-max-lag", Duration::from_millis(100), Duration::from_hours(24))?;
-    let retention = between("archive-retention", lag_max * 2, Duration::from_hours(1_000_000))?;
-    Ok(Some(ArchiveSettings {
-        location,
-        lag_max,
-        retention,
-        buffer_bytes: number(given, "archive-buffer-bytes", 0, u64::MAX)?,
-    }))
-}
-
 fn u32_of(number: u64) -> u32 {
     u32::try_from(number).expect("bounded by a type that fits")
 }
@@ -583,7 +559,7 @@ fn founders(
 ) -> Result<(Founders, bool), ConfigError> {
     match listed_founders(given, name, advertised, has_data) {
         Err(_) if has_data => Ok((vec![(name.to_string(), advertised.to_vec())], false)),
-        founders => Ok((founders?, given.get("discovery-srv").is_none())),
+        founders => Ok((founders?, given.get("discovery-srv").or(given.get("discovery-token")).is_none())),
     }
 }
 
@@ -595,7 +571,16 @@ fn listed_founders(
     advertised: &[Url],
     has_data: bool,
 ) -> Result<Founders, ConfigError> {
-    let founders = initial_cluster(given, name, advertised)?;
+    let own = (name.to_string(), advertised.to_vec());
+    let mut founders = match given.get("initial-cluster") {
+        Some(listed) => {
+            parse_members(listed, peering::is_joining(given)).map_err(|why| invalid("initial-cluster", why))?
+        }
+        None => vec![own.clone()],
+    };
+    if switch(given, "auto-join")? && founders.iter().all(|(founder, _)| founder != name) {
+        founders.push(own);
+    }
     let Some((_, own)) = founders.iter().find(|(founder, _)| founder == name) else {
         return Err(invalid("initial-cluster", format!("must include this member, {name:?} (the value of --name)")));
     };
@@ -606,21 +591,17 @@ fn listed_founders(
     Ok(founders)
 }
 
-fn initial_cluster(given: &FlagValues, own: &str, own_urls: &[Url]) -> Result<Vec<(String, Vec<Url>)>, ConfigError> {
-    const FLAG: &str = "initial-cluster";
-    let Some(value) = given.get(FLAG) else {
-        return Ok(vec![(own.to_string(), own_urls.to_vec())]);
-    };
+/// Parses a list of `name=url`. Names may be empty if `allows_unnamed`.
+pub(crate) fn parse_members(value: &str, allows_unnamed: bool) -> Result<Founders, String> {
     let mut members: Vec<(String, Vec<Url>)> = Vec::new();
     for part in value.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         // `etcdctl member add` prints no name for other members that have not started yet.
-        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty() || peering::is_joining(given))
-        else {
-            return Err(invalid(FLAG, format!("must be a comma-separated list of name=url, got {part:?}")));
+        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty() || allows_unnamed) else {
+            return Err(format!("must be a comma-separated list of name=url, got {part:?}"));
         };
-        let url = Url::parse(url).map_err(|error| invalid(FLAG, error))?;
+        let url = Url::parse(url).map_err(|error| error.to_string())?;
         if members.iter().any(|(_, urls)| urls.contains(&url)) {
-            return Err(invalid(FLAG, format!("contains duplicate URL {url}")));
+            return Err(format!("contains duplicate URL {url}"));
         }
         match members.iter_mut().find(|(known, _)| known == name) {
             Some((_, urls)) => urls.push(url),

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{ConfigError, gate, implied, invalid, text, urls};
+use super::{ConfigError, duration, gate, implied, invalid, switch, text, urls};
+use crate::bootstrap::discovery::TokenDiscovery;
+use crate::client::ClientFlags;
 use crate::config::flags::FlagValues;
 use crate::config::urls::Url;
 
@@ -15,6 +17,8 @@ pub struct Peering {
     pub advertised_urls: Vec<Url>,
     /// Where to discover the initial members, or `None` if they are listed or the member has a checkpoint.
     pub discovery: Option<SrvDiscovery>,
+    /// The same for discovery through another cluster.
+    pub token_discovery: Option<TokenDiscovery>,
     /// The name under which all members discover this one, which it has until it publishes its own.
     pub discovered_name: Option<String>,
     /// The local address of outgoing peer connections (`SetMemberLocalAddr`).
@@ -31,7 +35,7 @@ pub struct SrvDiscovery {
 }
 
 impl Peering {
-    pub(super) fn new(given: &FlagValues) -> Result<Peering, ConfigError> {
+    pub(super) fn new(given: &FlagValues, has_data: bool) -> Result<Peering, ConfigError> {
         let suffix = given.get("discovery-srv-name").map(String::from);
         let discovery = match (given.get("discovery-srv"), given.get("initial-cluster")) {
             (Some(_), Some(_)) => return Err(invalid("discovery-srv", "cannot be combined with --initial-cluster")),
@@ -42,8 +46,40 @@ impl Peering {
         let mut addresses = advertised_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
         let source_address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
         let source_address = if gate(given, "SetMemberLocalAddr")? { source_address } else { None };
-        Ok(Peering { advertised_urls, discovery, discovered_name: None, source_address })
+        Ok(Peering {
+            advertised_urls,
+            discovery,
+            token_discovery: token_discovery(given).or_else(|error| if has_data { Ok(None) } else { Err(error) })?,
+            discovered_name: None,
+            source_address,
+        })
     }
+}
+
+fn token_discovery(given: &FlagValues) -> Result<Option<TokenDiscovery>, ConfigError> {
+    const ENDPOINTS: &str = "discovery-endpoints";
+    let (token, endpoints) = match (given.get("discovery-token"), given.get(ENDPOINTS)) {
+        (None, None) => return Ok(None),
+        (Some(token), Some(endpoints)) => (token.to_string(), endpoints.to_string()),
+        (Some(_), None) => return Err(invalid("discovery-token", "requires --discovery-endpoints")),
+        (None, Some(_)) => return Err(invalid(ENDPOINTS, "requires --discovery-token")),
+    };
+    if given.get("initial-cluster").or(given.get("discovery-srv")).is_some() {
+        return Err(invalid(ENDPOINTS, "cannot be combined with --initial-cluster or --discovery-srv"));
+    }
+    let value = |name| given.get(name).map(String::from);
+    let client = ClientFlags {
+        endpoints,
+        user: value("discovery-user"),
+        password: value("discovery-password"),
+        cacert: value("discovery-cacert").map(Into::into),
+        cert: value("discovery-cert").map(Into::into),
+        key: value("discovery-key").map(Into::into),
+        requires_tls: !switch(given, "discovery-insecure-transport")?,
+        skips_verification: switch(given, "discovery-insecure-skip-tls-verify")?,
+    };
+    let timeouts = (duration(given, "discovery-dial-timeout")?, duration(given, "discovery-request-timeout")?);
+    Ok(Some(TokenDiscovery { token, client, timeouts }))
 }
 
 /// Reads the advertised peer URLs. As in etcd, a named member that listens on `0.0.0.0` and advertises nothing uses the
@@ -68,9 +104,14 @@ pub(super) fn may_differ(given: &FlagValues, listed: &[Url], advertised: &[Url])
     is_joining(given) || (listed.len() == advertised.len() && listed.iter().all(may_match))
 }
 
-/// Returns whether `--initial-cluster-state` is `existing`.
+/// Returns whether the member never bootstraps: `--initial-cluster-state` is `existing`, it adds itself to members that
+/// are listed without it, or the first of them restores the data.
 pub(super) fn is_joining(given: &FlagValues) -> bool {
+    let is_own = |member: &str| member.trim().split_once('=').is_some_and(|(name, _)| name == text(given, "name"));
+    let position = given.get("initial-cluster").map_or(Some(0), |listed| listed.split(',').position(is_own));
     text(given, "initial-cluster-state") == "existing"
+        || position.is_none() && switch(given, "auto-join") == Ok(true)
+        || position > Some(0) && given.get("restore-from").is_some()
 }
 
 #[cfg(test)]
@@ -124,7 +165,7 @@ mod tests {
         let source = |gates: &str| {
             let line =
                 format!("--initial-advertise-peer-urls http://127.0.0.1:1,http://192.0.2.1:1,http://a:1 {gates}");
-            Peering::new(&given(&line)).expect("valid").source_address
+            Peering::new(&given(&line), false).expect("valid").source_address
         };
         assert_eq!([source(""), source("--feature-gates SetMemberLocalAddr=true")], [None, "192.0.2.1".parse().ok()]);
     }

@@ -111,6 +111,7 @@ impl Side {
             common_names,
             requires_client_cert,
             checks_client_san: false,
+            takes_any_server: false,
             suites: Suites::parse(text(given, "cipher-suites")).map_err(|error| invalid("cipher-suites", error))?,
             versions: versions.ok_or_else(|| {
                 invalid("tls-min-version", "must be TLS1.2 or TLS1.3 and not exceed --tls-max-version")

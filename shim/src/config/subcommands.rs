@@ -1,8 +1,10 @@
 //! Parses the flags that only subcommands have, and holds their part of `--help`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use detcd_core::archive::Target;
+use detcd_core::proto::authpb::permission;
 
 use super::durations;
 use super::flags::{Command, FlagsError, boolean, flag};
@@ -10,6 +12,7 @@ use super::urls::{Url, UrlError};
 use crate::client::ClientFlags;
 use crate::commands::migrate::Migrate;
 use crate::commands::point_in_time::PointInTime;
+use crate::commands::reconcile::Reconcile;
 use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::top::Top;
@@ -18,7 +21,7 @@ use crate::commands::verify::Verify;
 use crate::encryption::KeyFlags;
 
 /// The subcommands that take no flags of a member.
-pub(super) const WITH_OWN_FLAGS: [&str; 5] = ["verify", "top", "gateway", "undelete", "migrate"];
+pub(super) const WITH_OWN_FLAGS: [&str; 6] = ["verify", "top", "gateway", "undelete", "migrate", "reconcile"];
 
 /// The flags of [`ClientFlags`]. etcdctl's environment variables supply their defaults.
 const CLIENT_FLAGS: [&str; 6] = ["endpoints", "user", "password", "cacert", "cert", "key"];
@@ -52,13 +55,11 @@ impl Given<'_> {
         let new = match self.name {
             "revision" => {
                 let value = self.text("revision", "The revision to restore")?;
-                Target::Revision(value.parse().ok().filter(|it| *it > 0).ok_or(FlagsError::NotARevision(value))?)
+                parse_revision(&value).ok_or(FlagsError::NotARevision(value))?
             }
             "time" => {
                 let value = self.text("time", "An RFC 3339 timestamp")?;
-                let time = chrono::DateTime::parse_from_rfc3339(&value).ok();
-                let unix_ms = time.and_then(|time| time.timestamp_millis().try_into().ok());
-                Target::Time(unix_ms.ok_or(FlagsError::NotATimestamp(value))?)
+                parse_time(&value).ok_or(FlagsError::NotATimestamp(value))?
             }
             _ => return Ok(false),
         };
@@ -98,6 +99,14 @@ impl Given<'_> {
         client.set(name, self.text(name, "see detcd --help")?);
         Ok(true)
     }
+}
+
+pub(super) fn parse_revision(text: &str) -> Option<Target> {
+    text.parse().ok().filter(|revision| *revision > 0).map(Target::Revision)
+}
+
+pub(super) fn parse_time(text: &str) -> Option<Target> {
+    chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis().try_into().ok().map(Target::Time)
 }
 
 impl ClientFlags {
@@ -159,6 +168,7 @@ pub(super) fn parse(
         "top" => top(arguments, client),
         "undelete" => undelete(arguments, client),
         "migrate" => migrate(arguments, client),
+        "reconcile" => reconcile(arguments, client),
         // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
         _ => gateway(arguments.filter(|argument| argument != "start")),
     }
@@ -190,11 +200,53 @@ fn top(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<C
         "write-out" | "w" => given.is_json().map(|is_json| args.as_json = is_json).map(|()| true),
         _ => given.client(&mut args.client),
     })?;
+    without_arguments(others, Command::Top(args))
+}
+
+/// Returns a command that takes only flags, given the result of [`each_flag`].
+fn without_arguments(others: Option<Vec<String>>, command: Command) -> Result<Command, FlagsError> {
     match others.map(|others| others.into_iter().next()) {
         None => Ok(Command::Help),
-        Some(None) => Ok(Command::Top(args)),
+        Some(None) => Ok(command),
         Some(Some(stray)) => Err(FlagsError::NotAFlag(stray)),
     }
+}
+
+fn reconcile(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let mut args = Reconcile { client, timeout: Duration::from_secs(300), ..Reconcile::default() };
+    let others = each_flag(arguments, |given| {
+        match given.name {
+            "keep-peer-urls" => {
+                let (name, about) = ("keep-peer-urls", "Comma-separated list of peer URLs");
+                let value = given.text(name, about)?;
+                let urls = Url::parse_list(&value).or(Err(FlagsError::NotAnAddress { name, value }))?;
+                args.peer_urls.extend(urls.iter().map(Url::to_string));
+            }
+            "enable-auth" => args.enables_auth = given.switch("enable-auth")?,
+            "ensure-user" => {
+                let (name, about) = ("ensure-user", "NAME:PASSWORD_FILE");
+                let value = given.text(name, about)?;
+                let (user, file) = value.split_once(':').ok_or(FlagsError::MissingValue { name, about })?;
+                args.users.push((user.into(), file.into()));
+            }
+            "grant" => {
+                let (name, about) = ("grant", "NAME:read|write|readwrite:PREFIX");
+                let value = given.text(name, about)?;
+                let grant = value.split_once(':').and_then(|(user, rest)| {
+                    let (access, prefix) = rest.split_once(':')?;
+                    Some((user.into(), permission::Type::from_str_name(&access.to_uppercase())?, prefix.into()))
+                });
+                args.grants.push(grant.ok_or(FlagsError::MissingValue { name, about })?);
+            }
+            "timeout" => {
+                let value = given.text("timeout", "Duration, such as 1m0s")?;
+                args.timeout = durations::parse(&value).ok_or(FlagsError::NotATime { name: "timeout", value })?;
+            }
+            _ => return given.client(&mut args.client),
+        }
+        Ok(true)
+    })?;
+    without_arguments(others, Command::Reconcile(args))
 }
 
 fn undelete(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
@@ -365,6 +417,18 @@ Flags of detcd migrate (also those of detcd top that reach the cluster):
   --encryption-key-file '', --encryption-key-command ''
     The keys of those directories.
 
+Flags of detcd reconcile (also those of detcd top that reach the cluster):
+  --keep-peer-urls ''
+    Remove each member that has none of these comma-separated peer URLs.
+  --enable-auth 'false'
+    Create the user root with the password of --user, and enable authentication.
+  --ensure-user ''
+    NAME:PASSWORD_FILE. Create this user or set its password, and give it a role of the same name. May be repeated.
+  --grant ''
+    NAME:read|write|readwrite:PREFIX. That role gets exactly the permissions that these flags give it.
+  --timeout '5m0s'
+    How long to retry.
+
 Flags of detcd check-certs (it also takes all flags of a member):
   --client ''
     Also verify this PEM certificate chain as a client's. May be repeated.
@@ -421,6 +485,9 @@ pub(super) const USAGE: &str = "Usage:
 
   detcd migrate --save FILE | --undo [DIR...] [flags]
     Stop the writes of a running etcd, save a backup with all of them, and print the next steps. Or undo that.
+
+  detcd reconcile [flags]
+    Remove the members that are not listed, and create users. It retries, and changes nothing if it is repeated.
 
   detcd check-certs [flags]
     Try the certificates that a member's flags name, without starting it. Exits with status 0 if all are accepted.

@@ -231,7 +231,7 @@ fn values_that_etcd_does_not_take_literally_have_their_effective_value() {
 #[test]
 fn discovery_flags_do_not_matter_to_a_member_with_data() {
     let folder = tempfile::tempdir().expect("a folder");
-    let line = format!("--wal-dir={} --discovery-endpoints=a:1 --discovery-token=t", folder.path().display());
+    let line = format!("--wal-dir={} --discovery-endpoints=a:1", folder.path().display());
     assert!(refusal(&line).starts_with("--discovery-endpoints: "));
     std::fs::write(folder.path().join("0.wal"), "").expect("a segment");
     config(&line).expect("it does not bootstrap");

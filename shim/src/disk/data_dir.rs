@@ -68,7 +68,7 @@ pub struct DataDir {
 
 /// An exclusive lock on a directory.
 #[derive(Debug)]
-pub(super) struct Lock(File);
+pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
@@ -78,7 +78,7 @@ impl Drop for Lock {
 }
 
 /// Locks a directory exclusively, without waiting.
-pub(super) fn lock(path: &Path) -> Result<Lock, DataDirError> {
+pub(crate) fn lock(path: &Path) -> Result<Lock, DataDirError> {
     let folder = fs().open(path, OpenMode::Read).map_err(refused("open", path))?;
     match folder.try_lock(LockMode::Exclusive) {
         Ok(()) => Ok(Lock(folder)),
@@ -116,9 +116,9 @@ pub enum DataDirError {
     Etcds(PathBuf),
     /// The directory belongs to detcd, but also has an etcd database that may hold data.
     #[error(
-        "--data-dir: {path} is an etcd database in a detcd data directory; nothing was written. If etcd has served \
-        clients here, or the file is a backup, recover its data with `detcd restore {path} --skip-hash-check \
-        --data-dir NEW`. Otherwise, move that file away",
+        "--data-dir: {path} is an etcd database in a detcd data directory; nothing was written. If \
+        --snap-db-interval wrote it, delete it: it is stale. If etcd has served clients here, or the file is a backup, \
+        recover its data with `detcd restore {path} --skip-hash-check --data-dir NEW`. Otherwise, move that file away",
         path = .0.display()
     )]
     ForeignDatabase(PathBuf),
@@ -134,8 +134,8 @@ impl DataDir {
     /// Deletes an empty database that etcd has left in detcd's directory.
     pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
         let (database, mut is_stray) = (path.join(DATABASE), false);
-        if fs().exists(&database) {
-            let listing = Listing { files: files_of(path)? };
+        let listing = Listing { files: if fs().exists(&database) { files_of(path)? } else { Vec::new() } };
+        if listing.has(DATABASE) {
             is_stray = has_stray_database(path, &listing)?;
             if !is_stray && !etcdutl::may_be_restored(&listing) {
                 return Err(DataDirError::Etcds(path.to_path_buf()));
@@ -199,6 +199,7 @@ impl DataDir {
     /// Moves the files of the WAL and the checkpoints into a subdirectory `name` of their directories, which may be on
     /// different file systems. Reserved space is freed instead. An interrupted call can be repeated.
     pub(crate) fn move_aside(&self, name: &str) -> Result<(), DataDirError> {
+        super::database_copy::remove(self).map_err(refused("remove", &self.path.join(DATABASE)))?;
         let mut files = files_of(&self.path)?;
         for (reserve, _) in files.extract_if(.., |(file, _)| file.ends_with(".tmp") || file.ends_with(".reserve")) {
             let path = self.path.join(reserve);
@@ -229,7 +230,8 @@ impl DataDir {
 }
 
 /// Lists the files in `member`, `member/wal` and `member/snap` with their sizes, sorted by name. Symlinks are followed,
-/// so that a WAL behind one is never mistaken for a missing WAL.
+/// so that a WAL behind one is never mistaken for a missing WAL. The member's own copy at `member/snap/db` is left
+/// out.
 pub(super) fn files_of(root: &Path) -> Result<Vec<(String, u64)>, DataDirError> {
     files_with_wal(root, &root.join("member/wal"))
 }
@@ -260,7 +262,11 @@ pub(super) fn files_with_wal(root: &Path, wal_dir: &Path) -> Result<Vec<(String,
         }
     }
     files.sort();
-    Ok(files)
+    let mut listing = Listing { files };
+    if listing.has(DATABASE) && super::database_copy::is_own(root, &listing) {
+        listing.files.retain(|(file, _)| file != DATABASE);
+    }
+    Ok(listing.files)
 }
 
 /// Creates a directory and its missing parents. Their names are not durable yet.

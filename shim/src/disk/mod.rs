@@ -5,6 +5,8 @@
 //! a slow checkpoint from delaying the WAL. The durability watermark file (`durable.marks`) is fsynced often, so it has
 //! a separate worker too.
 
+pub(crate) mod database_copy;
+pub(crate) use data_dir::lock;
 mod data_dir;
 pub(crate) mod durable;
 pub(crate) mod etcd_files;

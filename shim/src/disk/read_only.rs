@@ -53,7 +53,7 @@ impl ReadOnlyDir {
         let without_flag = |error: DataDirError| error.to_string().replacen("--data-dir: ", "", 1);
         let listing = Listing { files: files_with_wal(path, &wal_dir).map_err(without_flag)? };
         let store = path.join(DATABASE);
-        let is_etcds = fs().exists(&store) && !has_stray_database(path, &listing).map_err(without_flag)?;
+        let is_etcds = listing.has(DATABASE) && !has_stray_database(path, &listing).map_err(without_flag)?;
         let etcds_store = is_etcds.then(|| opened_and_locked(&store)).transpose()?;
         Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing, etcds_store, _locked: locked })
     }

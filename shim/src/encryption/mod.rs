@@ -150,7 +150,7 @@ pub(crate) fn may_be_encrypted(data_dir: &Path, wal_dir: Option<&Path>) -> bool 
     }
 }
 
-/// Passes each new active key to a running node, and the keys to `current`. This blocks, so it needs a dedicated thread.
+/// Passes each new active key to a running node, and the keys to `current`. This blocks, so it needs its own thread.
 pub(crate) async fn reload(
     config: EncryptionConfig,
     current: watch::Sender<Keyring>,

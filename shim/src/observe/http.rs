@@ -27,6 +27,9 @@ use crate::runtime::calls::Calls;
 /// The key that a health check reads; it need not exist.
 const HEALTH_KEY: &[u8] = b"health";
 
+/// The response is the name of this cluster's history in an archive.
+pub(crate) const HISTORY_PATH: &str = "/detcd/history";
+
 /// Builds the router for the HTTP endpoints that both client and metrics ports serve.
 pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     let (counted, probed) = (metrics.clone(), metrics.clone());
@@ -38,7 +41,7 @@ pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
     };
     let router =
         Router::new().route("/health", any(healthy)).route("/version", any(version)).route("/metrics", any(measured));
-    with_probes(router, &probed)
+    with_probes(router.route(HISTORY_PATH, get(history)), &probed)
         .fallback(async || answer(StatusCode::NOT_FOUND, "404 page not found\n"))
         .with_state(calls)
 }
@@ -114,12 +117,7 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     if serializable && matches!(status.phase, Phase::Loading { .. }) {
         return Ok(());
     }
-    // A cluster that was restored or forced is meant to differ from its former members.
-    let is_split = |why| match why {
-        PeerRejection::OtherFounding | PeerRejection::OtherHistory => calls.view().is_from_flags(),
-        other => other == PeerRejection::LostHistory,
-    };
-    if let Some((peer, why)) = status.unheard.filter(|(_, why)| is_split(*why)) {
+    if let Some((peer, why)) = split_brain(&status, &calls.view()) {
         return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
     }
     // Liveness probes exclude NOSPACE, because a restart does not fix it. The same holds for a full disk.
@@ -145,7 +143,27 @@ pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")))
 }
 
-async fn version(method: Method) -> Response {
+/// Returns a peer that has a different history, with the evidence.
+pub(super) fn split_brain(
+    status: &detcd_core::NodeStatus,
+    view: &detcd_core::StoreView,
+) -> Option<(detcd_core::types::NodeId, PeerRejection)> {
+    status.unheard.filter(|(_, why)| match why {
+        // A cluster that was restored or forced is meant to differ from its former members.
+        PeerRejection::OtherFounding | PeerRejection::OtherHistory => view.is_from_flags(),
+        other => *other == PeerRejection::LostHistory,
+    })
+}
+
+async fn history(State(calls): State<Arc<Calls>>) -> Response {
+    match detcd_core::archive::History::of(&calls.view()) {
+        Some(history) => answer(StatusCode::OK, format!("{history}\n")),
+        None => answer(StatusCode::SERVICE_UNAVAILABLE, "the cluster has no incarnation ID yet\n"),
+    }
+}
+
+/// Serves `/version`.
+pub async fn version(method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -10,7 +10,7 @@ use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::peer::{Speaker, removal_notice};
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, StoreView};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, watch};
 
 use super::receive::Receiver;
@@ -23,6 +23,7 @@ use crate::net::socket::origin;
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
 use crate::observe::member_status::MemberStatus;
+use crate::runtime::calls::Calls;
 use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::inbox::Inbox;
@@ -53,6 +54,8 @@ pub struct Inbound {
     inbox: Arc<Inbox>,
     /// Limits the log lines about rejected connections.
     rejected: LogRateLimiter,
+    /// Set if new members may add themselves.
+    pub(super) joins: OnceLock<Arc<Calls>>,
 }
 
 impl Inbound {
@@ -60,7 +63,16 @@ impl Inbound {
     /// `outboxes` shows which peers this member can reach.
     pub fn new(host: Host, published: Arc<Published>, inbox: Arc<Inbox>, outboxes: Outboxes) -> Arc<Inbound> {
         let (others, newcomers) = (Mutex::default(), watch::Sender::default());
-        Arc::new(Inbound { host, published, outboxes, others, newcomers, inbox, rejected: LogRateLimiter::default() })
+        Arc::new(Inbound {
+            host,
+            published,
+            outboxes,
+            others,
+            newcomers,
+            inbox,
+            rejected: LogRateLimiter::default(),
+            joins: OnceLock::new(),
+        })
     }
 
     /// Subscribes to the peer URLs that peers announced in their handshake and that the membership does not list.
@@ -83,7 +95,7 @@ impl Inbound {
                         (Arc::clone(&self), port.acceptor.clone(), handshakes.enter().await);
                     self.host.spawn_detached(async move {
                         let handshake =
-                            async { inbound.handshake(acceptor.admit(stream, from, Http::Two).await?.0).await };
+                            async { inbound.handshake(acceptor.admit(stream, from, Http::One).await?.0).await };
                         // A peer that closes the connection itself was not rejected, so that is not logged.
                         if let Err(error) = slot.run(handshake).await
                             && error.kind() != io::ErrorKind::UnexpectedEof
@@ -103,7 +115,12 @@ impl Inbound {
 
     /// Performs the handshake of an incoming connection, and starts to receive its frames if it is accepted.
     async fn handshake(self: &Arc<Inbound>, mut stream: Admitted) -> io::Result<()> {
-        let hello = read_hello(&mut stream).await?;
+        let first = stream.read_u8().await?;
+        // Every HTTP method begins with a capital letter, and the handshake does not.
+        if first.is_ascii_uppercase() {
+            return super::http::serve(first, stream, self.published.view(), self.joins.get()).await;
+        }
+        let hello = read_hello(&mut (&[first][..]).chain(&mut stream)).await?;
         let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
             return Err(io::Error::other("this member is shutting down"));

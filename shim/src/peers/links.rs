@@ -48,6 +48,11 @@ impl Links {
         Links { dialer, published, inbox, outboxes, inbound, listens }
     }
 
+    /// Lets whoever may connect as a peer add a member, through `calls`.
+    pub fn accept_joins(&self, calls: &Arc<crate::runtime::calls::Calls>) {
+        self.inbound.joins.get_or_init(|| Arc::clone(calls));
+    }
+
     /// Accepts peer connections on `port` until the future is dropped.
     pub async fn accept(self, port: Port) {
         Arc::clone(&self.inbound).serve(port).await;

@@ -8,6 +8,8 @@
 //! that the other side cannot reach announces its URLs, and is dialled back there. A removed member learns of its
 //! removal in the handshake.
 
+mod http;
+pub use self::http::request_addition;
 mod dialer;
 mod inbound;
 mod introduction;

@@ -121,9 +121,11 @@ pub async fn read_welcome(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<W
 }
 
 fn after_magic(bytes: &[u8]) -> io::Result<&[u8]> {
-    bytes.strip_prefix(MAGIC).ok_or_else(|| {
-        io::Error::other("not detcd's peer protocol; is it an etcd member, a client or a TLS connection?")
-    })
+    bytes.strip_prefix(MAGIC).ok_or_else(foreign_protocol)
+}
+
+pub(super) fn foreign_protocol() -> io::Error {
+    io::Error::other("not detcd's peer protocol; is it an etcd member, a client or a TLS connection?")
 }
 
 /// Returns the big-endian length prefix for `frame`.

@@ -229,7 +229,7 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
         Command::Gateway(proxy) => {
             proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
         }
-        Command::Version | Command::Help | Command::Undelete(_) | Command::Migrate(_) => {
+        Command::Version | Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) => {
             unreachable!("the simulator does not ask for these")
         }
     };

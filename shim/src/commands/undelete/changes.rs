@@ -45,8 +45,8 @@ impl Change {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     all: BTreeMap<Revision, Change>,
-    /// The cluster has compacted the revisions before this one.
-    pub compacted: Revision,
+    /// All changes from this revision on are known. It is 0 before any source has been read.
+    pub since: Revision,
 }
 
 impl Changes {
@@ -54,7 +54,7 @@ impl Changes {
     pub async fn of_cluster(host: &Host, client: &Client, keys: &Keys, newest: Revision) -> Result<Changes, String> {
         let mut compacted = 1;
         'again: loop {
-            let mut changes = Changes { all: BTreeMap::new(), compacted };
+            let mut changes = Changes { all: BTreeMap::new(), since: compacted };
             for (number, (key, range_end)) in keys.ranges() {
                 let create = pb::WatchCreateRequest { key, range_end, start_revision: compacted, ..Default::default() };
                 let mut responses = client.stream::<pb::WatchResponse>("Watch/Watch", requests(host, create)).await?;
@@ -81,10 +81,15 @@ impl Changes {
         }
     }
 
-    /// Adds the changes in an archive, from its newest base backwards, until there is a deletion.
+    /// Adds the changes in an archive, from its newest base backwards, until there is a deletion. It stops at a gap or
+    /// an unusable object, which may hide a later deletion than any before it.
     pub fn add_archive(&mut self, archive: &mut Archive<'_>, keys: &Keys) -> Result<(), String> {
-        let bases: Vec<_> = archive.spans().into_iter().flat_map(|span| span.bases).collect();
-        for base in bases.into_iter().rev() {
+        let span = archive.spans().pop().ok_or("the archive has no base")?;
+        if let Some(why) = span.then.filter(|_| self.since == 0) {
+            return Err(format!("after revision {}, {why}; give --revision or --time", span.last.revision));
+        }
+        for base in span.bases.into_iter().rev() {
+            let known = archive.problems().len();
             archive.scan(base, &mut |view, unix_ms| {
                 let mut change = Change { unix_ms: Some(unix_ms), ..Change::default() };
                 let records = view.records_between(view.revision(), view.revision());
@@ -93,7 +98,10 @@ impl Changes {
                 }
                 self.all.extend((!change.first_key.is_empty()).then(|| (view.revision(), change)));
             })?;
-            if self.last_deletion().is_some() {
+            self.since = base.revision;
+            if archive.problems().len() > known {
+                return Err(format!("{}; give --revision or --time", archive.problems()[0]));
+            } else if self.last_deletion().is_some() {
                 break;
             }
         }
@@ -105,19 +113,14 @@ impl Changes {
         self.all.iter().rfind(|(_, change)| change.deletions > 0).map(|(revision, _)| *revision)
     }
 
-    /// Returns the last revision that changed one of the keys.
-    pub fn last(&self) -> Option<Revision> {
-        self.all.keys().next_back().copied()
-    }
-
-    /// Returns the first of the deletions that directly precede the one at `revision`, if there are any.
+    /// Returns the first revision of the last series of deletions before the one at `revision`, if there is any.
     pub fn deletions_before(&self, revision: Revision) -> Option<Revision> {
-        let earlier = self.all.range(..revision).rev().take_while(|(_, change)| change.deletions > 0);
-        earlier.last().map(|(revision, _)| *revision)
+        let earlier = self.all.range(..revision).rev().skip_while(|(_, change)| change.deletions == 0);
+        earlier.take_while(|(_, change)| change.deletions > 0).last().map(|(revision, _)| *revision)
     }
 
-    /// Formats the last changes. If there are many, consecutive ones of a kind share a row.
-    pub fn table(&self) -> String {
+    /// Formats the last changes, unless there are none. If there are many, consecutive ones of a kind share a row.
+    pub fn table(&self) -> Option<String> {
         let mut rows: Vec<(Revision, Revision, Change)> = Vec::new();
         for (revision, change) in &self.all {
             let is_alike = |row: &Change| self.all.len() > ROWS_MAX && (row.deletions > 0) == (change.deletions > 0);
@@ -137,7 +140,7 @@ impl Changes {
             let time = unix_ms.map_or("-".into(), format_time);
             text += &format!("{revisions:<23} {time:<26}{puts:>8}{deletions:>9}  {}\n", first_key.escape_ascii());
         }
-        text
+        (!rows.is_empty()).then_some(text)
     }
 }
 

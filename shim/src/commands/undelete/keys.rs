@@ -39,14 +39,9 @@ impl Keys {
 
     /// Returns the number of each pattern, with the `key` and `range_end` of a range that has all its keys.
     pub fn ranges(&self) -> impl Iterator<Item = (usize, (Bytes, Bytes))> {
-        let range = |literals: &Vec<Bytes>| {
-            let (start, zero) = (literals[0].clone(), Bytes::from_static(b"\0"));
-            // Arguments are UTF-8, so no byte is 0xff.
-            match start.split_last() {
-                _ if literals.len() == 1 => (start, Bytes::new()),
-                Some((last, rest)) => (start.clone(), [rest, &[last + 1]].concat().into()),
-                None => (zero.clone(), zero),
-            }
+        let range = |literals: &Vec<Bytes>| match &literals[..] {
+            [key] => (key.clone(), Bytes::new()),
+            _ => crate::client::prefix_range(literals[0].clone()),
         };
         self.0.iter().map(range).enumerate()
     }

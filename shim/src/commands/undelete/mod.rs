@@ -4,14 +4,15 @@ mod changes;
 mod keys;
 mod write_back;
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
-use detcd_core::archive::{Archive, Point, Target};
+use detcd_core::archive::{Archive, History, Point, Target};
 use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
-use detcd_core::types::{ClusterId, Revision};
+use detcd_core::types::Revision;
 
 use self::changes::Changes;
 use self::keys::Keys;
@@ -52,79 +53,96 @@ pub struct Undelete {
 /// The cluster and the archive.
 struct Sources<'a> {
     blocking: &'a Blocking,
-    client: Client,
+    client: &'a Client,
     keys: Keys,
-    /// The header of a linearizable read at the start.
-    header: pb::ResponseHeader,
+    /// The cluster's revision at the start.
+    revision: Revision,
     archive: Option<(Location, Keyring)>,
-    /// The output so far.
-    text: String,
+    /// Whether `--archive-url` names another history than the cluster's, in which its revisions mean nothing.
+    is_foreign: bool,
+    history: Option<History>,
 }
 
-/// Runs the command. Returns its output, or a one-line error.
-pub fn undelete(args: &Undelete) -> Result<String, String> {
+/// Prints at once, so that an interrupted run has said which revision it restores.
+fn print(text: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stdout(), "{text}");
+}
+
+/// Runs the command, and prints its output. Returns a one-line error.
+pub fn undelete(args: &Undelete) -> Result<(), String> {
     if args.patterns.is_empty() || args.matching != Matching::Prefix && args.patterns.iter().any(String::is_empty) {
         return Err("undelete needs a key; usage: detcd undelete KEY... [--prefix | --glob]".into());
+    } else if args.patterns.iter().any(|pattern| pattern.contains(char::REPLACEMENT_CHARACTER)) {
+        return Err("an argument is not UTF-8; select binary keys with --prefix or --glob".into());
     }
     let location =
         args.archive.as_deref().map(Location::parse).transpose().map_err(|why| format!("--archive-url: {why}"))?;
-    let (archive, blocking) = (location.zip(Some(args.keys.keyring()?)), Blocking::new()?);
-    let client = blocking.run(args.client.resolve(&blocking.host)?.connect_any())?;
+    let (archive, blocking) = (location.zip(Some(args.keys.keyring()?)), &Blocking::new()?);
+    let client = &blocking.run(args.client.resolve(&blocking.host)?.connect_any())?;
     let keys = Keys::new(&args.patterns, args.matching);
     let (_, (key, _)) = keys.ranges().next().expect("there is a pattern");
     let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
     let header = blocking.run(client.call::<pb::RangeResponse>("KV/Range", &first))?.header.unwrap_or_default();
-    let mut sources = Sources { blocking: &blocking, client, keys, header, archive, text: String::new() };
+    let history = archive.as_ref().and_then(|_| blocking.run(client.history()));
+    let named = archive.as_ref().and_then(|(location, _)| location.split_history());
+    let is_foreign = named.is_some_and(|(_, named)| Some(named) != history);
+    let sources = Sources { blocking, client, keys, revision: header.revision, archive, is_foreign, history };
     let target = match args.target {
-        Target::Newest => Target::Revision(sources.find_change()? - 1),
+        Target::Newest => Target::Revision(sources.find_deletion()? - 1),
         given => given,
     };
-    let former = sources.read_former(target)?;
+    let (former, revision) = sources.read_former(target)?;
+    if former.is_empty() {
+        return Err(format!("no such key existed at revision {revision}"));
+    }
     // The pages need not be of one revision: each write compares its own key.
     let current = sources.read_cluster(0)?;
-    let mut write_back = blocking.run(WriteBack::plan(args, &sources.client, former, current))?;
+    let mut write_back = blocking.run(WriteBack::plan(args, client, former, current))?;
     if !args.is_dry_run {
-        let failed = |error| format!("{error}; some keys may have been written, so repeat the command with --revision");
-        blocking.run(write_back.execute(&blocking.host, &sources.client)).map_err(failed)?;
+        let failed = |error| format!("{error}; some keys may have been written; repeat with --revision {revision}");
+        blocking.run(write_back.execute(&blocking.host, client)).map_err(failed)?;
     }
-    Ok(sources.text + &write_back.report(args.is_dry_run))
+    print(write_back.report(args.is_dry_run).trim_end());
+    write_back.refusals()
 }
 
 impl Sources<'_> {
-    /// Returns the revision of the last deletion, or else of the last put.
-    fn find_change(&mut self) -> Result<Revision, String> {
-        let Sources { blocking, client, keys, header, .. } = &*self;
-        let mut changes = blocking.run(Changes::of_cluster(&blocking.host, client, keys, header.revision))?;
-        let compacted = changes.compacted;
-        if changes.last_deletion().is_none() && compacted > 1 && self.archive.is_some() {
-            let is_current = |newest: Point| newest.revision >= compacted;
-            self.with_archive(is_current, |archive, keys| {
-                changes.add_archive(archive, keys)?;
-                // The deletion may be in the part that could not be read.
-                archive.problems().first().map_or(Ok(()), |it| Err(format!("{it}; give --revision or --time")))
-            })?;
-        }
-        let revision = changes.last_deletion().or(changes.last()).ok_or_else(|| match &self.archive {
-            None if compacted > 1 => {
-                format!("the keys have not changed since the compaction at revision {compacted}; give --archive-url")
+    /// Returns the revision of the last deletion, and prints the changes.
+    fn find_deletion(&self) -> Result<Revision, String> {
+        let mut changes = match self.is_foreign {
+            true => Changes::default(),
+            false => {
+                self.blocking.run(Changes::of_cluster(&self.blocking.host, self.client, &self.keys, self.revision))?
             }
-            _ => "found no change of the keys".to_string(),
-        })?;
-        self.text += &(changes.table() + "\n");
-        if let Some(first) = changes.deletions_before(revision).filter(|_| changes.last_deletion().is_some()) {
-            self.text +=
-                &format!("only the last deletion is undone; for those before it, give --revision {}\n", first - 1);
+        };
+        if changes.last_deletion().is_none() && changes.since != 1 && self.archive.is_some() {
+            let compacted = changes.since;
+            self.with_archive(
+                |newest| newest.revision >= compacted,
+                |archive| changes.add_archive(archive, &self.keys),
+            )?;
+        }
+        changes.table().into_iter().for_each(print);
+        let Some(revision) = changes.last_deletion() else {
+            let more = if changes.since > 1 && self.archive.is_none() { "--archive-url, or " } else { "" };
+            let since = changes.since;
+            return Err(format!(
+                "none of the keys was deleted since revision {since}; give {more}--revision or --time"
+            ));
+        };
+        if let Some(first) = changes.deletions_before(revision) {
+            print(format!("only the last deletion is undone; for those before it, give --revision {}", first - 1));
         }
         Ok(revision)
     }
 
-    /// Reads the keys as they were, from the cluster if it still has them.
-    fn read_former(&mut self, target: Target) -> Result<Vec<KeyValue>, String> {
+    /// Reads the keys as they were, from the cluster if it still has them. Also returns that revision.
+    fn read_former(&self, target: Target) -> Result<(Vec<KeyValue>, Revision), String> {
         let why = match target {
-            Target::Revision(revision) => match self.read_cluster(revision) {
+            Target::Revision(revision) if !self.is_foreign => match self.read_cluster(revision) {
                 Ok(former) => {
-                    self.text += &format!("the keys at revision {revision}, from the cluster's history:\n");
-                    return Ok(former);
+                    print(format!("the keys at revision {revision}, from the cluster's history:"));
+                    return Ok((former, revision));
                 }
                 Err(error) if error.is(Status::Compacted) => format!("revision {revision} is compacted"),
                 Err(error) => return Err(error.into()),
@@ -134,48 +152,53 @@ impl Sources<'_> {
         if self.archive.is_none() {
             return Err(format!("{why}; give --archive-url"));
         }
-        let cluster_revision = self.header.revision;
         let is_current = |newest: Point| match target {
-            Target::Time(unix_ms) => newest.unix_ms > unix_ms || newest.revision >= cluster_revision,
+            Target::Time(unix_ms) => newest.unix_ms > unix_ms || newest.revision >= self.revision,
             Target::Revision(revision) => newest.revision >= revision,
             Target::Newest => true,
         };
-        let (view, warnings) = self.with_archive(is_current, |archive, _| from_archive(archive, target))?;
-        warnings.iter().for_each(|warning| self.text += &format!("warning: {warning}\n"));
-        self.text += &format!("the keys at revision {}, from the archive:\n", view.revision());
-        self.keys.read(0, |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
+        let (view, warnings) = self.with_archive(is_current, |archive| from_archive(archive, target))?;
+        warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
+        print(format!("the keys at revision {}, from the archive:", view.revision()));
+        let page = |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
             Ok(Response::Range(page)) => Ok(page),
             other => Err(format!("cannot read the keys: {other:?}")),
-        })
+        };
+        Ok((self.keys.read(0, page)?, view.revision()))
     }
 
     fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {
         self.keys.read(revision, |request| self.blocking.run(self.client.call("KV/Range", &request)))
     }
 
-    /// Opens the archive, and waits a while for its newest point to be current.
+    /// Opens the history that was named, or else the cluster's. It waits a while for the latter to be current.
     fn with_archive<T>(
-        &mut self,
+        &self,
         is_current: impl Fn(Point) -> bool,
-        work: impl FnOnce(&mut Archive<'_>, &Keys) -> Result<T, String>,
+        work: impl FnOnce(&mut Archive<'_>) -> Result<T, String>,
     ) -> Result<T, String> {
         let (location, keyring) = self.archive.as_ref().expect("the caller has checked");
-        let (reader, cluster_id) = (ArchiveReader::new(self.blocking, location)?, ClusterId(self.header.cluster_id));
-        if reader.root == *location && reader.histories.iter().all(|history| history.cluster_id != cluster_id) {
-            let example = format!("{location}/{}", reader.histories[0]);
-            return Err(format!("the archive is of another cluster; to use it all the same, give {example}"));
+        let reader = ArchiveReader::new(self.blocking, location)?;
+        if self.is_foreign {
+            return work(&mut reader.open_only(keyring)?);
         }
+        let Some(history) = self.history.filter(|own| reader.histories.contains(own)) else {
+            let others = reader.describe_histories()?;
+            return Err(format!("the archive lacks this cluster's history; to use another, give one of {others}"));
+        };
         let mut seconds = 0..CATCH_UP_SECONDS;
         loop {
-            let mut archive = reader.open_only(keyring, Some(cluster_id))?;
+            let mut archive = Archive::open(&reader, history, keyring)?;
             let newest = archive.spans().last().map(|span| span.last).unwrap_or_default();
-            if !is_current(newest) && seconds.next().is_some() {
-                self.blocking.run(self.blocking.host.sleep(Duration::from_secs(1)));
-                continue;
-            } else if !is_current(newest) {
-                self.text += &format!("warning: the archive is behind; it ends at revision {}\n", newest.revision);
+            if is_current(newest) {
+                return work(&mut archive);
+            } else if seconds.next().is_none() {
+                let end = newest.revision;
+                return Err(format!(
+                    "the archive is behind, and ends at revision {end}; give that or an earlier --revision"
+                ));
             }
-            return work(&mut archive, &self.keys);
+            self.blocking.run(self.blocking.host.sleep(Duration::from_secs(1)));
         }
     }
 }

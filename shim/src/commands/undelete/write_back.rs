@@ -28,6 +28,7 @@ enum Action {
     Overwrite,
     KeepNewer,
     SkipExpired,
+    Refused,
 }
 
 struct Item {
@@ -43,6 +44,8 @@ struct Item {
 pub(super) struct WriteBack {
     items: Vec<Item>,
     unchanged: usize,
+    /// The first key that the server has refused, with its reason.
+    refusal: Option<String>,
 }
 
 impl WriteBack {
@@ -74,10 +77,10 @@ impl WriteBack {
             former.lease = if has_lost_lease { 0 } else { former.lease };
             items.push(Item { former, seen, action, has_lost_lease });
         }
-        Ok(WriteBack { unchanged: count - items.len(), items })
+        Ok(WriteBack { unchanged: count - items.len(), items, refusal: None })
     }
 
-    /// Writes the keys. One that has changed since it was read is kept.
+    /// Writes the keys. One that has changed since it was read is kept, and one that is refused does not stop the rest.
     pub async fn execute(&mut self, host: &Host, client: &Client) -> Result<(), CallError> {
         let mut items: Vec<&mut Item> = self.items.iter_mut().filter(|item| item.action <= Action::Overwrite).collect();
         let mut progress = Progress::new(host, "writing the keys", items.len() as u64);
@@ -94,13 +97,19 @@ impl WriteBack {
                 rest = later;
                 batch
             };
-            if count == 1 || write(client, batch).await.map_or_else(refusal, Ok)? != Some(true) {
+            let or_refused = |error| if is_refusal(&error) { Ok(None) } else { Err(error) };
+            if count == 1 || write(client, batch).await.or_else(or_refused)? != Some(true) {
                 for one in batch.chunks_mut(1) {
-                    match write(client, one).await? {
-                        Some(true) => {}
-                        Some(false) => one[0].action = Action::KeepNewer,
-                        None => one[0].action = Action::SkipExpired,
-                    }
+                    one[0].action = match write(client, one).await {
+                        Ok(Some(true)) => one[0].action,
+                        Ok(Some(false)) => Action::KeepNewer,
+                        Ok(None) => Action::SkipExpired,
+                        Err(error) if is_refusal(&error) => {
+                            self.refusal.get_or_insert(format!("{}: {error}", one[0].former.key.escape_ascii()));
+                            Action::Refused
+                        }
+                        Err(error) => return Err(error),
+                    };
                 }
             }
             progress.advance(count as u64);
@@ -108,11 +117,17 @@ impl WriteBack {
         Ok(())
     }
 
+    /// Fails if the server has refused a key.
+    pub fn refusals(&self) -> Result<(), String> {
+        let count = self.items.iter().filter(|item| item.action == Action::Refused).count();
+        self.refusal.as_ref().map_or(Ok(()), |first| Err(format!("{count} key(s) were refused, such as {first}")))
+    }
+
     /// Lists the keys with their former values, and sums them up.
     pub fn report(&self, is_dry_run: bool) -> String {
         let (mut text, shown) = (String::new(), if is_dry_run { usize::MAX } else { SHOWN_KEYS });
         for Item { former: KeyValue { key, value, .. }, action, .. } in self.items.iter().take(shown) {
-            let action = ["restore", "overwrite", "newer", "no lease"][*action as usize];
+            let action = ["restore", "overwrite", "newer", "no lease", "refused"][*action as usize];
             let (preview, rest) = value.split_at(value.len().min(PREVIEW_BYTES));
             let more = if rest.is_empty() { String::new() } else { format!("... ({} bytes)", value.len()) };
             text += &format!("{action:<10} {}  {}{more}\n", key.escape_ascii(), preview.escape_ascii());
@@ -128,7 +143,7 @@ impl WriteBack {
             (count(&|item| item.action == Action::KeepNewer), "have a newer value, which stays; see --overwrite"),
             (
                 count(&|item| item.action == Action::SkipExpired),
-                "stay deleted: their leases are gone; see --without-lease",
+                "are not restored: their leases are gone; see --without-lease",
             ),
             (
                 count(&|item| item.action <= Action::Overwrite && item.has_lost_lease),
@@ -143,9 +158,9 @@ impl WriteBack {
     }
 }
 
-/// Treats a batch that exceeds a limit of the server like one that has failed.
-fn refusal(error: CallError) -> Result<Option<bool>, CallError> {
-    if error.is(Status::TooManyOps) || error.is(Status::RequestTooLarge) { Ok(None) } else { Err(error) }
+/// Returns whether an error is due to the keys of a transaction, so that others may succeed.
+fn is_refusal(error: &CallError) -> bool {
+    [Status::TooManyOps, Status::RequestTooLarge, Status::PermissionDenied].into_iter().any(|status| error.is(status))
 }
 
 /// Writes all items or none. Returns whether no key had changed, or `None` if a lease has ended.

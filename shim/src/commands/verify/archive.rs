@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 use super::report::line;
 use super::{Verified, Verify};
 use crate::archive::{ArchiveReader, Location, format_time};
-use crate::commands::point_in_time::{describe_bump, from_archive, same_cluster, save};
+use crate::commands::point_in_time::{describe_bump, for_new_cluster, same_cluster, save};
 use crate::disk::fs::fs;
 use crate::runtime::blocking::Blocking;
+
+const RETRIES: u32 = 3;
 
 /// Reports on each history at `location`.
 pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> Result<Verified, String> {
@@ -23,14 +25,14 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
     let blocking = Blocking::new()?;
     let reader = ArchiveReader::new(&blocking, location)?;
     if let Some(file) = &args.save {
-        return save_state(args, file, reader.open_only(keyring, None)?);
+        return save_state(args, file, &reader, keyring);
     }
     let (mut reports, mut is_undamaged) = (Vec::new(), true);
     for history in &reader.histories {
-        let mut archive = Archive::open(&reader, *history, keyring)?;
-        if !args.lists_only {
-            archive.verify()?;
-        }
+        let archive = match args.lists_only {
+            true => Archive::open(&reader, *history, keyring)?,
+            false => read_whole(&reader, *history, keyring)?,
+        };
         is_undamaged &= archive.problems().is_empty() && !archive.spans().is_empty();
         let url = format!("{}/{history}", reader.root);
         reports.push(if args.as_json {
@@ -42,12 +44,32 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
     Ok(Verified { text: reports.join(if args.as_json { "" } else { "\n" }), is_undamaged })
 }
 
-fn save_state(args: &Verify, file: &Path, mut archive: Archive<'_>) -> Result<Verified, String> {
+/// Reads all objects. If retention deletes some meanwhile, it begins again, a few times.
+fn read_whole<'a>(reader: &'a ArchiveReader<'_>, history: History, keyring: &Keyring) -> Result<Archive<'a>, String> {
+    let oldest = |archive: &Archive<'_>| archive.spans().first().map(|span| span.bases[0]);
+    let (mut archive, mut retries) = (Archive::open(reader, history, keyring)?, 0..RETRIES);
+    loop {
+        let listed = oldest(&archive);
+        archive.verify()?;
+        let problems = archive.problems();
+        let lacks_key = |what: &str| what.starts_with("wrong encryption key") || what.contains("no key was given");
+        if archive.spans().is_empty() && !problems.is_empty() && problems.iter().all(|it| lacks_key(&it.what)) {
+            return Err(problems[0].to_string());
+        } else if problems.is_empty() || retries.next().is_none() {
+            return Ok(archive);
+        }
+        match Archive::open(reader, history, keyring)? {
+            current if oldest(&current) == listed => return Ok(archive),
+            current => archive = current,
+        }
+    }
+}
+
+fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &Keyring) -> Result<Verified, String> {
     if fs().exists(file) {
         return Err(format!("--save: {} exists", file.display()));
     }
-    let (view, warnings) = from_archive(&mut archive, args.point.target)?;
-    let revisions = args.point.revisions_of_archive();
+    let (view, revisions, warnings) = for_new_cluster(reader, keyring, args.point)?;
     let saved = restore_view(&view, &same_cluster(&view), revisions).map_err(|error| error.to_string())?.view();
     save(file, &saved, Term(1)).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
     let (revision, new) = (view.revision(), saved.revision());

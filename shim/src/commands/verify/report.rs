@@ -227,7 +227,8 @@ impl<'a> Report<'a> {
             let (keys, hash) = keys_and_hash(view);
             json!({
                 "applied": view.applied().0, "revision": view.revision(), "compacted": view.compacted(),
-                "keys": keys, "leases": view.leases().count(), "hash": hash, "oldestRevision": self.found.oldest_revision,
+                "keys": keys, "leases": view.leases().count(), "hash": hash,
+                "oldestRevision": self.found.oldest_revision,
                 "alarms": view.alarms().iter().map(alarm_name).collect::<Vec<_>>(),
             })
         });
@@ -240,8 +241,8 @@ impl<'a> Report<'a> {
         json!({
             "whole": self.problem.is_none(), "damage": damage, "member": own, "cluster": cluster, "members": members,
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
-            "saved": self.saved.map(|(file, _)| file), "directory": self.dir.display().to_string(), "newest": self.is_newest,
-            "warning": self.warning, "incomplete": self.doubt,
+            "saved": self.saved.map(|(file, _)| file), "directory": self.dir.display().to_string(),
+            "newest": self.is_newest, "warning": self.warning, "incomplete": self.doubt,
         })
     }
 }

@@ -92,7 +92,7 @@ impl Contents {
     pub fn verifier(&self, config: &TlsConfig) -> Verifier {
         Verifier {
             trusted_cas: self.trusted_cas.clone(),
-            takes_any_server: config.auto_tls.is_some() && config.trusted_cas.is_none(),
+            takes_any_server: config.takes_any_server || config.auto_tls.is_some() && config.trusted_cas.is_none(),
             revoked: self.revoked.clone().unwrap_or_default(),
             hostnames: config.hostnames.clone(),
             common_names: config.common_names.clone(),

@@ -74,6 +74,8 @@ pub struct TlsConfig {
     pub requires_client_cert: bool,
     /// Whether an incoming connection must come from an address in its certificate's SANs, if it has any.
     pub checks_client_san: bool,
+    /// Whether outgoing connections accept any certificate.
+    pub takes_any_server: bool,
     /// The enabled cipher suites.
     pub suites: Suites,
     /// The enabled TLS versions.

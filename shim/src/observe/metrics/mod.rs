@@ -14,11 +14,13 @@ mod slowed;
 
 use std::sync::Arc;
 
+use detcd_core::StoreView;
 use detcd_core::config::{CLUSTER_VERSION, RELEASE};
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, Role};
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
+use prometheus::proto::{LabelPair, Metric, MetricFamily};
 use prometheus::{
     Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder,
@@ -78,6 +80,7 @@ struct StateGauges {
     watchers: IntGauge,
     keys: IntGauge,
     is_disk_full: IntGauge,
+    has_two_histories: IntGauge,
     files_used: IntGauge,
     files_max: IntGauge,
     id: IntGaugeVec,
@@ -130,6 +133,23 @@ fn fact(registry: &Registry, name: &str, help: &str, label: &str, value: &str) {
     fact.with_label_values(&[value]).set(1);
 }
 
+/// Drops the series that are labelled with a removed member. An active alarm stays, because it still has its effect.
+fn without_removed(mut families: Vec<MetricFamily>, view: &StoreView) -> Vec<MetricFamily> {
+    let is_removed = |label: &LabelPair| {
+        ["To", "From", "Remote", "server_id"].contains(&label.name())
+            && u64::from_str_radix(label.value(), 16).is_ok_and(|id| view.has_removed(NodeId(id)))
+    };
+    for family in &mut families {
+        let is_alarm = family.name() == "etcd_debugging_server_alarms";
+        let is_kept = |series: &Metric| {
+            !series.get_label().iter().any(is_removed) || is_alarm && series.get_gauge().get_value() > 0.0
+        };
+        family.mut_metric().retain(is_kept);
+    }
+    families.retain(|family| !family.get_metric().is_empty());
+    families
+}
+
 /// Exports the state of the feature gates that have an effect.
 fn feature_gates(registry: &Registry, config: &Config) {
     let gates = gauges(registry, "etcd_server_feature_enabled", "Whether a feature gate is on.", &["name", "stage"]);
@@ -159,6 +179,7 @@ impl Metrics {
             watchers: new("etcd_debugging_mvcc_watcher_total", "Number of watchers."),
             keys: new("etcd_debugging_mvcc_keys_total", "Number of keys."),
             is_disk_full: new("detcd_server_is_disk_full", "Whether the member rejects writes for lack of disk space."),
+            has_two_histories: new("detcd_server_has_two_histories", "Whether a peer has a different history."),
             files_used: new("os_fd_used", "Number of open file descriptors."),
             files_max: new("os_fd_limit", "The limit on open file descriptors."),
             id: gauges(&registry, "etcd_server_id", "The member's ID.", &["server_id"]),
@@ -247,6 +268,7 @@ impl Metrics {
             (&gauges.is_version_held, i64::from(gauges.holds_version && view.version() < CLUSTER_VERSION)),
             (&gauges.keys, number(view.key_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
+            (&gauges.has_two_histories, i64::from(super::http::split_brain(&status, &view).is_some())),
             (&gauges.files_used, fs().read_dir("/proc/self/fd".as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {
@@ -259,7 +281,7 @@ impl Metrics {
             gauges.id.with_label_values(&[status.member.to_string()]).set(1);
         }
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("into memory");
+        TextEncoder::new().encode(&without_removed(self.registry.gather(), &view), &mut text).expect("into memory");
         text
     }
 }

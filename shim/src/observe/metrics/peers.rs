@@ -46,7 +46,7 @@ impl PeerMetrics {
         let disconnected = Opts::new("etcd_network_disconnected_peers_total", "Times that each peer became inactive.");
         PeerMetrics {
             active: gauges("etcd_network_active_peers", "Whether messages can be sent to each peer."),
-            known: gauges("etcd_network_known_peers", "1 for each current member, 0 for a removed one."),
+            known: gauges("etcd_network_known_peers", "1 for each current member."),
             disconnected: add(registry, IntCounterVec::new(disconnected, &["Local", "Remote"]).expect("a right name")),
             receive_failures: counters(
                 "etcd_network_peer_received_failures_total",

@@ -60,6 +60,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Exit status", "the programs' own tests have it"),
     ("Compaction batch size", "as before"),
     ("SRV discovery", "it needs a name server; shim's tests of the initial cluster have a mock"),
+    ("Discovery through a cluster", "nothing that a client sees"),
     ("HTTP proxies between members", "nothing that a client sees"),
     ("Mixed clusters", "nothing that a client sees"),
     ("Data directories", "as before"),

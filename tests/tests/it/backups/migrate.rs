@@ -1,4 +1,4 @@
-//! Tests `detcd migrate` on one etcd. `tests/migrations` has clusters, TLS, users, a writer and kills.
+//! Tests `detcd migrate` on one etcd. `tests/procedures` has clusters, TLS, users, a writer and kills.
 
 use super::point_in_time::{detcd, keys, text, with_client};
 use super::*;
@@ -29,6 +29,16 @@ fn a_migration_stops_the_writes_and_can_be_undone_until_the_new_cluster_writes()
 
     let (is_done, said) = migrate(&["--undo", text(&new.members()[0].data_dir())]);
     assert!(!is_done && said.contains("has revision 405, and the old cluster 404") && !deletes(&old), "{said}");
+    let mut three = Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("a folder and ports");
+    assert!((0..3).all(|place| restore(&three, place, &file, &[]).0));
+    three.start_all().expect("it opens");
+    let (is_done, said) = detcd(&["migrate", "--undo", "--endpoints", &three.endpoints()[0]]);
+    assert!(!is_done && said.contains("is detcd"), "{said}");
+    three.kill(2);
+    let (is_done, said) = migrate(&["--undo", text(&three.members()[2].data_dir())]);
+    assert!(!is_done && said.contains("(m1, m2) may have acknowledged newer writes") && !deletes(&old), "{said}");
+    let (is_done, said) = migrate(&["--save", text(&three.members()[2].log_path())]);
+    assert!(!is_done && said.contains("is not a backup"), "{said}");
     let (is_done, said) = migrate(&["--undo", text(&unused)]);
     assert!(is_done && deletes(&old), "{said}");
     let (is_done, said) = migrate(&["--save", text(&file)]);

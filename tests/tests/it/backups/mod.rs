@@ -3,6 +3,7 @@
 
 mod conversion;
 mod corrupt;
+mod database_copy;
 mod etcdutl;
 mod migrate;
 mod point_in_time;

@@ -1,4 +1,4 @@
-//! Tests restores to a revision, archives in a directory, and `detcd undelete`. `tests/archives` adds an S3 store.
+//! Tests restores to a revision, archives in a directory, and `detcd undelete`. `tests/procedures` adds an S3 store.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ fn archiving(flags: &[&str]) -> (Cluster, PathBuf) {
 }
 
 /// Restores one member from `source`, and starts it.
-fn restored(source: &Path, flags: &[&str]) -> Cluster {
+pub(super) fn restored(source: &Path, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     let (is_done, said) = restore(&cluster, 0, source, flags);
     assert!(is_done, "{said}");
@@ -55,7 +55,7 @@ fn restored(source: &Path, flags: &[&str]) -> Cluster {
     cluster
 }
 
-fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !is_done() {
         assert!(Instant::now() < end, "timed out: {what}");
@@ -103,8 +103,11 @@ fn an_encrypted_archive_has_no_gap_after_a_crash_and_opens_with_the_rotated_key(
     // With this lag, only a clean stop uploads anything after the first round. Checkpoints overtake the archive.
     let (mut cluster, archive) =
         archiving(&[&key[..], &["--archive-max-lag", "1h", "--snapshot-count", "20"]].concat());
-    cluster.terminate(0).expect("it stops");
-    cluster.start_all().expect("it restarts");
+    wait_until("a base", || {
+        cluster.terminate(0).expect("it stops");
+        cluster.start_all().expect("it restarts");
+        detcd(&[&["verify", text(&archive), "--list"], &key[..]].concat()).0
+    });
     with_client(&cluster, fill);
     let (before, _) = keys(&cluster);
     lose_everything(&cluster);
@@ -120,8 +123,9 @@ fn an_encrypted_archive_has_no_gap_after_a_crash_and_opens_with_the_rotated_key(
     assert_eq!(report["spans"][0]["last"]["revision"], 406, "{said}");
     let file = folder.path().join("earlier.db");
     let save = ["verify", text(&archive), "--revision", "404", "--save", text(&file)];
-    let (is_done, said) = detcd(&save);
-    assert!(!is_done && said.contains("no key was given"), "{said}");
+    for (is_done, said) in [detcd(&save), detcd(&save[..2])] {
+        assert!(!is_done && said.contains("no key was given") && !said.contains("damaged"), "{said}");
+    }
     assert!(detcd(&[&save[..], &key[..]].concat()).0);
     let bumped = restored(&file, &[]);
     assert_eq!(keys(&bumped), (before, 1_000_000_404));
@@ -161,7 +165,8 @@ fn undelete_writes_back_from_the_history_or_the_archive_and_keeps_newer_writes()
     assert!(is_done && said.contains("\nrestore    key 001  b\n") && said.contains("would write 397 key(s)"), "{said}");
     assert_eq!(keys(&cluster), before);
     let (is_done, said) = undelete(&all);
-    for line in ["revision 406, from the archive", "wrote 397 ", "1 key(s) have a newer value", "1 key(s) stay deleted"]
+    for line in
+        ["revision 406, from the archive", "wrote 397 ", "1 key(s) have a newer value", "1 key(s) are not restored"]
     {
         assert!(is_done && said.contains(line), "{line}: {said}");
     }
@@ -170,4 +175,79 @@ fn undelete_writes_back_from_the_history_or_the_archive_and_keeps_newer_writes()
     let (is_done, said) = undelete(&[&all[..], &["--overwrite", "--without-lease"]].concat());
     assert!(is_done && said.contains("wrote 2 key(s)\n397 key(s) still have that value"), "{said}");
     assert_eq!((value("key 000"), value("leased")), (Some((b"a".to_vec(), 0)), Some((b"as long as that".to_vec(), 0))));
+}
+
+/// Writes the keys, or deletes those without a value, and compacts.
+fn change_and_compact(cluster: &Cluster, changes: &[(&str, &str)]) {
+    with_client(cluster, async |client| {
+        for (key, value) in changes {
+            match *value {
+                "" => drop(client.delete(*key, None).await.expect("it deletes")),
+                _ => drop(client.put(*key, *value, None).await.expect("it writes")),
+            }
+        }
+        let put = client.put("other", "", None).await.expect("it writes");
+        client.compact(put.header().expect("a header").revision(), None).await.expect("it compacts");
+    });
+}
+
+#[test]
+fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
+    let (mut cluster, archive) = archiving(&["--archive-max-lag", "200ms", "--archive-buffer-bytes", "20000"]);
+    let endpoint = cluster.endpoints().remove(0);
+    let undelete = |more: &[&str]| detcd(&[&["undelete", "k", "--endpoints", &endpoint], more].concat());
+    let (url, has) = (text(&archive), |part: &str| detcd(&["verify", text(&archive), "--list"]).1.contains(part));
+    wait_until("a base", || has("revisions"));
+    change_and_compact(&cluster, &[("k", "first"), ("k", ""), ("k", "second")]);
+    wait_until("the deletion", || has(" to 5 "));
+    with_client(&cluster, async |client| client.put("k", "third", None).await.expect("it writes"));
+    let (is_done, said) = undelete(&["--overwrite"]);
+    assert!(!is_done && said.contains("deleted since revision 5; give --archive-url"), "{said}");
+
+    // An entry that exceeds the backlog is never archived.
+    change_and_compact(&cluster, &[("large", &"x".repeat(30_000)), ("k", ""), ("large", &"x".repeat(30_000))]);
+    wait_until("a base after the gap", || has(" to 10 "));
+    let (is_done, said) = undelete(&["--archive-url", url, "--dry-run"]);
+    assert!(!said.contains("first") && (is_done || said.contains("give --revision")), "{said}");
+
+    // The same flags give the same cluster ID.
+    cluster.terminate(0).expect("it stops");
+    let old = std::fs::read_dir(&archive).expect("it exists").next().expect("a history").expect("a name").path();
+    std::fs::remove_dir_all(cluster.members()[0].data_dir()).expect("it was there");
+    cluster.start_all().expect("it bootstraps");
+    wait_until("a second base", || has("\n\nhistory") && detcd(&["verify", url, "--list"]).0);
+    change_and_compact(&cluster, &[("k", "reborn"), ("k", "")]);
+    let (is_done, said) = undelete(&["--archive-url", url]);
+    assert!(is_done && said.contains("restore    k  reborn"), "{said}");
+    let (is_done, said) = undelete(&["--archive-url", text(&old), "--revision", "4", "--overwrite"]);
+    assert!(is_done && said.contains("overwrite  k  second"), "{said}");
+
+    let file = cluster.folder().join("old.db");
+    let (is_done, said) = detcd(&["verify", text(&old), "--time", "2999-01-01T00:00:00Z", "--save", text(&file)]);
+    assert!(is_done && said.contains("the archive ends earlier"), "{said}");
+    let (is_done, said) = detcd(&[
+        "restore",
+        text(&old),
+        "--revision=2",
+        "--bump-revision=1",
+        "--data-dir",
+        text(&file.with_extension("dir")),
+    ]);
+    assert!(is_done && said.contains("clients may have seen revisions up to 10"), "{said}");
+}
+
+#[test]
+fn undelete_goes_on_after_a_key_that_is_refused() {
+    let options = ClusterOptions { flags: vec!["--max-request-bytes=10000".into()], ..sole(&launch::detcd()) };
+    let cluster = Cluster::start(&options).expect("it comes up");
+    with_client(&cluster, async |client| {
+        client.put("a".repeat(6_000), "", None).await.expect("it writes");
+        client.put("b", "", None).await.expect("it writes");
+        client.delete("", Some(etcd_client::DeleteOptions::new().with_all_keys())).await.expect("it deletes");
+    });
+    let (is_done, said) = detcd(&["undelete", "--prefix", "", "--endpoints", &cluster.endpoints()[0]]);
+    assert!(
+        !is_done && said.contains("wrote 1 key(s)") && said.contains("1 key(s) were refused, such as aaa"),
+        "{said}"
+    );
 }

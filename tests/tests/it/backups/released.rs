@@ -1,5 +1,6 @@
 //! Tests that backups written by released versions restore.
 
+use super::point_in_time::{detcd, restored, text, with_client};
 use super::*;
 
 /// The backup has the lease IDs 5, -5 and both extremes, a user, a compaction, and 124 leaves of keys, so that one
@@ -23,5 +24,24 @@ fn a_backup_of_404a566_restores() {
         assert_eq!(leased.expect("it reads").count(), 4);
         let leased = client.get("leased", Some(GetOptions::new().with_prefix())).await;
         assert_eq!(leased.expect("it reads").count(), 0, "the keys go with their leases");
+    });
+}
+
+/// The archive has a base, and segments with a lease, a user, a deletion of all keys and a compaction. Its key has been
+/// rotated.
+#[test]
+fn an_archive_of_the_first_format_restores() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/detcdar1.tar.gz");
+    run(Path::new("tar"), &["-xzf", packed, "-C", text(folder.path())]);
+    let [archive, key, file] = ["archive", "key", "backup.db"].map(|name| folder.path().join(name));
+    let target = ["--revision", "22", "--bump-revision", "0", "--save", text(&file)];
+    let (is_done, said) =
+        detcd(&[&["verify", text(&archive), "--encryption-key-file", text(&key)], &target[..]].concat());
+    assert!(is_done, "{said}");
+    with_client(&restored(&file, &[]), async |client| {
+        assert_eq!(client.get("k", Some(GetOptions::new().with_prefix())).await.expect("it reads").count(), 21);
+        assert_eq!(client.user_list().await.expect("it answers").users(), ["alice"]);
+        assert_eq!(client.leases().await.expect("it answers").leases().len(), 1);
     });
 }

@@ -3,6 +3,8 @@
 //! `DETCD_MEMBERS=N` repeats the cycle of growing, replacing and shrinking the cluster N times.
 //! `DETCD_MEMBERS_HISTORY=FILE` saves the client history for `detcd-sim check`.
 
+mod auto_join;
+mod discovery;
 mod joining;
 mod learners;
 mod lost_members;

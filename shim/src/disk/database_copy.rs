@@ -1,0 +1,108 @@
+//! `--snap-db-interval`: keeps a backup at `member/snap/db`, for tools that read etcd's database or test for it.
+//!
+//! An etcd that is started on the directory could serve that file. But etcd exits before it opens anything if the data
+//! directory has both `member` and `proxy`. So a file `proxy` exists for as long as the copy does, and also says that
+//! the copy is detcd's own.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::backup::BackupWriter;
+use detcd_core::backup::etcdutl::{DATABASE, may_be_restored};
+use detcd_core::types::{LogIndex, Term};
+use detcd_core::wal::MARKS_FILE;
+use detcd_core::{Listing, StoreView};
+use tokio::sync::{oneshot, watch};
+
+use super::fs::{OpenMode, fs};
+use super::{DataDir, durable};
+use crate::runtime::driver::Published;
+use crate::runtime::host::Host;
+
+const GUARD: &str = "proxy";
+const GUARD_TEXT: &str = "This is a data directory of detcd. This file keeps etcd from starting on member/snap/db.\n";
+/// A member removes such a file at startup.
+const UNFINISHED: &str = "member/snap/db.copy.tmp";
+/// Each piece is fsynced, because flushing a large file at once would stall the WAL.
+const PIECE_BYTES: usize = 4 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns whether the database in `listing`, if there is one, is a copy that the member has made.
+pub(super) fn is_own(root: &Path, listing: &Listing) -> bool {
+    listing.has(MARKS_FILE) && !may_be_restored(listing) && fs().exists(&root.join(GUARD))
+}
+
+/// Removes the copy, which would become stale, and then its guard.
+pub(crate) fn remove(dir: &DataDir) -> io::Result<()> {
+    if !fs().exists(&dir.path_of(GUARD)) {
+        return Ok(());
+    }
+    // A listing has only a database that is not the member's own.
+    if fs().exists(&dir.path_of(DATABASE)) && !dir.listing().map_err(io::Error::other)?.has(DATABASE) {
+        fs().remove_file(&dir.path_of(DATABASE))?;
+        durable::sync_dir(&dir.path_of("member/snap"))?;
+    }
+    fs().remove_file(&dir.path_of(GUARD))
+}
+
+/// The thread that writes the copies. Dropping this ends it.
+pub(crate) struct Copier {
+    stop: watch::Sender<bool>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Copier {
+    /// Writes a copy as soon as the member has data, and then whenever it has changed and `interval` has passed.
+    pub fn start(host: &Host, dir: Arc<DataDir>, published: Arc<Published>, interval: Duration) -> io::Result<Copier> {
+        let ((stop, stops), (running, ended), own) = (watch::channel(false), oneshot::channel(), host.clone());
+        host.dedicated("snap-db", async move {
+            let (mut copied, mut due_at) = (LogIndex(0), own.now());
+            while stops.has_changed().is_ok() {
+                let (is_last, term) = (*stops.borrow(), published.status().borrow().term);
+                let view =
+                    Some(published.view()).filter(|view| view.applied() > copied && (is_last || own.now() >= due_at));
+                if let Some(view) = view {
+                    let applied = view.applied();
+                    match write(&dir, view, term) {
+                        Ok(()) => copied = applied,
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to write member/snap/db; keeping the previous one")
+                        }
+                    }
+                    own.blocked().await;
+                    due_at = own.now() + interval;
+                }
+                if is_last {
+                    break;
+                }
+                own.pause(POLL_INTERVAL).await;
+            }
+            drop((dir, running));
+        })?;
+        Ok(Copier { stop, ended })
+    }
+
+    /// Writes the last state of a node that has stopped.
+    pub async fn finish(self) {
+        self.stop.send_replace(true);
+        drop(self.ended.await);
+    }
+}
+
+fn write(dir: &DataDir, view: StoreView, term: Term) -> io::Result<()> {
+    if !fs().exists(&dir.path_of(GUARD)) {
+        durable::replace(&dir.path_of(GUARD), GUARD_TEXT.as_bytes())?;
+    }
+    let (new, mut backup) = (dir.path_of(UNFINISHED), BackupWriter::new(view, term));
+    let (file, mut offset) = (fs().open(&new, OpenMode::Truncate)?, 0);
+    let mut pieces = std::iter::from_fn(|| backup.next_piece(PIECE_BYTES));
+    let written = pieces.try_for_each(|piece| {
+        file.write_all_at(&piece, offset)?;
+        offset += piece.len() as u64;
+        file.sync_data()
+    });
+    written.and_then(|()| fs().rename(&new, &dir.path_of(DATABASE))).inspect_err(|_| drop(fs().remove_file(&new)))?;
+    durable::sync_dir(&dir.path_of("member/snap"))
+}
