@@ -1,18 +1,22 @@
-# An image with detcd and its shared libraries. Build it from the root of the repository:
+# An image with detcd, etcdctl and etcdutl. Build it from the root of the repository:
 #
-#     docker build --file packaging/Dockerfile --tag detcd:0.2.0 .
+#     docker buildx build --platform linux/amd64,linux/arm64 --file packaging/Dockerfile --tag detcd:0.2.0 .
 
-FROM rust:1.95.0-slim-trixie AS build
+FROM --platform=$BUILDPLATFORM rust:1.95.0-slim-trixie AS build
+ARG TARGETARCH
 WORKDIR /source
 COPY . .
-RUN CARGO_PROFILE_DIST_STRIP=debuginfo cargo build --profile dist --locked --package detcd \
-    && mkdir -p /image/bin /image/data \
-    && cp target/dist/detcd /image/bin/ \
+RUN CARGO_PROFILE_DIST_STRIP=debuginfo packaging/cross-build "$TARGETARCH" dist /image/bin \
+    && mkdir /image/data \
     && ln -s detcd /image/bin/etcd
+
+# Health checks and backup jobs call etcd's tools.
+FROM gcr.io/etcd-development/etcd:v3.7.4 AS etcd
 
 # This image has no version tags; it tracks Debian 13.
 # hadolint ignore=DL3006
 FROM gcr.io/distroless/cc-debian13
+COPY --from=etcd /usr/local/bin/etcdctl /usr/local/bin/etcdutl /usr/local/bin/
 COPY --from=build /image/bin/ /usr/local/bin/
 # For `--user 65532`. Without that, a container runs as root, as etcd's own image does: kubeadm counts on it.
 COPY --from=build --chown=65532:65532 /image/data/ /var/lib/detcd/

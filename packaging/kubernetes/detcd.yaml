@@ -1,6 +1,18 @@
-# Three members, each with its own volume. Clients connect to http://detcd:2379, and anyone who can reach it can read
-# and write every key. The members are listed in --initial-cluster, so raising `replicas` alone does not add one.
-
+# Rendered by packaging/helm/render. Three members, each with its own volume. Clients connect to http://detcd:2379, and
+# anyone who can reach a member can read and write every key. Raising `replicas` adds members. Before you lower it,
+# remove them with `etcdctl member remove`; the chart does that by itself. Once the pods are ready, change
+# --initial-cluster-state to `existing`, so that empty volumes can never start a second cluster.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: detcd
+  labels: {app.kubernetes.io/name: detcd}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: detcd}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,16 +36,6 @@ spec:
   ports:
   - {name: client, port: 2379}
   - {name: peer, port: 2380}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: detcd
-  labels: {app.kubernetes.io/name: detcd}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: detcd}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -72,6 +74,10 @@ spec:
       - name: detcd
         image: detcd:0.2.0
         imagePullPolicy: IfNotPresent
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
         env:
         - name: POD
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -90,13 +96,20 @@ spec:
         - "--initial-cluster=detcd-0=http://detcd-0.$(MEMBERS):2380,\
           detcd-1=http://detcd-1.$(MEMBERS):2380,\
           detcd-2=http://detcd-2.$(MEMBERS):2380"
-        # A pod that has lost its volume rejoins by itself.
+        - --initial-cluster-state=new
+        # A pod that has lost its volume rejoins, and a new one adds itself.
         - --auto-replace
+        - --auto-join
         - --listen-metrics-urls=http://0.0.0.0:2381
         ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: probes, containerPort: 2381}
+        # A member answers no probe while it restores or waits to join.
+        startupProbe:
+          httpGet: {path: /livez, port: probes}
+          periodSeconds: 2
+          failureThreshold: 1800
         livenessProbe:
           httpGet: {path: /livez, port: probes}
           periodSeconds: 10
@@ -106,12 +119,7 @@ spec:
           httpGet: {path: /readyz, port: probes}
           periodSeconds: 5
           timeoutSeconds: 5
-        resources:
-          requests: {cpu: 100m, memory: 256Mi}
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
+        resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
         volumeMounts:
         - {name: data, mountPath: /var/lib/detcd}
   volumeClaimTemplates:
@@ -121,5 +129,4 @@ spec:
       accessModes: [ReadWriteOnce]
       resources:
         requests:
-          # Four times the default storage quota of 2 GiB.
           storage: 8Gi

@@ -1,0 +1,51 @@
+# For `promtool test rules`. In each test, the first cluster or member has the trouble, and the others only seem to.
+rule_files: [detcd/alerts.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'detcd_archive_lag_seconds{job="a", instance="1"}', values: 0+60x10}
+  - {series: 'detcd_archive_lag_seconds{job="b", instance="1"}', values: 0+60x10}
+  - {series: 'detcd_archive_lag_seconds{job="b", instance="2"}', values: 4x10}
+  alert_rule_test:
+  - {eval_time: 3m, alertname: detcdArchiveBehind}
+  - eval_time: 5m
+    alertname: detcdArchiveBehind
+    exp_alerts:
+    - exp_labels: {job: a, severity: critical}
+      exp_annotations: {summary: The archive of a is 5m 0s behind.}
+- interval: 1m
+  input_series:
+  - {series: 'etcd_debugging_server_alarms{job="a", instance="1", server_id="f", alarm_type="NOMEMORY"}', values: 1x5}
+  - {series: 'etcd_debugging_server_alarms{job="a", instance="2", server_id="f", alarm_type="NOMEMORY"}', values: 1x5}
+  - {series: 'etcd_debugging_server_alarms{job="b", instance="1", server_id="e", alarm_type="NOMEMORY"}', values: 0x5}
+  - {series: 'etcd_debugging_server_alarms{job="b", instance="1", server_id="e", alarm_type="NOSPACE"}', values: 1x5}
+  - {series: 'detcd_server_is_disk_full{instance="1"}', values: 1x5}
+  - {series: 'detcd_server_is_disk_full{instance="2"}', values: 0 0 1 0 0 0}
+  - {series: 'detcd_server_has_two_histories{instance="1"}', values: 1x5}
+  - {series: 'detcd_server_has_two_histories{instance="2"}', values: 0 0 1 0 0 0}
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: detcdNoMemory
+    exp_alerts:
+    - exp_labels: {job: a, server_id: f, severity: critical}
+      exp_annotations: {summary: "a rejects writes, because member f is low on memory."}
+  - eval_time: 2m
+    alertname: detcdDiskFull
+    exp_alerts:
+    - exp_labels: {instance: "1", severity: critical}
+      exp_annotations: {summary: The disk of 1 is full.}
+  - eval_time: 2m
+    alertname: detcdTwoHistories
+    exp_alerts:
+    - exp_labels: {instance: "1", severity: critical}
+      exp_annotations: {summary: A peer of 1 has a different history. Stop the members on the wrong side.}
+- interval: 1m
+  input_series:
+  - {series: 'detcd_encryption_key_reload_failures_total{instance="1"}', values: 0+1x20}
+  - {series: 'detcd_encryption_key_reload_failures_total{instance="2"}', values: 0 1x20}
+  alert_rule_test:
+  - eval_time: 12m
+    alertname: detcdKeyReloadFailing
+    exp_alerts:
+    - exp_labels: {instance: "1", severity: warning}
+      exp_annotations: {summary: "1 cannot reload its encryption keys, so a restart may fail."}
