@@ -240,6 +240,25 @@ section_recovery() {
     python3 -B tests/procedures/migration.py target/debug/detcd target/ci/etcd/{etcdctl,etcd-3.5,etcd}
 }
 
+# The steps that other tools take with etcd's files, and discovery through a real etcd.
+section_integrations() {
+    needs_etcd
+    programs
+    etcd_go build -o "$PWD/target/ci/etcd/" ./readdb
+    python3 -B tests/procedures/integrations.py target/debug/detcd target/ci/etcd
+}
+
+# The server is cross-built for arm64, and runs under qemu-user.
+section_arm64() {
+    needs_etcd
+    local missing=()
+    command -v qemu-aarch64 >/dev/null || missing+=(qemu-user)
+    command -v aarch64-linux-gnu-gcc >/dev/null || missing+=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross)
+    apt_install "${missing[@]}"
+    programs
+    packaging/check-arm64 target/debug/detcd target/ci/etcd
+}
+
 # The console's lints, types and committed bundle, and its pages in a browser.
 section_console() {
     needs_browser
@@ -249,7 +268,7 @@ section_console() {
 }
 
 # Installs and removes the Debian packages, builds the image as far as is possible without Docker, and starts members
-# from the Kubernetes manifests.
+# from the Helm chart.
 section_packaging() {
     needs_etcd
     programs

@@ -70,7 +70,9 @@ def start_store(store, endpoint, ca):
 
 
 def leader_of(cluster):
-    return wait_for("a leader", lambda: [url for url in cluster.urls if cluster.metric(url, "etcd_server_is_leader")])[0]
+    return wait_for("a leader", lambda: [url for url in cluster.urls if cluster.metric(url, "etcd_server_is_leader")])[
+        0
+    ]
 
 
 def survive_faults(cluster, watcher, store, restart_store):
@@ -123,7 +125,9 @@ def main(detcd, etcd, minio, folder):
     (folder / "key").write_text(os.urandom(32).hex())
     (folder / "minio/backups").mkdir(parents=True)
     os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_CA_BUNDLE=str(ca), AWS_SHARED_CREDENTIALS_FILE=str(credentials))
-    os.environ.update(MINIO_ROOT_USER=ACCESS_KEY, MINIO_ROOT_PASSWORD=SECRET_KEY, MINIO_UPDATE="off", MINIO_BROWSER="off")
+    os.environ.update(
+        MINIO_ROOT_USER=ACCESS_KEY, MINIO_ROOT_PASSWORD=SECRET_KEY, MINIO_UPDATE="off", MINIO_BROWSER="off"
+    )
     serve = [minio, "server", "--address", f"127.0.0.1:{port}", "--certs-dir", folder / "tls", folder / "minio"]
     keys = ["--encryption-key-file", folder / "key"]
     flags = ["--archive-url", URL, "--snapshot-count", 500, *keys]

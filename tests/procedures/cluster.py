@@ -38,7 +38,8 @@ def wait_for(what, condition):
 
 def run(*command, succeeds=True):
     """Returns the output of a command."""
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, check=False)
+    words = [str(word) for word in command]
+    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=3 * TIMEOUT_S)
     assert (done.returncode == 0) == succeeds, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout + done.stderr * (not succeeds)
 
@@ -130,9 +131,9 @@ class Cluster(contextlib.ExitStack):
 
     def call(self, path, body, url=None):
         """Calls the given member, or the first that answers."""
-        for url in [url] if url else self.urls:
+        for target in [url] if url else self.urls:
             try:
-                with self.open(url, f"/v3/{path}", body) as response:
+                with self.open(target, f"/v3/{path}", body) as response:
                     return json.load(response)
             except FAILURES as failure:
                 error = failure

@@ -1,6 +1,6 @@
 """Deletes a namespace of a real Kubernetes control plane, compacts, and undeletes it with the guide's command:
 
-    python3 tests/procedures/kubernetes.py DETCD KUBERNETES_DIR
+python3 tests/procedures/kubernetes.py DETCD KUBERNETES_DIR
 """
 
 import datetime
@@ -28,14 +28,19 @@ class Kubernetes:
 
     def call(self, path, body=None, method=None):
         headers = {"Authorization": "Bearer admin", "Content-Type": "application/json"}
-        request = urllib.request.Request(f"{self.url}/{path}", body and json.dumps(body).encode(), headers, method=method)
+        request = urllib.request.Request(
+            f"{self.url}/{path}", body and json.dumps(body).encode(), headers, method=method
+        )
         with urllib.request.urlopen(request, timeout=10, context=self.context) as response:
             return json.load(response)
 
     def objects(self):
         """Returns the UID and the contents of each object in the namespace."""
         items = [(kind, item) for kind in KINDS for item in self.call(kind)["items"]]
-        return {(kind, it["metadata"]["name"]): (it["metadata"]["uid"], it.get("spec"), it.get("data")) for kind, it in items}
+        return {
+            (kind, it["metadata"]["name"]): (it["metadata"]["uid"], it.get("spec"), it.get("data"))
+            for kind, it in items
+        }
 
     def namespaces(self):
         return {item["metadata"]["name"]: item["status"]["phase"] for item in self.call("api/v1/namespaces")["items"]}
@@ -57,6 +62,7 @@ def control_plane(programs, folder, cluster):
     (port,), (ca, cert, key) = free_ports(1), certificate(folder / "tls")
     url = f"https://127.0.0.1:{port}"
     (folder / "tokens").write_text("admin,admin,admin,system:masters\n")
+    run("openssl", "genrsa", "-out", folder / "accounts.key", 2048)
     flags = {
         "etcd-servers": ",".join(cluster.urls),
         "bind-address": "127.0.0.1",
@@ -67,8 +73,8 @@ def control_plane(programs, folder, cluster):
         "tls-private-key-file": key,
         "token-auth-file": folder / "tokens",
         "service-account-issuer": url,
-        "service-account-key-file": key,
-        "service-account-signing-key-file": key,
+        "service-account-key-file": folder / "accounts.key",
+        "service-account-signing-key-file": folder / "accounts.key",
         "service-cluster-ip-range": "10.96.0.0/16",
     }
     command = [programs / "kube-apiserver", *(f"--{name}={value}" for name, value in flags.items())]
@@ -116,7 +122,8 @@ def main(detcd, programs, folder):
         kubernetes.call(f"{KINDS[5]}/web/scale", scale | {"metadata": {"name": "web"}, "spec": {"replicas": 4}}, "PUT")
         wait_for("a fourth pod", lambda: len(kubernetes.call(KINDS[4])["items"]) == 4)
         assert before.keys() <= kubernetes.objects().keys() and kubernetes.namespaces()["shop"] == "Active"
-        print(run(detcd, "undelete", "--endpoints", cluster.urls[0], f"/registry/{SHOP}", "--dry-run", "--archive-url", folder / "archive"))
+        listing = ["undelete", f"/registry/{SHOP}", "--dry-run", "--endpoints", cluster.urls[0]]
+        assert "DELETED" in run(detcd, *listing, "--archive-url", folder / "archive")
 
 
 if __name__ == "__main__":

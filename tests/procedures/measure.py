@@ -38,7 +38,9 @@ def cpu_per_put(programs, folder):
     flags = ["--auto-compaction-mode", "revision", "--auto-compaction-retention", 1000]
     with (
         Cluster(programs / "detcd", folder / "plain", 3, flags) as plain,
-        Cluster(programs / "detcd", folder / "archiving", 3, [*flags, "--archive-url", "s3://backups/cpu"]) as archiving,
+        Cluster(
+            programs / "detcd", folder / "archiving", 3, [*flags, "--archive-url", "s3://backups/cpu"]
+        ) as archiving,
     ):
         ratios, shares = [], []
         for cluster in (plain, archiving):
@@ -49,10 +51,14 @@ def cpu_per_put(programs, folder):
                 before, first = cpu_seconds(cluster), revision(cluster)
                 run(programs / "detcd-load", "--endpoints", ",".join(cluster.urls), "--op", "put", "--seconds", ROUND_S)
                 archived(cluster)
-                costs[cluster] = [(now - then) / (revision(cluster) - first) for now, then in zip(cpu_seconds(cluster), before)]
+                costs[cluster] = [
+                    (now - then) / (revision(cluster) - first) for now, then in zip(cpu_seconds(cluster), before)
+                ]
             ratios.append(costs[archiving][0] / costs[plain][0])
             shares.append(costs[archiving][1] / costs[archiving][0])
-    print(f"CPU per put with an archive / without: median {statistics.median(ratios):.3f} of {[round(it, 3) for it in ratios]}")
+    print(
+        f"CPU per put with an archive / without: median {statistics.median(ratios):.3f} of {[round(it, 3) for it in ratios]}"
+    )
     print(f"the archivers' share of the members' CPU time: {statistics.median(shares):.1%}")
 
 
@@ -78,8 +84,12 @@ def restore(programs, folder, megabytes):
 def main(programs, minio, folder):
     (port,) = free_ports(1)
     (folder / "minio/backups").mkdir(parents=True)
-    os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{port}", AWS_ACCESS_KEY_ID="access", AWS_SECRET_ACCESS_KEY="secret-key")
-    os.environ.update(MINIO_ROOT_USER="access", MINIO_ROOT_PASSWORD="secret-key", MINIO_UPDATE="off", MINIO_BROWSER="off")
+    os.environ.update(
+        AWS_ENDPOINT_URL=f"http://127.0.0.1:{port}", AWS_ACCESS_KEY_ID="access", AWS_SECRET_ACCESS_KEY="secret-key"
+    )
+    os.environ.update(
+        MINIO_ROOT_USER="access", MINIO_ROOT_PASSWORD="secret-key", MINIO_UPDATE="off", MINIO_BROWSER="off"
+    )
     serve = [minio, "server", "--address", f"127.0.0.1:{port}", "--certs-dir", folder / "none", folder / "minio"]
     with Process(folder / "minio.log", *serve).start():
         wait_for("MinIO", lambda: urllib.request.urlopen(f"http://127.0.0.1:{port}/minio/health/ready", timeout=2))

@@ -48,7 +48,9 @@ def add_users(etcdctl):
 
 def kill_after(detcd, backup, step):
     """Kills a migration when it has printed `step`, or after that many seconds."""
-    with subprocess.Popen([detcd, "migrate", "--save", backup], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as it:
+    with subprocess.Popen(
+        [detcd, "migrate", "--save", backup], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+    ) as it:
         if isinstance(step, str):
             assert any(step.encode() in line for line in it.stderr), f"it ended before {step}"
         else:
@@ -105,7 +107,9 @@ def migrate(detcd, etcdctl, etcd, folder):
             acknowledged = set(writer.acknowledged)
             found = set(map(encode, run(etcdctl, "get", "--prefix", "/app/", "--keys-only").split()))
             assert acknowledged <= found, f"{len(acknowledged - found)} acknowledged writes are lost"
-            assert "[leased]" in run(etcdctl, "lease", "timetolive", lease, "--keys") and not run(etcdctl, "alarm", "list")
+            assert "[leased]" in run(etcdctl, "lease", "timetolive", lease, "--keys") and not run(
+                etcdctl, "alarm", "list"
+            )
     del os.environ["ETCDCTL_USER"]
     print(f"{run(etcd, '--version').splitlines()[0]}: none of {len(acknowledged)} acknowledged writes is lost")
 
