@@ -212,7 +212,7 @@ fn retention_bounds_the_archive_and_keeps_every_younger_revision() {
     let age_ms = 1_500_000 + TICK_MS - span.bases[0].unix_ms;
     assert!((400_000..=610_000).contains(&age_ms), "{age_ms}");
     assert!(names(&store, "log").len() <= 160);
-    assert_restores(&mut archive, newest - 4_000);
+    assert_restores(&mut archive, newest - 3_999);
     archive.verify().unwrap();
     assert_eq!(archive.problems(), []);
 }

@@ -162,7 +162,7 @@ async fn begin(endpoints: &Endpoints, file: &Path) -> Result<String, String> {
         Err(why) if !is_repeated && alarm(&voters[0], AlarmAction::Deactivate).await.is_ok() => {
             return Err(format!("{why}; the cluster accepts writes again"));
         }
-        Err(why) if why.ends_with(&*Status::PermissionDenied.message()) => {
+        Err(why) if why.ends_with(Status::PermissionDenied.message()) => {
             return Err(format!("{why}; the user needs the root role"));
         }
         Err(why) => return Err(format!("{why}; writes may be stopped: repeat this command, or run it with --undo")),

@@ -107,8 +107,8 @@ async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], que
     for check in checks.iter().filter(|check| !is_excluded(check)) {
         let result = match not_yet {
             Some(_) if path == LIVEZ => Ok(()),
-            // With `--auto-join` it waits to be stopped, because a restart would add it again.
-            None if path == LIVEZ && calls.view().has_removed(status.member) => Ok(()),
+            // It is about to exit, or was removed and idles, because with `--auto-join` a restart would add it again.
+            None if path == LIVEZ && status.phase == Phase::Halted => Ok(()),
             Some(why) => Err(why.to_string()),
             None => check.run(calls).await,
         };

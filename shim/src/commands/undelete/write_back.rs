@@ -1,6 +1,7 @@
 //! Decides which former values are written back, and writes them unless their keys change meanwhile.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use detcd_core::api::Status;
@@ -61,10 +62,10 @@ impl WriteBack {
         // Owners come before their dependents, which a controller would otherwise collect as garbage.
         former.sort_by_key(|kv| kv.create_revision);
         for mut former in former {
-            if !leases.contains_key(&former.lease) {
+            if let Entry::Vacant(is_alive) = leases.entry(former.lease) {
                 let request = pb::LeaseTimeToLiveRequest { id: former.lease, keys: false };
                 let lease: pb::LeaseTimeToLiveResponse = client.call("Lease/LeaseTimeToLive", &request).await?;
-                leases.insert(former.lease, lease.ttl >= 0);
+                is_alive.insert(lease.ttl >= 0);
             }
             let (seen, has_lost_lease) =
                 (current.get(&former.key).map_or(0, |it| it.mod_revision), !leases[&former.lease]);

@@ -69,7 +69,7 @@ fn a_level_rejects_what_it_cannot_do() {
 
 #[test]
 fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
-    let expected = "[clock] [disk] [members] [users] [workload.locks] expect.marks knobs.quota_bytes \
+    let expected = "[archive] [clock] [disk] [members] [users] [workload.locks] expect.marks knobs.quota_bytes \
         network.duplicate_permille network.snapshot_scale phases.minority_left_behind_permille workload.mix.admin \
         workload.mix.alarm workload.mix.hash workload.short_deadlines_permille workload.startup_probes_permille";
     assert_eq!(names(Level::Real, EVERYTHING).join(" "), expected);
@@ -80,8 +80,8 @@ fn what_is_left_for_a_program_is_a_valid_scenario() {
     let scenario = Scenario { swarm: false, releases: None, server: None, ..unchecked(EVERYTHING) };
     let (reduced, left_out) = scenario.for_program("");
     assert_eq!(reduced.problems(), []);
-    let expected = "[expect] bounds, [members], [users], all but the first region of clients, damaged_members_max, \
-        duplicate_permille, minority_left_behind_permille, snapshot_scale";
+    let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \
+        damaged_members_max, duplicate_permille, minority_left_behind_permille, snapshot_scale";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
 }
 
