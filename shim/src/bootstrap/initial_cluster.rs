@@ -26,9 +26,9 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinError> {
     // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
     if holds_checkpoint(&config.data_dir) && !super::replace::is_pending(&config.data_dir) {
-        (config.peering.discovery, config.peering.token_discovery) = (None, None);
+        (config.peering.discovery, config.token_discovery) = (None, None);
     }
-    if let Some(discovery) = config.peering.token_discovery.clone() {
+    if let Some(discovery) = config.token_discovery.clone() {
         let has_data = DataDir::holds_member(&config.data_dir);
         match super::discovery::discover(&mut config, &discovery, host, has_data).await {
             Err(error) if has_data => {

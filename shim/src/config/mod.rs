@@ -25,6 +25,7 @@ use detcd_wire::Manners;
 use detcd_wire::limits::STREAMS_MAX;
 
 pub use self::backups::Backups;
+use crate::bootstrap::discovery::TokenDiscovery;
 use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
@@ -141,6 +142,8 @@ pub struct Config {
     pub users: UsersConfig,
     /// The settings of encryption at rest, or `None` if there is no key source.
     pub encryption: Option<EncryptionConfig>,
+    /// The cluster in which to discover the initial members, or `None` if there is none or the member has a checkpoint.
+    pub token_discovery: Option<TokenDiscovery>,
     /// Whether the member adds itself to its cluster, and lets others do so.
     pub adds_itself: bool,
     /// Continuous backup, the copy at `member/snap/db`, and a restore at the first start.
@@ -183,8 +186,7 @@ impl Config {
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
         let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
         check_unsupported(given, has_data)?;
-        let (heartbeat_interval, election_timeout) = timing(given)?;
-        let peering = Peering::new(given, has_data)?;
+        let ((heartbeat_interval, election_timeout), peering) = (timing(given)?, Peering::new(given)?);
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
         let mut listen_client_urls = urls(given, "listen-client-urls", Url::parse_list_to_bind)?;
         listen_client_urls.extend(more_urls(given, "listen-client-http-urls")?);
@@ -201,6 +203,7 @@ impl Config {
             initial_cluster: founders,
             has_valid_initial_cluster,
             peering,
+            token_discovery: peering::token_discovery(given, has_data)?,
             name,
             data_dir,
             wal_dir,

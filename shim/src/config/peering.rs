@@ -17,8 +17,6 @@ pub struct Peering {
     pub advertised_urls: Vec<Url>,
     /// Where to discover the initial members, or `None` if they are listed or the member has a checkpoint.
     pub discovery: Option<SrvDiscovery>,
-    /// The same for discovery through another cluster.
-    pub token_discovery: Option<TokenDiscovery>,
     /// The name under which all members discover this one, which it has until it publishes its own.
     pub discovered_name: Option<String>,
     /// The local address of outgoing peer connections (`SetMemberLocalAddr`).
@@ -35,7 +33,7 @@ pub struct SrvDiscovery {
 }
 
 impl Peering {
-    pub(super) fn new(given: &FlagValues, has_data: bool) -> Result<Peering, ConfigError> {
+    pub(super) fn new(given: &FlagValues) -> Result<Peering, ConfigError> {
         let suffix = given.get("discovery-srv-name").map(String::from);
         let discovery = match (given.get("discovery-srv"), given.get("initial-cluster")) {
             (Some(_), Some(_)) => return Err(invalid("discovery-srv", "cannot be combined with --initial-cluster")),
@@ -46,17 +44,16 @@ impl Peering {
         let mut addresses = advertised_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
         let source_address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
         let source_address = if gate(given, "SetMemberLocalAddr")? { source_address } else { None };
-        Ok(Peering {
-            advertised_urls,
-            discovery,
-            token_discovery: token_discovery(given).or_else(|error| if has_data { Ok(None) } else { Err(error) })?,
-            discovered_name: None,
-            source_address,
-        })
+        Ok(Peering { advertised_urls, discovery, discovered_name: None, source_address })
     }
 }
 
-fn token_discovery(given: &FlagValues) -> Result<Option<TokenDiscovery>, ConfigError> {
+/// Reads the flags of discovery through another cluster. A member that `has_data` ignores invalid ones.
+pub(super) fn token_discovery(given: &FlagValues, has_data: bool) -> Result<Option<TokenDiscovery>, ConfigError> {
+    discovery_flags(given).or_else(|error| if has_data { Ok(None) } else { Err(error) })
+}
+
+fn discovery_flags(given: &FlagValues) -> Result<Option<TokenDiscovery>, ConfigError> {
     const ENDPOINTS: &str = "discovery-endpoints";
     let (token, endpoints) = match (given.get("discovery-token"), given.get(ENDPOINTS)) {
         (None, None) => return Ok(None),
@@ -165,7 +162,7 @@ mod tests {
         let source = |gates: &str| {
             let line =
                 format!("--initial-advertise-peer-urls http://127.0.0.1:1,http://192.0.2.1:1,http://a:1 {gates}");
-            Peering::new(&given(&line), false).expect("valid").source_address
+            Peering::new(&given(&line)).expect("valid").source_address
         };
         assert_eq!([source(""), source("--feature-gates SetMemberLocalAddr=true")], [None, "192.0.2.1".parse().ok()]);
     }
