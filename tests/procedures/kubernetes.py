@@ -90,14 +90,13 @@ def control_plane(programs, folder, cluster):
     (folder / "kubeconfig").write_text(json.dumps(config))
     command = [programs / "kube-controller-manager", f"--kubeconfig={folder / 'kubeconfig'}", "--secure-port=0"]
     command += ["--leader-elect=false", "--controllers=namespace,garbagecollector,deployment,replicaset,serviceaccount"]
-    cluster.enter_context(Process(folder / "controllers.log", *command)).start()
-    return kubernetes
+    return kubernetes, cluster.enter_context(Process(folder / "controllers.log", *command)).start()
 
 
 def main(detcd, programs, folder):
     (command,) = (block for block in GUIDE.read_text().split("\n\n") if block.startswith("    detcd undelete --glob"))
     with Cluster(detcd, folder / "detcd", 3, ["--archive-url", folder / "archive"]) as cluster:
-        kubernetes = control_plane(programs, folder, cluster.start())
+        kubernetes, controllers = control_plane(programs, folder, cluster.start())
         kubernetes.fill()
         wait_for("a base", lambda: any(cluster.metric(url, "detcd_archive_revision") for url in cluster.urls))
         before = kubernetes.objects()
@@ -110,9 +109,11 @@ def main(detcd, programs, folder):
         cluster.call("kv/compaction", {"revision": cluster.all_keys()[1]})
 
         begin = time.monotonic()
+        controllers.stop()
         variables = {"ETCDCTL_ENDPOINTS": cluster.urls[0], "ARCHIVE": str(folder / "archive"), "BEFORE": when}
         variables["PATH"] = f"{detcd.parent}:{os.environ['PATH']}"
         output = subprocess.check_output(command, shell=True, env=os.environ | variables, text=True)
+        controllers.start()
         wait_for("the objects", lambda: kubernetes.objects() == before)
         seconds = time.monotonic() - begin
         print(f"{output[-400:]}{len(before)} objects are back after {seconds:.1f} s")
