@@ -274,7 +274,7 @@ impl Archiver {
             None => None,
         };
         if let Some(run) = self.run.filter(|run| run.end.index == backlog.start())
-            && let Some(base) = self.bases.iter().find(|base| base.at.index >= run.since)
+            && let Some(base) = self.bases.iter().find(|base| (run.since..=run.end.index).contains(&base.at.index))
         {
             self.restorable = Some(run.end.max(base.at));
             backlog.confirm();

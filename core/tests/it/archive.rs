@@ -193,6 +193,24 @@ fn scarce_memory_shrinks_the_backlog_and_a_stalled_base_releases_its_view() {
 }
 
 #[test]
+fn a_base_is_reported_as_restorable_only_once_the_log_reaches_it() {
+    let (mut store, mut leader) = (Store::new(), Member::new(true));
+    let lists_bases = |request: &Request| matches!(request, Request::List { dir, .. } if dir.ends_with("/bases"));
+    while names(&store, "log").is_empty() {
+        leader.put("value");
+        leader.tick_if(&mut store, |request| !lists_bases(request));
+    }
+    leader.put("after the segment");
+    while names(&store, "bases").is_empty() {
+        leader.tick_if(&mut store, |_| true);
+    }
+    assert_eq!(names(&store, "log").len(), 1);
+    assert_eq!(leader.archiver.restorable(), None, "the next run of the log might not begin before the base");
+    leader.flush(&mut store);
+    assert_eq!(leader.archiver.restorable().map(|point| point.revision), Some(leader.revision()));
+}
+
+#[test]
 fn a_time_restores_the_last_revision_before_it() {
     let (store, newest) = archived(30);
     let mut archive = open(&store);
