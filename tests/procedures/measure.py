@@ -12,11 +12,13 @@ import sys
 import tempfile
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from cluster import Cluster, Process, arguments, free_ports, run, wait_for
 
-ROUNDS, ROUND_S = 5, 8
+ROUNDS, ROUND_S = 12, 5
 
 
 def cpu_seconds(cluster):
@@ -45,15 +47,16 @@ def cpu_per_put(programs, folder):
         ratios, shares = [], []
         for cluster in (plain, archiving):
             archived(cluster.start())
-        for number in range(ROUNDS):
+        for _ in range(ROUNDS):
+            # Both are loaded at once, so that they see the same machine. Polling the lag would cost CPU time.
+            before = {cluster: (revision(cluster), cpu_seconds(cluster)) for cluster in (plain, archiving)}
+            load = [programs / "detcd-load", "--op", "put", "--seconds", ROUND_S, "--endpoints"]
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(partial(run, *load), [",".join(cluster.urls) for cluster in before]))
             costs = {}
-            for cluster in (plain, archiving)[:: 1 - 2 * (number % 2)]:
-                before, first = cpu_seconds(cluster), revision(cluster)
-                run(programs / "detcd-load", "--endpoints", ",".join(cluster.urls), "--op", "put", "--seconds", ROUND_S)
-                archived(cluster)
-                costs[cluster] = [
-                    (now - then) / (revision(cluster) - first) for now, then in zip(cpu_seconds(cluster), before)
-                ]
+            for cluster, (first, then) in before.items():
+                now, puts = cpu_seconds(cluster), revision(cluster) - first
+                costs[cluster] = [(after - earlier) / puts for after, earlier in zip(now, then)]
             ratios.append(costs[archiving][0] / costs[plain][0])
             shares.append(costs[archiving][1] / costs[archiving][0])
     print(
