@@ -326,8 +326,16 @@ impl Archiver {
             true => (backlog.bytes_max() / 32).min(self.config.object_bytes as u64),
             false => backlog.bytes_max() / 4,
         };
+        // The first base of a run counts only once the log has reached it.
+        let holds_up_base = self.run.is_some_and(|run| {
+            let first = self.bases.iter().find(|base| base.at.index >= run.since);
+            run.is_own && first.is_some_and(|base| base.at.index > run.end.index)
+        });
         backlog.oldest().is_some_and(|oldest| {
-            self.is_flushing || member.now.since(oldest) >= self.delay(member) || backlog.bytes() >= bytes_max
+            self.is_flushing
+                || holds_up_base
+                || member.now.since(oldest) >= self.delay(member)
+                || backlog.bytes() >= bytes_max
         })
     }
 

@@ -201,12 +201,13 @@ fn a_base_is_reported_as_restorable_only_once_the_log_reaches_it() {
         leader.tick_if(&mut store, |request| !lists_bases(request));
     }
     leader.put("after the segment");
+    let is_segment = |request: &Request| matches!(request, Request::Put { name, .. } if name.contains("/log/"));
     while names(&store, "bases").is_empty() {
-        leader.tick_if(&mut store, |_| true);
+        leader.tick_if(&mut store, |request| !is_segment(request));
     }
-    assert_eq!(names(&store, "log").len(), 1);
     assert_eq!(leader.archiver.restorable(), None, "the next run of the log might not begin before the base");
-    leader.flush(&mut store);
+    // The segment is due at once, but a failed upload is retried only after a second.
+    (0..=1_000 / TICK_MS).for_each(|_| leader.tick_if(&mut store, |_| true));
     assert_eq!(leader.archiver.restorable().map(|point| point.revision), Some(leader.revision()));
 }
 
