@@ -531,7 +531,10 @@ fn manners(given: &FlagValues) -> Result<Manners, ConfigError> {
     Ok(Manners {
         streams_max: usize_of(streams.min(STREAMS_MAX as u64)),
         ping_pause_min: duration(given, "grpc-keepalive-min-time")?,
-        silence_max: Some(duration(given, "grpc-keepalive-interval")?).filter(|time| !time.is_zero()),
+        // As in gRPC for Go, a shorter interval counts as a second.
+        silence_max: Some(duration(given, "grpc-keepalive-interval")?)
+            .filter(|time| !time.is_zero())
+            .map(|time| time.max(Duration::from_secs(1))),
         sign_time_max: duration(given, "grpc-keepalive-timeout")?,
     })
 }

@@ -192,6 +192,7 @@ fn client_limits_follow_the_flags() {
     let expected = Manners { streams_max: 7, ping_pause_min: second, silence_max: None, sign_time_max };
     assert_eq!(manners(line), expected);
     assert_eq!(manners("--max-concurrent-streams 4294967295"), Manners::default(), "etcd's default");
+    assert_eq!(manners("--grpc-keepalive-interval 1ms").silence_max, Some(second));
     assert!(refusal("--max-concurrent-streams -1").contains("must be an integer"));
 }
 

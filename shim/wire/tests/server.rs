@@ -156,10 +156,13 @@ struct Served {
 
 impl Served {
     fn new() -> Served {
+        Served::with(ConnectionConfig::default())
+    }
+
+    fn with(config: ConnectionConfig) -> Served {
         let echo = Echo::default();
         let open = Arc::clone(&echo.open);
-        let server =
-            Arc::new(Server::new(echo, MESSAGE_BYTES_MAX, ConnectionConfig::default(), Memory::new(MEMORY_BYTES_MAX)));
+        let server = Arc::new(Server::new(echo, MESSAGE_BYTES_MAX, config, Memory::new(MEMORY_BYTES_MAX)));
         Served { server, stop: watch::Sender::new(false), open }
     }
 
@@ -507,6 +510,19 @@ async fn an_idle_client_is_sent_a_keepalive_ping() {
     while client.frame().await.is_some() {}
     assert_eq!(begun.elapsed().as_secs() / 3600, 6);
     assert!((20..25).contains(&(begun.elapsed().as_secs() % 3600)), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keepalive_interval_below_the_other_timeouts_is_kept() {
+    let served = Served::with(ConnectionConfig { silence_max: Some(Duration::from_secs(3)), ..Default::default() });
+    let mut client = served.client().await;
+    client.is_served().await;
+    let begun = tokio::time::Instant::now();
+    for due_s in [3, 6] {
+        let (head, payload) = client.frame().await.expect("a ping");
+        assert_eq!((head.kind, begun.elapsed().as_secs()), (kind::PING, due_s));
+        client.write_headers(&framed(kind::PING, flag::ACK, 0, &payload)).await;
+    }
 }
 
 /// Without limits, these clients would occupy hundreds of times the memory budget.

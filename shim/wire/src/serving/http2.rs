@@ -218,6 +218,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if self.incomplete.is_some() {
             self.wake_within(STALL_TIMEOUT);
         }
+        if let Some(silence) = self.server.config.silence_max {
+            self.wake_within(silence);
+        }
     }
 
     fn fail(&mut self, failure: Failure) {
