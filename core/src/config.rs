@@ -230,6 +230,9 @@ pub struct NodeConfig {
     /// read or swept counts as another key. An entry that costs more is applied in slices of this size.
     #[serde(default = "apply_slice_keys")]
     pub apply_slice_keys: u64,
+    /// The number of items at which a node of the key index splits, from 4 to 16. No result depends on it.
+    #[serde(default = "index_width")]
+    pub index_width: usize,
     /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.
     pub watch_batch_bytes: usize,
     /// The approximate size of a response fragment for watchers that allow fragmentation, in bytes. A fragment holds at
@@ -255,6 +258,11 @@ fn scan_keys_max() -> u64 {
 /// Returns the default of [`NodeConfig::apply_slice_keys`].
 fn apply_slice_keys() -> u64 {
     1_000
+}
+
+/// Returns the default of [`NodeConfig::index_width`].
+fn index_width() -> usize {
+    16
 }
 
 impl NodeConfig {
@@ -312,6 +320,7 @@ impl NodeConfig {
             txn_ops_max: 128,
             scan_keys_max: scan_keys_max(),
             apply_slice_keys: apply_slice_keys(),
+            index_width: index_width(),
             watch_batch_bytes: 256 << 10,
             watch_fragment_bytes: REQUEST_BYTES_MAX + (512 << 10),
             watch_slice_events: SLICE_EVENTS,

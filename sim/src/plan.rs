@@ -105,7 +105,9 @@ impl Plan {
     pub(crate) fn keys_max(&self) -> u64 {
         let Workload { keys, txn_writes, locks, .. } = &self.workload;
         let of_locks = locks.locks * (1 + 10 * u64::from(locks.workers));
-        workload::OTHER_KEYS + keys + txn_writes.map_or(0, |span| span.max) + of_locks
+        // The successor of each hot key, and the ends of two prefixes.
+        let of_permissions = if self.users.is_some() { keys + 4 } else { 0 };
+        workload::OTHER_KEYS + keys + txn_writes.map_or(0, |span| span.max) + of_locks + of_permissions
     }
 
     /// Returns the schedule that starts and ends the faults of this plan.

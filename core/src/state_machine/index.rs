@@ -20,12 +20,30 @@ use super::index_key::IndexKey;
 use super::record::Record;
 use crate::types::Revision;
 
-/// A node splits when it has this many items. After a view was taken, a write copies each node on its path, which
-/// touches the reference count of every item, so wider nodes make writes slower.
+/// The default and the largest [`Width`]. After a view was taken, a write copies each node on its path, which touches
+/// the reference count of every item, so wider nodes make writes slower.
 const WIDTH_MAX: usize = 16;
 
-/// A node with fewer items is merged with a sibling.
-const WIDTH_MIN: usize = 4;
+/// The number of items at which a node splits. Only simulations lower it, so that few keys make a deep tree.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Width(usize);
+
+impl Width {
+    pub fn new(items: usize) -> Width {
+        Width(items.clamp(4, WIDTH_MAX))
+    }
+
+    /// Returns the number of items below which a node is merged with a sibling.
+    fn min(self) -> usize {
+        (self.0 / 4).max(2)
+    }
+}
+
+impl Default for Width {
+    fn default() -> Width {
+        Width(WIDTH_MAX)
+    }
+}
 
 type Items<T> = SmallVec<[T; WIDTH_MAX]>;
 
@@ -115,9 +133,14 @@ impl Index {
     /// Replaces the record of `key` by what `change` makes of it, where `None` is no record. Returns the old record.
     ///
     /// Cached counts are kept, so the change must not affect whether the key exists at a revision that can be read.
-    pub fn update(&mut self, key: &[u8], change: impl FnOnce(Option<&Record>) -> Option<Record>) -> Option<Record> {
-        let old = self.update_subtree(key, change);
-        if self.width() >= WIDTH_MAX {
+    pub fn update(
+        &mut self,
+        key: &[u8],
+        width: Width,
+        change: impl FnOnce(Option<&Record>) -> Option<Record>,
+    ) -> Option<Record> {
+        let old = self.update_subtree(key, width, change);
+        if self.width() >= width.0 {
             let (separator, right) = self.split();
             *self = Index::branch(Items::from_iter([separator]), Items::from_iter([self.clone(), right]));
         } else if let Node::Branch(root) = &self.node
@@ -128,18 +151,23 @@ impl Index {
         old
     }
 
-    fn update_subtree(&mut self, key: &[u8], change: impl FnOnce(Option<&Record>) -> Option<Record>) -> Option<Record> {
+    fn update_subtree(
+        &mut self,
+        key: &[u8],
+        width: Width,
+        change: impl FnOnce(Option<&Record>) -> Option<Record>,
+    ) -> Option<Record> {
         match &mut self.node {
             Node::Branch(branch) => {
                 let branch = Arc::make_mut(branch);
                 let at = branch.child_of(key);
                 let child = &mut branch.children[at];
                 self.live -= child.live;
-                let old = child.update_subtree(key, change);
+                let old = child.update_subtree(key, width, change);
                 self.live += child.live;
                 self.stable_since = self.stable_since.max(child.stable_since);
-                if !(WIDTH_MIN..WIDTH_MAX).contains(&child.width()) {
-                    branch.rebalance(at);
+                if !(width.min()..width.0).contains(&child.width()) {
+                    branch.rebalance(at, width);
                 }
                 old
             }
@@ -195,7 +223,7 @@ impl Index {
     }
 
     /// Asserts the invariants of the tree, and calls `each` for all records in order.
-    pub fn verify<'a>(&'a self, each: &mut impl FnMut(&'a Record)) {
+    pub fn verify<'a>(&'a self, width: Width, each: &mut impl FnMut(&'a Record)) {
         let recomputed = match &self.node {
             Node::Leaf(records) => {
                 records.iter().for_each(&mut *each);
@@ -203,8 +231,9 @@ impl Index {
             }
             Node::Branch(branch) => {
                 for child in &branch.children {
-                    assert!((WIDTH_MIN..WIDTH_MAX).contains(&child.width()), "the index is balanced");
-                    child.verify(each);
+                    // A tree is loaded with the default width, and its nodes split when they are written.
+                    assert!((width.min()..WIDTH_MAX).contains(&child.width()), "the index is balanced");
+                    child.verify(width, each);
                 }
                 Index::branch(Items::clone(&branch.separators), branch.children.clone())
             }
@@ -225,9 +254,9 @@ impl Branch {
     }
 
     /// Merges or splits the child at `at`.
-    fn rebalance(&mut self, mut at: usize) {
+    fn rebalance(&mut self, mut at: usize, width: Width) {
         let separators = Arc::make_mut(&mut self.separators);
-        if self.children[at].width() < WIDTH_MIN {
+        if self.children[at].width() < width.min() {
             at = at.saturating_sub(1);
             let (separator, right) = (separators.remove(at), self.children.remove(at + 1));
             self.children[at] = match (&self.children[at].node, &right.node) {
@@ -239,7 +268,7 @@ impl Branch {
                 _ => unreachable!("all leaves have the same depth"),
             };
         }
-        if self.children[at].width() >= WIDTH_MAX {
+        if self.children[at].width() >= width.0 {
             let (separator, right) = self.children[at].split();
             separators.insert(at, separator);
             self.children.insert(at + 1, right);

@@ -132,6 +132,12 @@ impl StateMachine {
         StateMachine::from_store(Store { cluster_id, applied, members, ..Store::default() })
     }
 
+    /// Sets [`crate::NodeConfig::index_width`]. It may be set once, and changes no digest.
+    pub(crate) fn with_index_width(mut self, items: usize) -> StateMachine {
+        Arc::make_mut(&mut self.view.store).mvcc.index_width = index::Width::new(items);
+        self
+    }
+
     /// Returns the placeholder state of a joining member, which has only the member list. The first snapshot replaces
     /// it. `founding` is the cluster incarnation ID if the member is being rebuilt and still knows it, otherwise 0.
     pub(crate) fn introduced(cluster_id: ClusterId, members: &[Member], founding: u64) -> StateMachine {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::history::History;
-use super::index::{Index, Scan};
+use super::index::{Index, Scan, Width};
 use super::record::{Contents, Frame, Position, Record};
 use crate::contract::Status;
 use crate::digest::Digest;
@@ -50,6 +50,7 @@ impl ReadAt {
 #[derive(Clone, Debug)]
 pub(crate) struct Mvcc {
     pub(super) index: Index,
+    pub(super) index_width: Width,
     pub(crate) history: History,
     /// The current revision. It is stored and never inferred from the records, because compaction may remove the newest
     /// ones (`scenarios/bugs/compaction-rev-regress`).
@@ -79,6 +80,7 @@ impl Default for Mvcc {
     fn default() -> Mvcc {
         Mvcc {
             index: Index::default(),
+            index_width: Width::default(),
             history: History::default(),
             revision: 1,
             written: 0,
@@ -104,7 +106,7 @@ impl Mvcc {
         let at = self.next_position();
         self.entry_puts += 1;
         let mut lease_before = None;
-        let replaced = self.index.update(key, |newest| {
+        let replaced = self.index.update(key, self.index_width, |newest| {
             let before = newest.map(Record::visible_numbers).filter(|before| before.version > 0);
             lease_before = before.map(|before| before.lease);
             let contents = Contents {
@@ -150,7 +152,7 @@ impl Mvcc {
 
     /// Adds a record after all others, as `frame` if that is given. Returns the previous record of its key.
     pub(crate) fn append(&mut self, contents: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<Record> {
-        self.index.update(contents.key, |newest| {
+        self.index.update(contents.key, self.index_width, |newest| {
             let record = self.history.append(contents, frame, newest);
             if contents.at < self.dead_until && record.is_tombstone() {
                 self.dead_bytes += record.logical_bytes();
@@ -165,7 +167,7 @@ impl Mvcc {
     pub(super) fn replace(&mut self, compressed: &Record) {
         self.history.replace(compressed);
         if self.index.get(compressed.key()).is_some_and(|newest| newest.at() == compressed.at()) {
-            self.index.update(compressed.key(), |_| Some(compressed.clone()));
+            self.index.update(compressed.key(), self.index_width, |_| Some(compressed.clone()));
         }
     }
 
@@ -275,7 +277,7 @@ impl Mvcc {
         if record.is_tombstone() && record.at().revision < self.compacted {
             self.dead_bytes -= self.history.forget(record.at()).unwrap_or(0);
             if self.index.get(record.key()).is_some_and(|newest| newest.at() == record.at()) {
-                self.index.update(record.key(), |_| None);
+                self.index.update(record.key(), self.index_width, |_| None);
             }
         }
     }
@@ -418,7 +420,7 @@ impl Mvcc {
     /// Recomputes the digest from the contents, and asserts that the indexes and sizes are consistent.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let (mut last_key, mut bytes, mut key_bytes) = (None, 0, 0);
-        self.index.verify(&mut |record| {
+        self.index.verify(self.index_width, &mut |record| {
             assert!(last_key.replace(record.key()) < Some(record.key()), "the index is sorted");
             let stored = self.history.get(record.at());
             assert!(stored.is_some_and(|stored| stored.is_same(record)), "the index shares the history's records");

@@ -105,6 +105,12 @@ knobs! {
     scan_keys_max: 1_300..=u64::MAX, Cluster(31), Sometimes(36, 700, [1_300, 2_000]);
     /// How many keys one step deletes or compares. An entry that costs more is applied in slices of this size.
     apply_slice_keys: 1..=u64::MAX, Member(50), Small(50, [1, 3], [1, 32]);
+    /// The number of items at which a node of the key index splits. With 4, a hundred keys make a tree of five levels.
+    index_width: 4..=16, Member(51), Sometimes(51, 600, [4, 6]);
+    /// The maximum number of compares, and of operations in a branch, of a transaction.
+    txn_ops_max: 2..=128, Cluster(52), Sometimes(52, 60, [3, 8]);
+    /// The maximum number of learners.
+    learners_max: 1..=1_000, Cluster(53), Sometimes(53, 300, [2, 3]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.
     // The workload's leases are too short for etcd's default interval.
     lease_checkpoint_interval_ms in lease_checkpoint_interval: 1..=DAY_MS, Member(24), By(32, lease_checkpoints);

@@ -1,11 +1,13 @@
 //! Plans the client workload: the ID, client, start time and kind of every operation.
 
+mod boundaries;
 mod extreme;
 pub mod locks;
 mod request;
 mod seen;
 pub mod users;
 
+pub(crate) use boundaries::Boundaries;
 pub use request::{padded, probe_alarm, probe_put, request, watch_create};
 pub use seen::Seen;
 

@@ -332,10 +332,21 @@ fn read_txn(draw: u64, load: &Workload, seen: &Seen) -> pb::TxnRequest {
     }
 }
 
-/// Draws a read at a revision from [`past`].
+/// Draws a page of a list, or a read at a revision from [`past`].
 fn history(draw: u64, load: &Workload, seen: &Seen) -> pb::RangeRequest {
+    if permille(nth(draw, 16), 400) {
+        return list_page(nth(draw, 17), seen);
+    }
     let base = if permille(nth(draw, 8), 500) { get(key(nth(draw, 0), load), draw) } else { range(draw, load) };
     pb::RangeRequest { revision: past(nth(draw, 9), seen), ..base }
+}
+
+/// Draws a page of a long list. All its pages are read at one revision, while the store changes.
+fn list_page(draw: u64, seen: &Seen) -> pb::RangeRequest {
+    let period = 16 << (2 * below(nth(draw, 0), 3));
+    let key = if permille(nth(draw, 1), 500) { "k".into() } else { wide_key(nth(draw, 2)).into() };
+    let (revision, limit) = ((seen.revision / period * period).max(1), 1 + below_i64(nth(draw, 3), 4));
+    pb::RangeRequest { key, range_end: Bytes::from_static(b"\0"), revision, limit, ..Default::default() }
 }
 
 /// Draws a revision to read at: usually an old one, and occasionally a future one or one that may just have committed.

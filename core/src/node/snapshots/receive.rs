@@ -525,7 +525,7 @@ impl Snapshots {
         let Installing { hard_state, meta, state, .. } = installed?;
         store.hashes.forget(out);
         store.compression = Compression::new(&ctx.config);
-        let before = std::mem::replace(&mut store.state, *state);
+        let before = std::mem::replace(&mut store.state, state.with_index_width(ctx.config.index_width));
         out.effects.push(Effect::Discard(Garbage(before.view())));
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });

@@ -49,7 +49,7 @@ impl Store {
     /// Creates a store around the recovered state machine.
     pub(crate) fn new(config: &NodeConfig, state: StateMachine) -> Store {
         Store {
-            state,
+            state: state.with_index_width(config.index_width),
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,
             watches: WatchHub::new(config.watch_batch_bytes, config.watch_progress_interval)

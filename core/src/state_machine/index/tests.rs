@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Scan;
+use super::{Scan, Width};
 use crate::key_range::KeyRange;
 use crate::seed;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
@@ -30,8 +30,9 @@ fn assert_range(mvcc: &Mvcc, range: &KeyRange, at: ReadAt, model: &BTreeMap<Byte
 
 #[test]
 fn ranges_match_the_model_at_all_revisions_while_the_tree_grows_and_shrinks() {
-    for seed in 0..3 {
+    for (seed, width) in [(0, 16), (1, 16), (2, 4), (3, 7)] {
         let (mut mvcc, mut model) = (Mvcc::default(), BTreeMap::new());
+        mvcc.index_width = Width::new(width);
         let mut past = vec![(mvcc.clone(), model.clone())];
         for step in 0..300 {
             let draw = |what, below| seed::draw(seed, &[step, what]) % below;

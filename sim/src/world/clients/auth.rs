@@ -47,13 +47,16 @@ impl ClientSide<'_, '_> {
         })
     }
 
-    /// Keeps the token that a login may have created, so that all clients can use it.
+    /// Keeps the token that a login may have created, or the permission that was granted, for all clients.
     pub(in crate::world) fn learn_as_user(&mut self, open: &Open, outcome: &Outcome) {
         match (&open.request, outcome) {
             (_, Outcome::Failed(Status::PermissionDenied)) => self.run.mark(Mark::PermissionDenied),
             (_, Outcome::Failed(Status::AuthOldRevision)) => self.run.mark(Mark::CallerStale),
             (Request::Login(login), Outcome::Ok(_) | Outcome::Unknown) => {
                 self.clients.tokens.push(login.token_hash.clone())
+            }
+            (Request::RoleGrantPermission(grant), Outcome::Ok(_)) => {
+                self.clients.permissions.extend(grant.perm.clone())
             }
             (_, Outcome::Ok(_)) if self.run.reference.auth.is_enabled() && open.caller != users::root() => {
                 self.run.mark(Mark::UserLetIn);

@@ -9,7 +9,7 @@ use crate::describe;
 use crate::history::{ClientId, HistoryEvent, MS, OpId, Outcome, says_nothing_was_done};
 use crate::prng::{below, nth, permille};
 use crate::tag;
-use crate::workload::{self, OpKind};
+use crate::workload::{self, Boundaries, OpKind};
 use crate::world::event::{Answer, Departure, Event};
 
 impl ClientSide<'_, '_> {
@@ -35,7 +35,7 @@ impl ClientSide<'_, '_> {
         }
         let Some(index) = state.waiting.pop_front() else { return };
         let op = &self.run.plan.ops[index];
-        let request = match (op.kind, &self.run.plan.users) {
+        let mut request = match (op.kind, &self.run.plan.users) {
             (OpKind::ChangeMembers, _) => match self.change_of_members(op.draw) {
                 Some(request) => request,
                 None => return self.begin_next(client),
@@ -45,6 +45,8 @@ impl ClientSide<'_, '_> {
             (OpKind::LogIn, _) => workload::users::login(op),
             _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };
+        let (compacted, permissions) = (self.run.reference.compacted, &self.clients.permissions);
+        Boundaries { compacted, permissions }.aim(&mut request, nth(op.draw, 202));
         let caller = self.caller_of(op);
         let (id, draw) = (OpId(op.id), op.draw);
         if permille(nth(draw, 200), 20) {

@@ -32,6 +32,8 @@ pub(super) struct Clients {
     pub have_read: Vec<u32>,
     /// The simple tokens that were issued, oldest first.
     pub tokens: Vec<bytes::Bytes>,
+    /// The permissions that were granted, oldest first.
+    pub permissions: Vec<detcd_core::proto::authpb::Permission>,
 }
 
 impl Clients {
@@ -44,6 +46,7 @@ impl Clients {
             have_probed_members: Vec::new(),
             have_read: Vec::new(),
             tokens: Vec::new(),
+            permissions: Vec::new(),
         }
     }
 

@@ -105,6 +105,7 @@ impl<'a> Checkers<'a> {
         let header = Header {
             clock_skew_ppm_max: config.clock_skew_ppm_max,
             clock_steps: config.clock_steps,
+            txn_ops_max: config.txn_ops_max,
             has_users: world.plan.users.is_some(),
             ..Header::of_real_cluster(members.iter().map(|member| member.alias).collect())
         };

@@ -9,7 +9,10 @@ use detcd_sim::Scenario;
 /// Returns what a program gets of `scenario` with this seed, and the names of what had to be left out. `test` is the
 /// name of the Rust test, or empty for `serve`.
 pub(crate) fn adapt(scenario: &Scenario, seed: u64, test: &str) -> Result<(Source, BTreeSet<String>), UsageError> {
-    let (adapted, left_out) = scenario.settled(seed).for_program(test);
+    let mut settled = scenario.settled(seed);
+    // A program may rely on etcd's default, unless the scenario sets another limit.
+    settled.knobs.iter_mut().filter(|_| scenario.knobs.is_none()).for_each(|drawn| drawn.txn_ops_max = None);
+    let (adapted, left_out) = settled.for_program(test);
     let text = toml::to_string(&adapted).map_err(|error| UsageError(format!("{}: {error}", adapted.name)))?;
     Ok((catalogue::parse(&adapted.name, &text)?, left_out))
 }
