@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 16;
 const TEXT_MAX: usize = 420;
 
 /// The checkers whose messages name a call on a member, but not the client operation that it belongs to.
-const CALL_CHECKERS: [&str; 5] = ["errors", "read-quorum", "reconfiguration", "requests", "versions"];
+const CALL_CHECKERS: [&str; 6] = ["errors", "read-quorum", "reconfiguration", "requests", "responses", "versions"];
 /// Words by which a violation's message refers to files, each with a substring of those files' names.
 const FILES: [(&str, &str); 3] = [("reserve", "reserve.tmp"), ("checkpoint", ".ckpt"), ("segment", ".wal")];
 /// Phrases that identify the parts of a trace text that describe a change to the cluster.

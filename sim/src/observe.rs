@@ -11,12 +11,12 @@ use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::v3electionpb::LeaderResponse;
 use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, StreamId};
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskAction, Instant, NodeConfig, NodeStatus, Note, StoreView, StreamOp};
+use detcd_core::{DiskAction, Instant, MemoryUse, NodeConfig, NodeStatus, Note, StoreView, StreamOp};
 
 pub use self::frame::{PeerFrame, RaftHeader};
 #[doc(hidden)]
 pub use self::kernel::{
-    ArchiveChange, Conditions, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task,
+    ArchiveChange, Conditions, ExecutedRead, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task,
 };
 use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};
@@ -213,6 +213,8 @@ pub enum IoEvent<'a> {
     },
     /// The client no longer waits for this call.
     Canceled(CallId),
+    /// The member gets a measurement of its memory.
+    MemoryMeasured(MemoryUse),
 }
 
 /// The operation or watcher that a caller's credentials belong to.

@@ -1,10 +1,12 @@
-//! The `commit-rule` checker: a leader advances its commit index only as Raft allows (COMMIT).
+//! The `commit-rule` checker: a member advances its commit index only as Raft allows (COMMIT).
 //!
 //! Whenever a leader's commit index advances, two rules are checked against the simulated disks:
 //! * The entry at the new commit index is of the leader's term (Raft, section 5.4.2 and figure 8).
 //! * A majority of the voters have fsynced that entry (Raft thesis, section 3.8; contract, section 7). A copy that was
 //!   corrupted or wiped after its fsync still counts, because the leader cannot know of the loss. From cluster version
 //!   6 on, the copy must be in the data directory to which the leader has that voter bound.
+//!
+//! Any other member advances its commit index only as far as a leader has.
 //!
 //! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
@@ -31,6 +33,8 @@ pub struct CommitRule {
     directories: PerMachine<u64>,
     /// The directories of each machine that were wiped, with what they had fsynced.
     wiped: PerMachine<Vec<(u64, FsyncedTerms)>>,
+    /// The highest commit index of a leader, or of a member that has just recovered it from its disk.
+    committed: LogIndex,
     excuses: Excuses,
 }
 
@@ -45,19 +49,30 @@ impl CommitRule {
             fsynced,
             directories,
             wiped,
+            committed: LogIndex(0),
             excuses: Excuses::default(),
         }
     }
 
     fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
         let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
-        if !member.has_recovered || !before.phase.takes_part() || status.commit <= before.commit {
+        if !member.has_recovered || !before.phase.takes_part() {
+            self.committed = self.committed.max(status.commit);
             return Ok(());
         }
-        if status.role != Role::Leader {
-            self.excuses.count(Excuse::FollowersCommit);
+        if !status.phase.takes_part() && before.role == Role::Leader {
+            // It has halted, and no longer reports what its last step has committed.
+            self.committed = self.committed.max(before.last);
+        }
+        if status.commit <= before.commit || status.role != Role::Leader && status.commit <= self.committed {
             return Ok(());
         }
+        // A leader steps down in the step in which it commits its own removal.
+        if status.role != Role::Leader && (before.role, before.term) != (Role::Leader, status.term) {
+            let (index, committed) = (status.commit, self.committed);
+            return Err(format!("{machine} commits index {index} as a follower, but no leader is beyond {committed}"));
+        }
+        self.committed = self.committed.max(status.commit);
         self.check_term(machine, status.commit, status.term)?;
         let confs = member.confs_of_step();
         let has_quorum = |counts_damaged| {
@@ -165,6 +180,19 @@ mod tests {
         assert_eq!(commit(2, &[M1, M3]), Ok(()));
         assert_eq!(commit(2, &[M2, M3]), Ok(()));
         assert!(commit(2, &[M1]).expect_err("one copy").contains("only 1 of 3"));
+    }
+
+    #[test]
+    fn a_follower_commits_only_what_a_leader_has_committed() {
+        for index in [1, 2] {
+            let verdict = judge(CommitRule::new(&CheckConfig::new(2)), |run| {
+                run.recover(M1, &[1]).recover(M2, &[1]).fsync(M1, &[entry_record(1, 2), entry_record(2, 2)]);
+                run.lead(M1, 2).status(M1).commit = LogIndex(1);
+                run.notes(M1, &[]).status(M2).commit = LogIndex(index);
+                run.notes(M2, &[]);
+            });
+            assert_eq!(verdict.is_ok(), index == 1);
+        }
     }
 
     #[test]

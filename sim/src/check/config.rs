@@ -59,7 +59,7 @@ pub struct SimulationConfig {
     pub(super) keys_max: u64,
     /// The largest quota of any member, if the workload sets one.
     pub(super) quota_bytes: Option<u64>,
-    /// The smallest quota of any member, if one can be reached.
+    /// The smallest quota of any member, if a member may raise NOSPACE.
     pub(super) quota_bytes_min: Option<i64>,
     /// The smallest request size limit of any member, if that is known.
     pub(super) request_bytes_max: Option<usize>,
@@ -151,7 +151,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             clock_lag_ppm_max: Some(lag.max(skew)),
             keys_max: plan.keys_max(),
             quota_bytes: plan.workload.quota_bytes,
-            quota_bytes_min: quotas.min().filter(|_| plan.has_quota()),
+            quota_bytes_min: quotas.min().filter(|_| plan.has_quota() || plan.has_low_memory()),
             request_bytes_max: plan.nodes.iter().map(|config| config.request_bytes_max).min(),
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
             election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),

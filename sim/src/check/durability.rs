@@ -5,6 +5,8 @@
 //!   report their log as durable up to its entry (thesis 3.8 and 10.2.1; contract, section 7: followers reply after
 //!   fsync, and a single member does not acknowledge before its own fsync). The majority is taken in any configuration
 //!   under which the entry may have been committed.
+//! * **Entry is durable.** A write that creates no revision is checked at its member: that has applied an entry since
+//!   the call arrived, and a majority has all that it has applied.
 //! * **Leader completeness.** A leader that has applied an entry of its own term has applied everything that was
 //!   acknowledged under earlier leaders (Raft, figure 3), so its store is at least at the newest revision acknowledged
 //!   by then. This checks every recovery as soon as there is a leader again. A leader that has been deposed without
@@ -16,20 +18,22 @@
 //! simulated disk when it is made, and [`super::log_matching`] with the log after a crash. [`super::revisions`] and
 //! [`super::replicas_agree`] check that a revision keeps its contents.
 
-use detcd_core::api::Response;
+use std::collections::BTreeMap;
+
+use detcd_core::api::Request;
 use detcd_core::log::ConfState;
-use detcd_core::types::{LogIndex, NodeId, Revision, Term};
+use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
 use detcd_core::{Note, Role};
 
 use super::by_term::ByTerm;
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::model::has_effect;
 use super::recent::Recent;
-use super::serializability::header_revision;
+use super::serializability::{header_revision, may_write};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{Observation, Observed};
+use crate::observe::{IoEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "durability";
@@ -54,6 +58,8 @@ pub struct Durability {
     before_damage: PerMachine<LogIndex>,
     /// The applied index of each member after its last step.
     applied: PerMachine<LogIndex>,
+    /// The pending writes of each member that may create no revision, each with the applied index at its arrival.
+    writes: PerMachine<BTreeMap<CallId, (&'static str, LogIndex)>>,
     /// The steps in which revisions first appeared, keyed by the store's revision after the step.
     reached: Recent<Revision, Reached>,
     /// For a log index, the acknowledged revision that a member must have once it has applied that index.
@@ -75,6 +81,7 @@ impl Durability {
             durable: PerMachine::new(machines, |_| LogIndex(0)),
             before_damage: PerMachine::new(machines, |_| LogIndex(0)),
             applied: PerMachine::new(machines, |_| LogIndex(0)),
+            writes: PerMachine::new(machines, |_| BTreeMap::new()),
             reached: Recent::new(WINDOW),
             required_revision: Recent::new(WINDOW),
             newest_leader: Term(0),
@@ -167,7 +174,41 @@ impl Durability {
             *at_least = (*at_least).max(revision);
         }
         self.required_revision_max = self.required_revision_max.max(revision);
-        self.check_durable_on_a_majority(cluster, op, revision, reached)
+        self.check_durable_on_a_majority(cluster, reached).map_err(|lack| {
+            let (op, index) = (op.0, reached.first);
+            format!(
+                "operation {op} was acknowledged with revision {revision}, which lies at index {index} or later, {lack}"
+            )
+        })
+    }
+
+    fn check_entry_is_durable(
+        &mut self,
+        cluster: &ClusterModel,
+        machine: MachineId,
+        event: IoEvent<'_>,
+    ) -> Result<(), String> {
+        let applied = self.applied[machine];
+        match event {
+            IoEvent::Called { call, request, .. } if may_create_no_revision(request) => {
+                self.writes[machine].insert(call, (request.name(), applied));
+            }
+            IoEvent::Answered { call, error: None }
+                if let Some((name, before)) = self.writes[machine].remove(&call) =>
+            {
+                let checked = match applied > before {
+                    _ if !cluster[machine].status.phase.takes_part() => Ok(()),
+                    true => self.check_durable_on_a_majority(cluster, Reached { first: applied, last: applied }),
+                    false => Err("but has applied nothing since it arrived".into()),
+                };
+                let name = || name.replace('_', " ");
+                return checked
+                    .map_err(|lack| format!("{machine} acknowledges a {} request at index {applied}, {lack}", name()));
+            }
+            IoEvent::Answered { call, .. } | IoEvent::Canceled(call) => drop(self.writes[machine].remove(&call)),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Returns the number of holders and of voters, for each configuration that may have committed the entry.
@@ -185,13 +226,7 @@ impl Durability {
         cluster.configurations.committing(reached.first, reached.last).map(count)
     }
 
-    fn check_durable_on_a_majority(
-        &mut self,
-        cluster: &ClusterModel,
-        op: OpId,
-        revision: Revision,
-        reached: Reached,
-    ) -> Result<(), String> {
+    fn check_durable_on_a_majority(&mut self, cluster: &ClusterModel, reached: Reached) -> Result<(), String> {
         let is_majority = |(holders, voters): (usize, usize)| holders > voters / 2;
         if self.holders(cluster, reached, false).any(is_majority) {
             return Ok(());
@@ -201,11 +236,17 @@ impl Durability {
             return Ok(());
         }
         let (holders, voters) = self.holders(cluster, reached, true).next().unwrap_or_default();
-        Err(format!(
-            "operation {} was acknowledged with revision {revision}, which lies at index {} or later, \
-             but only {holders} of {voters} members say that their log is durable up to there",
-            op.0, reached.first
-        ))
+        Err(format!("but only {holders} of {voters} members say that their log is durable up to there"))
+    }
+}
+
+/// Returns whether `request` always needs a log entry, but may leave the keys as they are.
+fn may_create_no_revision(request: &Request) -> bool {
+    match request {
+        Request::Put(_) => false,
+        Request::Txn(_) => may_write(request),
+        Request::Alarm(alarm) => alarm.action != 0,
+        _ => request.is_write(),
     }
 }
 
@@ -215,7 +256,7 @@ impl Checker for Durability {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS.and(Interest::RETURNS)
+        Interest::MEMBERS.and(Interest::RETURNS).and(Interest::CALLS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -234,6 +275,7 @@ impl Checker for Durability {
             }
             Observation::Opened { machine } | Observation::Crashed { machine } => {
                 self.applied[machine] = LogIndex(0);
+                self.writes[machine].clear();
                 Ok(())
             }
             Observation::Damaged { machine, .. } => {
@@ -245,12 +287,7 @@ impl Checker for Durability {
             {
                 self.record_ack(cluster, *op, header_revision(response).unwrap_or(0))
             }
-            Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(response), .. }) => {
-                use Response::{Compact, DeleteRange, LeaseGrant, LeaseRevoke};
-                let is_write = matches!(response, Compact(_) | DeleteRange(_) | LeaseGrant(_) | LeaseRevoke(_));
-                self.excuses.count_if(is_write, Excuse::WriteWithoutRevision);
-                Ok(())
-            }
+            Observation::Io { machine, event } => self.check_entry_is_durable(cluster, machine, event),
             _ => Ok(()),
         };
         result.map_err(|detail| Violation::safety(NAME, seen.at, detail))
@@ -268,6 +305,16 @@ mod tests {
 
     fn applied(index: u64, term: u64) -> Note {
         Note::Applied { index: LogIndex(index), term: Term(term), state: Digest(0) }
+    }
+
+    #[test]
+    fn a_write_without_a_revision_needs_a_new_entry_that_a_majority_has() {
+        for (index, holders, is_allowed) in [(1, &[M1, M2][..], true), (1, &[M1], false), (0, &[M1, M2], false)] {
+            let mut run = Script::new(Box::new(Durability::new(&CheckConfig::new(3))));
+            run.call(M1, &Request::LeaseGrant(Default::default()));
+            holders.iter().for_each(|holder| _ = run.notes(*holder, &[durable(1)]));
+            assert_eq!(run.notes(M1, &[applied(index, 1)]).answer(M1, None).verdict().is_ok(), is_allowed);
+        }
     }
 
     fn durable(index: u64) -> Note {

@@ -6,7 +6,7 @@
 //! * The errors of membership changes and of `MoveLeader` are returned only for those calls (sections 1.4 and 1.5).
 //! * "server stopped" is returned only by a member that is starting, shutting down or removed (section 4).
 //! * A call that arrives at the limit of pending requests fails with "too many requests". Below that limit, only a
-//!   write may (section 1).
+//!   write may, and only if a leader had too much in flight while it was pending (section 1).
 //! * No caller is refused in a run without users (section 1.6).
 //! * "leader changed" is never returned (section 8).
 //!
@@ -15,8 +15,9 @@
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status};
+use detcd_core::proto::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request as Op};
 use detcd_core::types::CallId;
-use detcd_core::{Note, Phase};
+use detcd_core::{NodeStatus, Note, Phase, Role};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
@@ -56,6 +57,10 @@ struct Call {
     name: &'static str,
     kind: CallKind,
     is_write: bool,
+    /// Whether a leader may refuse it for the keys that it scans or the values that it keeps.
+    has_footprint: bool,
+    /// The value of [`Errors::busy_steps`] at its arrival, or `None` if a leader was busy then.
+    busy_steps: Option<u64>,
     /// Whether the member already had as many pending calls as it allows.
     is_over_limit: bool,
     /// Whether the member has been a learner since the call arrived, or `None` if that has changed or is unknown.
@@ -69,6 +74,8 @@ pub struct Errors {
     has_users: bool,
     /// The pending calls of each member.
     calls: PerMachine<BTreeMap<CallId, Call>>,
+    /// The number of steps in which a leader may have had too much in flight.
+    busy_steps: u64,
     excuses: Excuses,
 }
 
@@ -79,12 +86,14 @@ impl Errors {
             own_model: OwnModel::new(&config.members),
             has_users: config.token_ttl.is_some(),
             calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            busy_steps: 0,
             excuses: Excuses::default(),
         }
     }
 
     /// Forgets the role of a member for the calls during which it has changed, or has become unknown.
     fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note]) {
+        self.busy_steps += u64::from(is_busy(member, &member.status_before));
         let installs = notes.iter().any(|note| matches!(note, Note::Installing { .. }));
         if installs || !member.applied_confs().is_empty() {
             let mut roles = member.applied_lists().iter().map(|conf| conf.learners.contains(&member.id));
@@ -127,14 +136,12 @@ impl Errors {
             | Status::MemberBadUrls
             | Status::NotEnoughStarted
             | Status::Unhealthy => call.kind == CallKind::MembershipChange,
-            Status::NotLeader | Status::BadLeaderTransferee => {
-                self.excuses.count_if(call.kind == CallKind::MoveLeader, Excuse::MoveLeaderError);
-                call.kind == CallKind::MoveLeader
-            }
+            Status::NotLeader | Status::BadLeaderTransferee => call.kind == CallKind::MoveLeader,
             Status::Stopped => !matches!(member.status.phase, Phase::Serving | Phase::Repairing) || member.is_removed,
             Status::TooManyRequests if call.is_write && !call.is_over_limit => {
+                let was_busy = call.busy_steps != Some(self.busy_steps);
                 self.excuses.count(Excuse::LeaderBusy);
-                true
+                was_busy || call.has_footprint
             }
             Status::TooManyRequests => call.is_over_limit,
             Status::LeaderChanged => false,
@@ -146,8 +153,8 @@ impl Errors {
         Err(format!("{machine} fails a {} request with \"{error}\", which nothing explains", name()))
     }
 
-    fn io(&mut self, machine: MachineId, member: &MemberModel, event: IoEvent<'_>) -> Result<(), String> {
-        let calls = &mut self.calls[machine];
+    fn io(&mut self, machine: MachineId, cluster: &ClusterModel, event: IoEvent<'_>) -> Result<(), String> {
+        let (calls, member) = (&mut self.calls[machine], &cluster[machine]);
         match event {
             IoEvent::Called { call, request, .. } => {
                 let config = member.config.as_ref().filter(|_| member.has_recovered);
@@ -155,6 +162,12 @@ impl Errors {
                     name: request.name(),
                     kind: CallKind::of(request),
                     is_write: request.is_write(),
+                    has_footprint: match request {
+                        Request::Put(put) => put.ignore_value,
+                        Request::Txn(txn) => has_footprint(txn),
+                        _ => false,
+                    },
+                    busy_steps: Some(self.busy_steps).filter(|_| !cluster.members().any(|it| is_busy(it, &it.status))),
                     is_over_limit: config.is_some_and(|config| calls.len() >= config.calls_waiting_max),
                     at_learner: member.is_learner(),
                 };
@@ -168,6 +181,27 @@ impl Errors {
         }
         Ok(())
     }
+}
+
+/// Returns whether `member` is a leader that may have reached a limit on entries in flight, since it had `before`.
+fn is_busy(member: &MemberModel, before: &NodeStatus) -> bool {
+    let Some(config) = member.config.as_ref().filter(|_| [before.role, member.status.role].contains(&Role::Leader))
+    else {
+        return false;
+    };
+    let entries = member.status.last.max(before.last).0.saturating_sub(before.applied.0);
+    let bytes_max = (entries + 1).saturating_mul(config.request_bytes_max as u64);
+    entries > config.apply_lag_max || entries > 0 && bytes_max > config.uncommitted_bytes_max
+}
+
+/// Returns whether a transaction compares ranges or values, or keeps a value (contract, sections 1.1 and 1.5).
+fn has_footprint(txn: &pb::TxnRequest) -> bool {
+    txn.compare.iter().any(|compare| !compare.range_end.is_empty() || compare.target() == CompareTarget::Value)
+        || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Op::RequestPut(put)) => put.ignore_value,
+            Some(Op::RequestTxn(nested)) => has_footprint(nested),
+            _ => false,
+        })
 }
 
 impl Checker for Errors {
@@ -191,7 +225,7 @@ impl Checker for Errors {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Io { machine, event } => {
-                let checked = self.io(machine, &cluster[machine], event);
+                let checked = self.io(machine, cluster, event);
                 return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
             }
             Observation::Stepped { machine, notes, .. } => self.stepped(machine, &cluster[machine], notes.with_rare()),
@@ -238,6 +272,18 @@ mod tests {
                 run.answer(M1, is_refused.then_some(Status::TooManyRequests));
             });
             assert_eq!(verdict.is_ok(), is_refused == (calls_waiting_max == 0));
+        }
+    }
+
+    #[test]
+    fn a_write_is_one_too_many_only_while_a_leader_has_too_much_in_flight() {
+        for entries in [0, 5_001] {
+            let verdict = judge(Errors::new(&CheckConfig::new(2)), |run| {
+                run.recover(M1, &[1, 2]).lead(M1, 1).call(M2, &Request::Put(Default::default()));
+                run.status(M1).last.0 = entries;
+                run.notes(M1, &[]).answer(M2, Some(Status::TooManyRequests));
+            });
+            assert_eq!(verdict.is_ok(), entries > 0);
         }
     }
 

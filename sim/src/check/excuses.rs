@@ -33,20 +33,21 @@ excuses! {
     /// A snapshot record in the WAL is taken as proof that its checkpoint is durable.
     Trusts SnapshotRecord = "acknowledgements: snapshot record",
 
-    /// "no space left on device" is accepted for any request at any time, if the run has a full disk.
+    /// "no space left on device" is accepted for a write while any member reports a full disk, and for an election
+    /// timeout afterwards. For a deletion, a compaction or a revocation, the leader must also have little WAL space or
+    /// unwritten entries.
     Excuses DiskFull = "alarms: full disk",
     /// "database space exceeded" is accepted for a put or a grant once any store has come within one request of the
-    /// smallest quota, and at any size if the run has `low-memory`.
+    /// smallest quota, or a member was low on memory before cluster version 5.
     Excuses NoSpace = "alarms: quota",
-    /// "a member is low on memory" is accepted for a put or a grant at any time, if the run has `low-memory`.
+    /// Once any member has been low on memory, "a member is low on memory" is accepted in a step that applies three
+    /// entries or more, because these may raise and clear the alarm.
     Excuses NoMemory = "alarms: low memory",
     /// An alarm's state stays unknown after a change with an unknown outcome.
     Skips AlarmChangeUnknown = "alarms: unknown change",
 
     /// A copy counts once it was fsynced, even if it was lost since.
     Excuses LostCopyCommits = "commit-rule: lost copy",
-    /// The commit indexes of followers are not checked.
-    Skips FollowersCommit = "commit-rule: follower",
     /// The commit index, the term and the voters are those that the leader reports.
     Trusts ReportedCommits = "commit-rule: reported commits",
 
@@ -70,8 +71,6 @@ excuses! {
 
     /// A copy still counts after its disk was corrupted.
     Excuses DamagedCopyCounts = "durability: damaged copy",
-    /// A write that creates no revision is not checked.
-    Skips WriteWithoutRevision = "durability: no revision",
     /// Durable indexes are those that members report. `acknowledgements` compares them with the disks.
     Trusts ReportedDurableIndexes = "durability: reported indexes",
 
@@ -82,9 +81,8 @@ excuses! {
     /// Roles, terms and voters are those that members report.
     Trusts ReportedRoles = "elections: reported roles",
 
-    /// An error of MoveLeader is accepted for any such call.
-    Excuses MoveLeaderError = "errors: MoveLeader",
-    /// A write may fail with "too many requests" at any time, because the leader may be busy.
+    /// A write may fail with "too many requests" if a leader's entries in flight could reach a limit while it was
+    /// pending, each counted at the request size limit. One that compares ranges or keeps values may do so at any time.
     Excuses LeaderBusy = "errors: busy leader",
     /// A member whose role changes during a call may refuse it as a learner.
     Excuses LearnerChanged = "errors: role changed",
@@ -151,8 +149,6 @@ excuses! {
     /// Progress is an increase of a commit index that a member reports, not a response to a client.
     Trusts ReportedCommitIndexes = "progress: reported commits",
 
-    /// Errors and denials that wait for a ReadIndex round are not checked.
-    Skips FailedRead = "read-quorum: failed read",
     /// The role, the term and the voters are those that the leader reports.
     Trusts ReportedLeadership = "read-quorum: reported leadership",
 
@@ -178,21 +174,23 @@ excuses! {
     /// Roles, indexes, readiness and the authorization of a request are those that the member reports.
     Trusts ReportedReadiness = "requests: reported state",
 
+    /// A watch stream may time out in any step that installs a snapshot, or applies a change of users, roles or tokens.
+    Excuses StreamEnds = "responses: stream ends",
+    /// A member reports no status after the step in which it halts, so its responses are not compared with one.
+    Skips LastStep = "responses: last step",
+
     /// Header revisions may decrease across the restart of a member.
     Excuses RevisionAcrossRestart = "revisions: restart",
-    /// After a restart or a snapshot, only the newest 256 revisions are compared.
-    Skips RevisionsAfterLeap = "revisions: old revisions",
 
     /// An operation with an unknown outcome may take effect at any later time, or never.
     Excuses UnknownOutcome = "serializability: unknown outcome",
     /// "request is too large" is accepted from 1 KiB below the limit, and "not capable" for any request but those of
     /// the KV and Lease services. A recorded history may have both for any request.
     Excuses TooLargeOrNotCapable = "serializability: too large or not capable",
-    /// "lease not found" is accepted for any request with a lease. `leases` judges only puts and revocations.
-    Excuses LeaseNotFound = "serializability: lease not found",
-    /// "has been compacted" is accepted once the compaction was requested, even if it is never applied.
+    /// "has been compacted" is accepted once the compaction was requested, even if it is never applied. `responses`
+    /// judges reads exactly.
     Excuses CompactionOnlyRequested = "serializability: compaction only requested",
-    /// "future revision" is accepted for any revision of a serializable read or a hash.
+    /// "future revision" is accepted for any revision of a serializable read or a hash. `responses` judges it exactly.
     Excuses FutureRevisionOfStaleRead = "serializability: future revision",
     /// Any lease may exist while a grant without an ID is open or has an unknown outcome.
     Excuses GrantWithoutId = "serializability: grant without an ID",
@@ -215,11 +213,6 @@ excuses! {
     /// A stopping leader need not transfer its leadership while any voter lacks a part of its log.
     Skips NoSuccessor = "timers: no successor",
 
-    /// The first rise from cluster version 1 is not checked.
-    Skips FirstVersionRise = "versions: first rise",
-
-    /// A watch stream may end with an error at any time.
-    Excuses StreamEnds = "watches: stream ends",
     /// A watcher that starts before the retained revisions is not judged.
     Skips WatcherTooOld = "watches: old watcher",
     /// Late responses are not judged while a member catches up after its start, or asks to be woken at once.
@@ -230,9 +223,29 @@ excuses! {
 
     /// The numbers of scanned and deleted keys are those that members report. Other work is not counted.
     Trusts ReportedWork = "work: reported work",
+
+    /// `commit-rule` compares a follower's commit index with those of the leaders.
+    Retired FollowersCommit = "commit-rule: follower",
+    /// `durability` checks such a write at its member.
+    Retired WriteWithoutRevision = "durability: no revision",
+    /// `responses` judges each result of MoveLeader.
+    Retired MoveLeaderError = "errors: MoveLeader",
+    /// `read-quorum` checks denials like responses.
+    Retired FailedRead = "read-quorum: failed read",
+    /// `revisions` compares all revisions after a restart or a snapshot.
+    Retired RevisionsAfterLeap = "revisions: old revisions",
+    /// `leases` judges transactions, too.
+    Retired LeaseNotFound = "serializability: lease not found",
+    /// `versions` checks the first rise like the others.
+    Retired FirstVersionRise = "versions: first rise",
 }
 
 impl Excuse {
+    /// Returns the excuses that are not [retired](ExcuseKind::Retired).
+    pub fn in_use() -> impl Iterator<Item = Excuse> + Clone {
+        Excuse::ALL.iter().copied().filter(|excuse| excuse.kind() != ExcuseKind::Retired)
+    }
+
     /// Returns the name of the checker that has this excuse.
     pub fn checker(self) -> &'static str {
         self.text().split_once(':').map_or(self.text(), |(checker, _)| checker)
@@ -248,6 +261,8 @@ pub enum ExcuseKind {
     Skips,
     /// It relies on what a member says about itself. That holds for the whole run, so there is nothing to count.
     Trusts,
+    /// It no longer does. The variant of [`Excuse`] stays for the programs that name it.
+    Retired,
 }
 
 impl ExcuseKind {
@@ -257,6 +272,7 @@ impl ExcuseKind {
             ExcuseKind::Excuses => "excuses",
             ExcuseKind::Skips => "skips",
             ExcuseKind::Trusts => "trusts",
+            ExcuseKind::Retired => "retired",
         }
     }
 }

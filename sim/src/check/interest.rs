@@ -44,7 +44,7 @@ pub enum Kind {
     Frame,
     /// A request arrives at a member, or is answered or canceled there.
     Call,
-    /// The input or the output of a step, with the member's clock.
+    /// The input or the output of a step, with the member's clock, or the result of a read.
     #[doc(hidden)]
     KernelStep,
     /// The commit index of the cluster advances.
@@ -115,7 +115,9 @@ impl Kind {
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,
-            Observation::Kernel(KernelEvent::Input(_) | KernelEvent::Output(_)) => Kind::KernelStep,
+            Observation::Kernel(KernelEvent::Input(_) | KernelEvent::Output(_) | KernelEvent::Read(_)) => {
+                Kind::KernelStep
+            }
             Observation::Kernel(KernelEvent::Committed { .. }) => Kind::Commit,
             Observation::Kernel(_) => Kind::Kernel,
             Observation::Opened { .. }
@@ -173,7 +175,7 @@ impl Interest {
     pub const STREAMS: Interest = Interest::in_kinds(&[Kind::Stream]);
     /// The end of each step, with the member's clock and its next wakeup.
     pub const STEP_ENDS: Interest = Interest::in_kinds(&[Kind::StepEnd]);
-    /// The input and the output of each step.
+    /// The input and the output of each step, and the result of each read.
     pub(super) const KERNEL_STEPS: Interest = Interest::in_kinds(&[Kind::KernelStep]);
     /// The advances of the cluster's commit index.
     pub(super) const COMMITS: Interest = Interest::in_kinds(&[Kind::Commit]);

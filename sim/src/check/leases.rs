@@ -41,6 +41,7 @@ use detcd_core::{Note, Role, StoreView};
 
 use self::deadlines::Deadlines;
 use self::reuse::Reuse;
+use super::serializability::leases_of;
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
@@ -247,6 +248,10 @@ impl Leases {
             }
             (Request::Put(put), Outcome::Failed(Status::LeaseNotFound)) => {
                 self.check_reported_gone(op, put.lease, open.at, at, "was refused")
+            }
+            (Request::Txn(txn), Outcome::Failed(Status::LeaseNotFound)) => {
+                let check = |lease| self.check_reported_gone(op, lease, open.at, at, "was refused");
+                leases_of(txn).into_iter().map(check).reduce(Result::or).unwrap_or(Ok(()))
             }
             _ => Ok(()),
         }

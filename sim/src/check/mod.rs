@@ -48,6 +48,7 @@ pub mod recovery;
 mod released;
 pub mod replicas_agree;
 mod requests;
+mod responses;
 pub mod revisions;
 pub mod serializability;
 pub mod storage;
@@ -156,6 +157,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(progress::Progress::new(config)),
         // It also reports as `timers`.
         Box::new(requests::Requests::new(config)),
+        Box::new(responses::Responses::new(config)),
     ];
     all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));

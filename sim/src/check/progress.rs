@@ -25,6 +25,7 @@ use detcd_core::effect::FileName;
 use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
 
+use super::alarms::DELETION_BYTES_MAX;
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
@@ -34,8 +35,6 @@ const NAME: &str = "progress";
 
 /// Below this many operations a second, among them puts, there may be nothing to commit.
 const OPS_PER_SECOND_MIN: u64 = 20;
-/// An upper bound on the WAL space that a few deletions take. The last sixteenth of a segment is not theirs.
-const DELETION_BYTES_MAX: u64 = 1 << 10;
 /// With a lower weight of puts in the mix, there may be nothing to commit.
 const PUT_WEIGHT_MIN: u64 = 8;
 

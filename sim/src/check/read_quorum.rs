@@ -10,22 +10,27 @@
 //!   itself, so the only voter is always confirmed. Only the data directory to which it has a voter bound gives proof.
 //! * A leader replies to a forwarded read only if it is confirmed since that request first arrived.
 //! * That reply confirms the follower up to the moment when it first sent the request.
+//! * Its read index, and the state from which a member answers, include every entry that any member had committed when
+//!   the request arrived. So a stale read is reported at the step that causes it, even if it returns the right keys.
+//!
+//! A denial needs the same proof as a response, because it depends on the users and roles.
 //!
 //! [`super::serializability`] checks the state from which the read is answered. The checker does nothing without
 //! [`IoEvent`]s.
 
 use std::collections::BTreeMap;
 
-use detcd_core::Role;
-use detcd_core::api::Request;
-use detcd_core::types::{CallId, NodeId, Term};
+use detcd_core::api::{Request, Status};
+use detcd_core::types::{CallId, LogIndex, NodeId, Term};
+use detcd_core::{Effect, Outputs, Role};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::requests::read_index_of;
 use super::serializability::{is_linearizable, may_write};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput};
 
 /// The checker's name.
 pub const NAME: &str = "read-quorum";
@@ -38,17 +43,17 @@ type Moment = u64;
 
 /// The moments at which the highest IDs first appeared.
 #[derive(Debug, Default)]
-struct FirstSeen(BTreeMap<(u64, u64), Moment>);
+struct FirstSeen<T = Moment>(BTreeMap<(u64, u64), T>);
 
-impl FirstSeen {
-    fn record(&mut self, id: (u64, u64), now: Moment) {
+impl<T: Copy> FirstSeen<T> {
+    fn record(&mut self, id: (u64, u64), now: T) {
         if self.0.len() >= IDS_MAX && !self.0.contains_key(&id) {
             self.0.pop_first();
         }
         self.0.entry(id).or_insert(now);
     }
 
-    fn get(&self, id: (u64, u64)) -> Option<Moment> {
+    fn get(&self, id: (u64, u64)) -> Option<T> {
         self.0.get(&id).copied()
     }
 }
@@ -68,6 +73,9 @@ fn needs_quorum(request: &Request) -> bool {
     }
 }
 
+/// When a read arrived, and the highest commit index of any member at that time.
+type Arrival = (Moment, LogIndex);
+
 /// A member's term as leader.
 #[derive(Debug, Default)]
 struct Leadership {
@@ -86,11 +94,11 @@ struct Member {
     /// Reads that arrived up to this moment may be answered.
     confirmed: Moment,
     /// The open reads of its clients, with their arrival and the name of the request.
-    reads: BTreeMap<CallId, (Moment, &'static str)>,
+    reads: BTreeMap<CallId, (Arrival, &'static str)>,
     /// The reads that it forwarded.
     forwarded: FirstSeen,
     /// The reads that each peer forwarded to it.
-    received: BTreeMap<NodeId, FirstSeen>,
+    received: BTreeMap<NodeId, FirstSeen<Arrival>>,
 }
 
 impl Member {
@@ -126,7 +134,7 @@ impl Member {
         }
     }
 
-    fn received(&mut self, from: NodeId, frame: &PeerFrame<'_>) {
+    fn received(&mut self, from: NodeId, frame: &PeerFrame<'_>, committed: LogIndex) {
         match *frame {
             PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeatResponse => {
                 if let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.term == message.term)
@@ -136,7 +144,9 @@ impl Member {
                     *followed = started.max(*followed);
                 }
             }
-            PeerFrame::Forward { id, is_read: true } => self.received.entry(from).or_default().record(id, self.now),
+            PeerFrame::Forward { id, is_read: true } => {
+                self.received.entry(from).or_default().record(id, (self.now, committed));
+            }
             PeerFrame::ForwardReply { id, refusal: None } => {
                 self.confirmed = self.confirmed.max(self.forwarded.get(id).unwrap_or(0));
             }
@@ -144,7 +154,7 @@ impl Member {
         }
     }
 
-    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>, voters: &[NodeId]) -> Result<(), &'static str> {
+    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>, voters: &[NodeId]) -> Result<(), String> {
         match *frame {
             PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeat => {
                 if let (Some(leadership), Some(id)) = (&mut self.leadership, round_id(message.context)) {
@@ -154,8 +164,8 @@ impl Member {
             PeerFrame::Forward { id, is_read: true } => self.forwarded.record(id, self.now),
             PeerFrame::ForwardReply { id, refusal: None } => {
                 let arrival = self.received.get(&to).and_then(|requests| requests.get(id));
-                if arrival.is_none_or(|arrival| !self.is_confirmed_since(arrival, voters)) {
-                    return Err("forwarded read");
+                if arrival.is_none_or(|(arrival, _)| !self.is_confirmed_since(arrival, voters)) {
+                    return Err(unconfirmed("forwarded read"));
                 }
             }
             _ => {}
@@ -163,20 +173,46 @@ impl Member {
         Ok(())
     }
 
-    /// Processes an input or output. The error is the name of a request that was answered without a quorum.
-    fn io(&mut self, event: IoEvent<'_>, voters: &[NodeId]) -> Result<(), &'static str> {
+    /// Checks the read indexes that a step sends to followers.
+    fn check_read_indexes(&self, out: &Outputs) -> Result<(), String> {
+        for effect in &out.effects {
+            if let Effect::Send { to, kind: "forward-reply", frame } = effect
+                && let Some(PeerFrame::ForwardReply { id, .. }) = PeerFrame::decode(frame)
+                && let Some((_, committed)) = self.received.get(to).and_then(|requests| requests.get(id))
+                && let Some(index) = read_index_of(frame).filter(|index| *index < committed)
+            {
+                return Err(format!(
+                    "answers a forwarded read request with ReadIndex {index}, but entry {committed} was committed \
+                     before it arrived"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes an input or output. `committed` is the highest commit index of any member.
+    fn io(&mut self, event: IoEvent<'_>, model: &MemberModel, committed: LogIndex) -> Result<(), String> {
+        let (voters, applied) = (&model.conf().voters, model.status.applied);
         self.now += 1;
         match event {
-            IoEvent::Received { from, frame } => self.received(from, frame),
+            IoEvent::Received { from, frame } => self.received(from, frame, committed),
             IoEvent::Sent { to, frame } => return self.sent(to, frame, voters),
             IoEvent::Called { call, request, .. } if needs_quorum(request) => {
-                self.reads.insert(call, (self.now, request.name()));
+                // A renewal does not wait for the entries before it (contract, section 1.3 KeepAlive).
+                let reads_store = !matches!(request, Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_));
+                let arrival = (self.now, if reads_store { committed } else { LogIndex(0) });
+                self.reads.insert(call, (arrival, request.name()));
             }
-            IoEvent::Answered { call, error: None } => {
-                if let Some((arrival, name)) = self.reads.remove(&call)
-                    && !self.is_confirmed_since(arrival, voters)
-                {
-                    return Err(name);
+            IoEvent::Answered { call, error } if error.is_none_or(Status::refuses_caller) => {
+                let Some(((arrival, committed), name)) = self.reads.remove(&call) else { return Ok(()) };
+                if !self.is_confirmed_since(arrival, voters) {
+                    return Err(unconfirmed(name));
+                } else if applied < committed && model.status.phase.takes_part() {
+                    let name = name.replace('_', " ");
+                    return Err(format!(
+                        "answers a {name} request at applied index {applied}, but entry {committed} was committed \
+                         before it arrived"
+                    ));
                 }
             }
             IoEvent::Answered { call, .. } | IoEvent::Canceled(call) => drop(self.reads.remove(&call)),
@@ -186,12 +222,17 @@ impl Member {
     }
 }
 
+fn unconfirmed(request: &str) -> String {
+    format!("answers a {} request, but no quorum has confirmed a leader since it arrived", request.replace('_', " "))
+}
+
 /// Checks that a quorum has confirmed a leader before each linearizable read is answered.
 #[derive(Debug)]
 pub struct ReadQuorum {
     own_model: OwnModel,
     members: PerMachine<Member>,
-    excuses: Excuses,
+    /// The highest commit index of any member.
+    committed: LogIndex,
 }
 
 impl ReadQuorum {
@@ -201,7 +242,7 @@ impl ReadQuorum {
         ReadQuorum {
             own_model: OwnModel::new(&config.members),
             members: PerMachine::new(config.members.count(), member),
-            excuses: Excuses::default(),
+            committed: LogIndex(0),
         }
     }
 }
@@ -212,11 +253,7 @@ impl Checker for ReadQuorum {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS)
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
+        Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS).and(Interest::KERNEL_STEPS)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -225,23 +262,23 @@ impl Checker for ReadQuorum {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        let violation = |machine| move |what| Violation::safety(NAME, seen.at, format!("{machine} {what}"));
         match seen.what {
             Observation::Io { machine, event } => {
-                if let IoEvent::Answered { call, error: Some(_) } = event {
-                    self.excuses.count_if(self.members[machine].reads.contains_key(&call), Excuse::FailedRead);
-                }
                 if let IoEvent::Received { from, frame: PeerFrame::Raft(message) } = event
                     && !cluster[machine].counts(from, message.directory)
                 {
                     return Ok(());
                 }
-                return self.members[machine].io(event, &cluster[machine].conf().voters).map_err(|request| {
-                    let request = request.replace('_', " ");
-                    let why = "but no quorum has confirmed a leader since it arrived";
-                    Violation::safety(NAME, seen.at, format!("{machine} answers a {request} request, {why}"))
-                });
+                return self.members[machine].io(event, &cluster[machine], self.committed).map_err(violation(machine));
             }
-            Observation::Stepped { machine, .. } => self.members[machine].stepped(&cluster[machine]),
+            Observation::Kernel(KernelEvent::Output(&StepOutput { machine, out, .. })) => {
+                return self.members[machine].check_read_indexes(out).map_err(violation(machine));
+            }
+            Observation::Stepped { machine, status, .. } => {
+                self.committed = self.committed.max(status.commit);
+                self.members[machine].stepped(&cluster[machine]);
+            }
             Observation::Opened { machine } => {
                 self.members[machine] = Member { id: self.members[machine].id, ..Member::default() };
             }
@@ -286,6 +323,22 @@ mod tests {
         assert!(!passes(&[1, 2], |run| read(run, M1).answer(M1, None)));
         assert!(passes(&[1, 2], |run| round(read(run, M1), M2, 1).answer(M1, None)));
         assert!(!passes(&[1, 2], |run| round(read(run, M1), M3, 1).answer(M1, None)));
+    }
+
+    #[test]
+    fn a_stale_read_is_reported_with_both_indexes() {
+        let verdict = judge(ReadQuorum::new(&CheckConfig::new(1)), |run| {
+            (run.status(M1).commit, run.status(M1).applied) = (LogIndex(1_479), LogIndex(1_449));
+            read(run.recover(M1, &[1]).lead(M1, 2), M1).answer(M1, None);
+        });
+        let detail = "m1 answers a range request at applied index 1449, but entry 1479 was committed before it arrived";
+        assert_eq!(verdict.unwrap_err().detail, detail);
+    }
+
+    #[test]
+    fn a_denial_needs_a_quorum_too() {
+        assert!(!passes(&[1, 2], |run| read(run, M1).answer(M1, Some(Status::PermissionDenied))));
+        assert!(passes(&[1, 2], |run| round(read(run, M1), M2, 1).answer(M1, Some(Status::PermissionDenied))));
     }
 
     #[test]

@@ -7,9 +7,8 @@
 //!   began before the restart may come from the earlier incarnation, so it sets no lower bound.
 //! * Within one incarnation, a member's applied index, revision and compaction revision never decrease.
 //! * A revision has the same events on every member and in every incarnation as when it was created (contract 1.1: one
-//!   revision is one transaction; State Machine Safety). A member is compared after each of its steps. After a restart
-//!   or a snapshot, its newest 256 revisions are compared. Compacted revisions have no events any more, except for the
-//!   compaction revision itself.
+//!   revision is one transaction; State Machine Safety). A member is compared after each of its steps. Compacted
+//!   revisions have no events any more, except for the compaction revision itself.
 //!
 //! Harnesses for real clusters report a killed member as `Observation::Crashed`.
 
@@ -35,9 +34,6 @@ pub const NAME: &str = "revisions";
 
 /// How many revisions stay comparable.
 const WINDOW_REVISIONS: usize = 50_000;
-
-/// How many revisions are compared after a leap.
-const LEAP_REVISIONS: Revision = 256;
 
 /// A member's applied index and revisions in its current incarnation.
 #[derive(Clone, Copy, Debug)]
@@ -149,10 +145,7 @@ impl Revisions {
             }
         }
         let known = before.map_or(1, |before| before.revision);
-        let oldest = (known + 1).max(now.compacted);
-        let first = oldest.max(now.revision - LEAP_REVISIONS);
-        self.excuses.count_if(first > oldest, Excuse::RevisionsAfterLeap);
-        self.compare(machine, first, now.revision, view)
+        self.compare(machine, (known + 1).max(now.compacted), now.revision, view)
     }
 
     /// Compares the events of `first..=last` on a member with what they were first, as far as that is still known.

@@ -2,7 +2,7 @@
 //! identity"; contract, section 1.5 Downgrade).
 //!
 //! * The cluster version never decreases, and the incarnation ID never changes once it is chosen.
-//! * Once a cluster has agreed on a version, it raises it only if all members that have served support the new one.
+//! * The cluster raises its version only if all members that have served support the new one.
 //! * If one of them holds the version, it is raised only after a request to finalize the upgrade.
 //! * No member is added before cluster version 3, because older releases would misread the entry.
 //! * At a member that holds the version, that request succeeds only once the version is raised. It fails with "upgrade
@@ -22,7 +22,7 @@ use detcd_core::{Readiness, StoreView};
 
 use super::elapsed::Clocks;
 use super::reconfiguration::CHANGES_SINCE;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -60,8 +60,9 @@ pub struct Versions {
     newest: (LogIndex, u64, u64),
     /// The number of members at that index.
     member_count: Option<usize>,
+    /// The members that had published their attributes at that index, while the version was 1.
+    published: Vec<u64>,
     is_finalizing: bool,
-    excuses: Excuses,
 }
 
 impl Versions {
@@ -73,8 +74,8 @@ impl Versions {
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             newest: (LogIndex(0), 1, 0),
             member_count: None,
+            published: Vec::new(),
             is_finalizing: false,
-            excuses: Excuses::default(),
         }
     }
 
@@ -89,12 +90,16 @@ impl Versions {
         if self.member_count.replace(count).is_some_and(|before| count > before) && version < CHANGES_SINCE {
             return Err(format!("index {index} adds a member at cluster version {version}"));
         }
-        if version == before || before == 1 {
-            self.excuses.count_if(version != before, Excuse::FirstVersionRise);
+        let served = view.members().filter(|member| !member.client_ur_ls.is_empty()).map(|member| member.id);
+        if version == 1 {
+            self.published = served.collect();
+            return Ok(());
+        } else if version == before {
             return Ok(());
         }
-        let served = view.members().filter(|member| !member.client_ur_ls.is_empty());
-        for machine in served.filter_map(|member| self.ids.machine_of(NodeId(member.id))) {
+        // A quorum agrees on the first version without a late member, which may publish itself in the same step.
+        let served = served.filter(|id| before > 1 || self.published.contains(id));
+        for machine in served.filter_map(|id| self.ids.machine_of(NodeId(id))) {
             let Member { ever_supported: supported, holds, .. } = self.members[machine];
             if supported < version {
                 return Err(format!("the cluster version rises to {version}, but {machine} supports only {supported}"));
@@ -148,10 +153,6 @@ impl Checker for Versions {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS)
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use detcd_core::api::{ReadRequest, Response, Status};
 use detcd_core::archive::Point;
+use detcd_core::proto::etcdserverpb::ResponseHeader;
 use detcd_core::types::{DiskOp, LogIndex};
 use detcd_core::{HaltReason, Input, Instant, NodeConfig, NodeStatus, Outputs, Phase, StoreView};
 
@@ -21,6 +23,8 @@ pub enum KernelEvent<'a> {
     Input(&'a StepInput<'a>),
     /// A member of this release has taken a step. Its effects are performed next.
     Output(&'a StepOutput<'a>),
+    /// A read was executed outside the node.
+    Read(&'a ExecutedRead<'a>),
     /// The code of a member has panicked.
     Panicked {
         /// The member's machine.
@@ -127,6 +131,21 @@ pub struct StepOutput<'a> {
     pub view: &'a StoreView,
     /// Whether the member serves any watcher.
     pub has_watchers: bool,
+}
+
+/// A read and its result.
+#[derive(Debug)]
+pub struct ExecutedRead<'a> {
+    /// The member's machine.
+    pub machine: MachineId,
+    /// The request.
+    pub request: &'a ReadRequest,
+    /// The store that was read.
+    pub view: &'a StoreView,
+    /// The header that the member has given the read.
+    pub header: ResponseHeader,
+    /// What the client gets.
+    pub result: &'a Result<Response, Status>,
 }
 
 /// The ways in which the kernel runs the code of a member.

@@ -12,8 +12,12 @@
 //!   its own alarm. In a simulation, no request is rejected for NOSPACE before a store has come near its quota.
 //! * `NOMEMORY` is listed, and requests that add data are rejected for it, only if a member may be low on memory. An
 //!   entry that is applied while it is active stores no value and grants no lease.
+//!
+//! In a simulation, `resources` also checks each refusal for a full disk or low memory at its member.
 
+mod disk_space;
 mod quota;
+mod resources;
 
 use std::collections::BTreeMap;
 
@@ -25,7 +29,10 @@ use detcd_core::{Note, StoreView};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
+pub(super) use self::disk_space::DELETION_BYTES_MAX;
 use self::quota::QuotaUse;
+use self::resources::Resources;
+use super::cluster_model::{ClusterModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
@@ -40,6 +47,29 @@ const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
 /// The type of an alarm, and the ID of its member.
 type Alarm = (i32, u64);
+
+/// What a request needs of a member's disk and memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Demand {
+    Nothing,
+    /// A log entry that frees space, for which the WAL has a reserve.
+    Relief,
+    /// Any other log entry that adds no keys or leases.
+    Entry,
+    Data,
+}
+
+impl Demand {
+    fn of(request: &Request) -> Demand {
+        match request {
+            Request::DeleteRange(_) | Request::Compact(_) | Request::LeaseRevoke(_) => Demand::Relief,
+            _ if is_costly(request) => Demand::Data,
+            Request::Txn(_) if !is_write(request) => Demand::Nothing,
+            _ if request.is_write() => Demand::Entry,
+            _ => Demand::Nothing,
+        }
+    }
+}
 
 /// The activations, or the deactivations, of one alarm: how many are open or have an unknown outcome, and when the last
 /// one ended.
@@ -118,8 +148,11 @@ impl Open {
 pub struct Alarms {
     /// Whether members may raise NOSPACE by themselves.
     has_quota: bool,
-    /// `None` if members may raise it at any size: in a recorded history, or when they are low on memory.
+    /// `None` in a recorded history, and if no member may raise it.
     quota_use: Option<QuotaUse>,
+    /// `None` unless a disk may be full, or a member low on memory.
+    resources: Option<Resources>,
+    own_model: OwnModel,
     has_full_disks: bool,
     has_low_memory: bool,
     /// The newest applied index of any member, and the revision there if `NOMEMORY` is active.
@@ -138,7 +171,9 @@ impl Alarms {
     pub fn new(config: &CheckConfig) -> Alarms {
         Alarms {
             has_quota: config.has_quota,
-            quota_use: config.simulation.quota_bytes_min.filter(|_| !config.has_low_memory).map(QuotaUse::new),
+            quota_use: config.simulation.quota_bytes_min.map(QuotaUse::new),
+            resources: (config.has_full_disks || config.has_low_memory).then(|| Resources::new(config)),
+            own_model: OwnModel::new(&config.members),
             has_full_disks: config.has_full_disks,
             has_low_memory: config.has_low_memory,
             newest: (LogIndex(0), None),
@@ -291,15 +326,9 @@ impl Alarms {
             Status::NoSpace | Status::NoMemory if !open.is_costly => {
                 return Err(format!("\"{status}\", but the request adds no data"));
             }
-            Status::DiskFull if self.has_full_disks => {
-                self.excuses.count(Excuse::DiskFull);
-                return Ok(());
-            }
+            Status::DiskFull if self.has_full_disks => return Ok(()),
             Status::DiskFull => return Err(format!("\"{status}\", but no disk was full")),
-            Status::NoMemory if self.has_low_memory => {
-                self.excuses.count(Excuse::NoMemory);
-                return Ok(());
-            }
+            Status::NoMemory if self.has_low_memory => return Ok(()),
             Status::NoMemory => return Err(format!("\"{status}\", but no member was low on memory")),
             Status::NoSpace => (NOSPACE, open.is_costly),
             Status::Corrupt => (CORRUPT, open.is_write),
@@ -309,7 +338,8 @@ impl Alarms {
             self.refused_for(kind, open.invoked, now);
         }
         if kind == NOSPACE && self.has_quota {
-            if self.quota_use.as_ref().is_some_and(|quota| !quota.may_have_alarm()) {
+            let is_for_memory = self.resources.as_ref().is_some_and(|it| it.may_have_raised_nospace);
+            if !is_for_memory && self.quota_use.as_ref().is_some_and(|quota| !quota.may_have_alarm()) {
                 return Err(format!("\"{status}\", but no store has come near its quota"));
             }
             self.excuses.count(Excuse::NoSpace);
@@ -389,8 +419,14 @@ impl Checker for Alarms {
     }
 
     fn interest(&self) -> Interest {
-        let needs_stores = self.has_low_memory || self.quota_use.is_some();
-        if needs_stores { Interest::OPERATIONS.and(Interest::CHANGES) } else { Interest::OPERATIONS }
+        let stores = Interest::OPERATIONS.and(Interest::CHANGES);
+        match (&self.resources, &self.quota_use) {
+            (Some(_), _) => {
+                stores.and(Interest::WALS).and(Interest::CALLS).and(Interest::DISKS).and(Interest::STEP_ENDS)
+            }
+            (None, Some(_)) => stores,
+            (None, None) => Interest::OPERATIONS,
+        }
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -398,12 +434,18 @@ impl Checker for Alarms {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let checked = match seen.what {
             Observation::History(event) => self.take(seen.at, event),
             Observation::Stepped { notes, view, .. } => self.stepped(notes.all(), view),
             _ => Ok(()),
         };
-        checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        let of_resources = self.resources.as_mut().map_or(Ok(()), |it| it.check(seen, cluster, &mut self.excuses));
+        checked.and(of_resources).map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 

@@ -1,7 +1,12 @@
 //! Tests of what the `alarms` checker accepts and rejects.
 
+use detcd_core::types::DiskOp;
+use detcd_core::{DiskAction, MemoryUse};
+
 use super::*;
-use crate::check::observations::{answered, bytes, failed, invoke, put_answered, unknown};
+use crate::check::observations::{self, answered, bytes, failed, invoke, put_answered, unknown};
+use crate::machine::M1;
+use crate::observe::IoEvent;
 
 fn judge(has_quota: bool, events: &[HistoryEvent]) -> Result<(), String> {
     let mut alarms = Alarms::new(&CheckConfig { has_quota, ..CheckConfig::new(3) });
@@ -158,4 +163,47 @@ fn in_a_simulation_nospace_needs_a_store_near_its_quota() {
     };
     assert!(passes(9_900, 1) && passes(1, 9_900) && passes(5_000, 5_000));
     assert!(!passes(4_000, 4_000));
+}
+
+/// m1 leads, has a full disk if `is_full`, and then gets `request`, which it refuses for that.
+fn may_refuse_for_space(request: &Request, is_full: bool, unwritten_entries: u64) -> bool {
+    let verdict =
+        observations::judge(Alarms::new(&CheckConfig { has_full_disks: true, ..CheckConfig::new(1) }), |run| {
+            let (file, mut disk) =
+                (detcd_core::effect::FileName::from("member/wal/0.wal"), crate::disk::Disk::default());
+            disk.perform(DiskAction::Allocate { file: file.clone(), size_bytes: 5 << 20 }).unwrap();
+            let action = DiskAction::Append { file, offset: 0, bytes: "entry".into() };
+            run.recover(M1, &[1]).io(M1, IoEvent::DiskIssued { op: DiskOp(1), action: &action, disk: &disk });
+            run.io(M1, IoEvent::DiskDone { op: DiskOp(2), is_refused: is_full });
+            (run.status(M1).is_disk_full, run.status(M1).last.0) = (is_full, unwritten_entries);
+            run.lead(M1, 1).at_ms(1).call(M1, request).answer(M1, Some(Status::DiskFull));
+        });
+    verdict.is_ok()
+}
+
+#[test]
+fn a_full_disk_explains_only_the_writes_that_need_its_space() {
+    let (put, compaction) = (Request::Put(Default::default()), Request::Compact(Default::default()));
+    assert!(may_refuse_for_space(&put, true, 0) && !may_refuse_for_space(&put, false, 0));
+    assert!(may_refuse_for_space(&compaction, true, 1) && !may_refuse_for_space(&compaction, true, 0));
+    assert!(!may_refuse_for_space(&Request::Range(Default::default()), true, 1));
+}
+
+#[test]
+fn a_member_refuses_puts_exactly_while_it_may_be_low_on_memory() {
+    for (percents, may_accept, may_refuse) in
+        [(&[89][..], true, false), (&[90], false, true), (&[90, 80], true, true), (&[90, 79], true, false)]
+    {
+        for (error, is_allowed) in [(None, may_accept), (Some(Status::NoMemory), may_refuse)] {
+            let verdict =
+                observations::judge(Alarms::new(&CheckConfig { has_low_memory: true, ..CheckConfig::new(1) }), |run| {
+                    run.recover(M1, &[1]);
+                    for used_bytes in percents.iter().copied() {
+                        run.io(M1, IoEvent::MemoryMeasured(MemoryUse { used_bytes, limit_bytes: 100 }));
+                    }
+                    run.call(M1, &Request::Put(Default::default())).answer(M1, error);
+                });
+            assert_eq!(verdict.is_ok(), is_allowed, "{percents:?}, {error:?}");
+        }
+    }
 }

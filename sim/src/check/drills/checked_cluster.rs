@@ -50,6 +50,8 @@ pub(super) struct CheckedCluster {
     pub reply_bytes_max: usize,
     /// The largest in-memory log after any step, in bytes.
     pub log_bytes_max: u64,
+    /// The responses on all watch streams, without their events.
+    pub watched: Vec<pb::WatchResponse>,
     last_call: CallId,
     steps: u32,
 }
@@ -109,6 +111,7 @@ impl CheckedCluster {
             scanned_keys_max: 0,
             reply_bytes_max: 0,
             log_bytes_max: 0,
+            watched: Vec::new(),
             last_call: CallId(0),
             steps: 0,
         };
@@ -276,6 +279,10 @@ impl CheckedCluster {
                 if self.alarms(place, pb::AlarmType::Nospace).is_empty() =>
             {
                 Err("a member rejects a write for lack of space before it has applied NOSPACE".into())
+            }
+            Effect::Push { batch, .. } => {
+                self.watched.extend(batch.iter().map(|message| message.head().clone()));
+                Ok(())
             }
             Effect::Halt(why)
                 if !self.may_halt.is_some_and(|(member, is_expected)| member == place && is_expected(why)) =>

@@ -80,8 +80,5 @@ pub(super) fn physical(draw: u64) -> Result<(), String> {
 }
 
 fn hash_kv(cluster: &mut CheckedCluster, place: usize, revision: Revision) -> Result<pb::HashKvResponse, String> {
-    match cluster.succeed(place, Request::HashKv(pb::HashKvRequest { revision }))? {
-        Response::HashKv(response) => Ok(pb::HashKvResponse { header: None, ..response }),
-        _ => Err("HashKV gets the response of another call".into()),
-    }
+    Ok(pb::HashKvResponse { header: None, ..call!(cluster, place, HashKv(pb::HashKvRequest { revision })) })
 }

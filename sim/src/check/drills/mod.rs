@@ -6,16 +6,38 @@
 //! A drill does not depend on what happens in the run, so only a scenario with `drills = true` has this checker. Every
 //! seed of it runs every drill.
 
+/// Fails the drill unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $($text:tt)+) => {
+        if !$holds {
+            return Err(format!($($text)+));
+        }
+    };
+}
+
+/// Sends a request that must succeed, and evaluates to its response.
+macro_rules! call {
+    ($cluster:expr, $place:expr, $Call:ident($request:expr)) => {
+        match $cluster.succeed($place, Request::$Call($request))? {
+            Response::$Call(response) => response,
+            _ => return Err(concat!(stringify!($Call), " gets the response of another call").into()),
+        }
+    };
+}
+
 mod checked_cluster;
 mod compaction;
 mod corruption;
 mod damage;
 #[cfg(test)]
 mod digests;
+mod leases;
 mod limits;
 mod live_copy;
+mod maintenance;
 mod memory;
 mod slices;
+mod streams;
 mod tokens;
 mod validation;
 mod versions;
@@ -40,7 +62,7 @@ fn alarmed(ids: &[u64]) -> String {
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
 type Drill = fn(draw: u64) -> Result<(), String>;
 
-const DRILLS: [(&str, Drill); 15] = [
+const DRILLS: [(&str, Drill); 23] = [
     ("corruption check", corruption::drill),
     ("quota", limits::quota),
     ("scan limit", limits::scans),
@@ -56,6 +78,14 @@ const DRILLS: [(&str, Drill); 15] = [
     ("response", slices::response),
     ("renewal", corruption::renewal),
     ("live copy", live_copy::drill),
+    ("maintenance", maintenance::calls),
+    ("leadership transfer", maintenance::transfer),
+    ("strict check", maintenance::strict_check),
+    ("old version", versions::users),
+    ("lease time", leases::time),
+    ("expiry rate", leases::expiry_rate),
+    ("range stream", streams::chunks),
+    ("watch creation", streams::rejected_watchers),
 ];
 
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.

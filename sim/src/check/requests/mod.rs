@@ -121,6 +121,16 @@ fn body_of(frame: &Bytes) -> Option<Body> {
     pb::Frame::decode(frame.clone()).ok()?.body
 }
 
+/// Returns the read index in a leader's reply to a forwarded request, if it has one.
+pub(super) fn read_index_of(frame: &Bytes) -> Option<LogIndex> {
+    match body_of(frame)? {
+        Body::ForwardReply(pb::ForwardReply { what: Some(forward_reply::What::ReadIndex(index)), .. }) => {
+            Some(LogIndex(index))
+        }
+        _ => None,
+    }
+}
+
 /// Returns the ID of the ReadIndex round in the context of a heartbeat or its response.
 fn round_of(context: &[u8]) -> Option<RequestId> {
     Some((u64::from_le_bytes(*context.first_chunk()?), u64::from_le_bytes(*context.last_chunk()?)))
@@ -249,12 +259,10 @@ fn cause_of(member: &MemberModel, from: NodeId, frame: PeerFrame<'_>, bytes: &By
             Some(Cause::Response { from, acknowledged, round })
         }
         PeerFrame::ForwardReply { refusal: Some(_), .. } => Some(Cause::Refusal),
-        PeerFrame::Forward { id, is_read: true } | PeerFrame::ForwardReply { id, .. } => match body_of(bytes)? {
+        PeerFrame::ForwardReply { id, .. } => Some(Cause::ReadIndex(id, read_index_of(bytes)?)),
+        PeerFrame::Forward { id, is_read: true } => match body_of(bytes)? {
             Body::Forward(pb::ForwardRequest { what: Some(forward_request::What::ReadIndex(_)), .. }) => {
                 Some(Cause::ForwardedRead(from, id))
-            }
-            Body::ForwardReply(pb::ForwardReply { what: Some(forward_reply::What::ReadIndex(index)), .. }) => {
-                Some(Cause::ReadIndex(id, LogIndex(index)))
             }
             _ => None,
         },

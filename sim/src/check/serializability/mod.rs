@@ -56,6 +56,7 @@ use self::operation::{Known, named};
 pub(super) use self::operation::{header, may_write, summary};
 pub use self::operation::{header_revision, is_linearizable};
 use self::ownership::Ownership;
+pub(super) use self::refusals::leases_of;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};

@@ -53,7 +53,7 @@ impl RefusalContext<'_> {
             Status::KeyNotFound => self.somewhere(operation, status, NEVER_COMPACTED),
             Status::Compacted => self.compacted(operation),
             Status::FutureRevision => self.future(operation),
-            Status::LeaseNotFound => names_a_lease(&operation.request),
+            Status::LeaseNotFound => names_a_lease(&operation.request, self.request_bytes_max.is_none()),
             Status::LeaseExists => match &operation.request {
                 Request::LeaseGrant(grant) => self.leases.may_exist(grant.id, op, operation.invoked),
                 _ => false,
@@ -69,7 +69,6 @@ impl RefusalContext<'_> {
         }
         match status {
             Status::RequestTooLarge | Status::NotCapable => self.excuses.count(Excuse::TooLargeOrNotCapable),
-            Status::LeaseNotFound => self.excuses.count(Excuse::LeaseNotFound),
             Status::Compacted if self.compacted_possible > self.compacted_certain => {
                 self.excuses.count(Excuse::CompactionOnlyRequested);
             }
@@ -155,19 +154,23 @@ fn txn_reads_after(txn: &pb::TxnRequest, revision: Revision) -> bool {
     })
 }
 
-fn names_a_lease(request: &Request) -> bool {
+fn names_a_lease(request: &Request, is_recorded: bool) -> bool {
     match request {
         Request::Put(put) => put.lease != 0,
-        Request::Txn(txn) => txn_names_a_lease(txn),
-        Request::LeaseRevoke(_) | Request::LeaseTimeToLive(_) | Request::LeaseKeepAlive(_) => true,
+        Request::Txn(txn) => !leases_of(txn).is_empty(),
+        Request::LeaseRevoke(_) => true,
+        // A client library or a proxy may turn their responses into this error. A member does not.
+        Request::LeaseTimeToLive(_) | Request::LeaseKeepAlive(_) => is_recorded,
         _ => false,
     }
 }
 
-fn txn_names_a_lease(txn: &pb::TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
-        Some(Op::RequestPut(put)) => put.lease != 0,
-        Some(Op::RequestTxn(nested)) => txn_names_a_lease(nested),
-        _ => false,
-    })
+/// Returns the leases to which a transaction attaches keys, in both branches and at all nesting levels.
+pub(in crate::check) fn leases_of(txn: &pb::TxnRequest) -> Vec<i64> {
+    let leases = txn.success.iter().chain(&txn.failure).flat_map(|op| match &op.request {
+        Some(Op::RequestPut(put)) if put.lease != 0 => vec![put.lease],
+        Some(Op::RequestTxn(nested)) => leases_of(nested),
+        _ => Vec::new(),
+    });
+    leases.collect()
 }

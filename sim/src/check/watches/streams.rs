@@ -65,9 +65,7 @@ impl Streams {
                     .pushed(stream, batch, now)
                     .map_err(|what| format!("{machine} sent stream {} {what}", stream.0))?;
             }
-            (IoEvent::StreamEnded(stream), Some(member)) => {
-                excuses.count_if(member.streams.remove(&stream).is_some(), Excuse::StreamEnds);
-            }
+            (IoEvent::StreamEnded(stream), Some(member)) => drop(member.streams.remove(&stream)),
             _ => {}
         }
         Ok(())

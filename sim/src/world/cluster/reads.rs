@@ -16,7 +16,7 @@ use prost::Message;
 use crate::describe;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::Task;
+use crate::observe::{ExecutedRead, KernelEvent, Task};
 use crate::prng::{Domain, below, nth, permille};
 use crate::tag;
 use crate::world::World;
@@ -55,6 +55,8 @@ impl World<'_> {
         }
         self.run.record.answer(&result);
         self.run.record.say(|| format!("call {call} reads: {}", describe::answer(&result)));
+        let (request, view, header) = (&read.request, &read.view, read.header);
+        self.run.report(KernelEvent::Read(&ExecutedRead { machine, request, view, header, result: &result }));
         self.reply(machine, call, Answer::Result(Box::new(result)));
     }
 

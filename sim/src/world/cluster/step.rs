@@ -46,6 +46,7 @@ impl Run<'_> {
             Input::CallBy { caller, call, request, .. } => {
                 self.observe_io(machine, IoEvent::Called { call: *call, caller, request });
             }
+            Input::Memory(memory) => self.observe_io(machine, IoEvent::MemoryMeasured(*memory)),
             Input::Cancel { call } => self.observe_io(machine, IoEvent::Canceled(*call)),
             Input::Stream { op: StreamOp::RequestBy(caller, request), .. } => {
                 if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {

@@ -1,0 +1,179 @@
+//! The rules of `alarms` for full disks and low memory. They are checked at the member that returns the error, so a
+//! fault explains only the requests that were pending while it had its effect (contract, section 1.5).
+//!
+//! * A member that has measured 90 % of its memory limit accepts no request that adds data.
+//! * It refuses one with "a member is low on memory" only from then on until it has measured less than 80 %, or while
+//!   its store has the NOMEMORY alarm. Only a member that has measured 90 % has that alarm.
+//!
+//! `disk_space` has the rules for disks.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{Request, Status};
+use detcd_core::types::{CallId, NodeId};
+use detcd_core::{MemoryUse, StoreView};
+
+use super::disk_space::DiskSpace;
+use super::{Demand, NOMEMORY};
+use crate::check::cluster_model::{ClusterModel, MemberModel};
+use crate::check::{CheckConfig, Excuse, Excuses};
+use crate::history::Nanos;
+use crate::machine::{MachineId, PerMachine};
+use crate::observe::{IoEvent, Observation, Observed};
+
+const LOW_PERCENT: u64 = 90;
+const NORMAL_PERCENT: u64 = 80;
+/// Before this cluster version, a member that is low on memory raises NOSPACE.
+const NOMEMORY_SINCE: u64 = 5;
+
+#[derive(Debug)]
+struct Call {
+    name: &'static str,
+    arrived_at: Nanos,
+    demand: Demand,
+    /// Whether the member has been low on memory for all of the time since, or may have been for some of it.
+    was_always_low: bool,
+    was_ever_low: bool,
+    /// Whether the member's last step may have applied an activation of the alarm, this call and a deactivation.
+    may_have_met_alarm: bool,
+}
+
+/// A member in its current incarnation.
+#[derive(Debug, Default)]
+struct Member {
+    calls: BTreeMap<CallId, Call>,
+    is_low: bool,
+    may_be_low: bool,
+    has_alarm: bool,
+    version: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Resources {
+    members: PerMachine<Member>,
+    /// Whether each member has been low on memory in any incarnation.
+    has_been_low: PerMachine<bool>,
+    disk_space: DiskSpace,
+    /// Whether a member may have raised NOSPACE for lack of memory.
+    pub may_have_raised_nospace: bool,
+}
+
+impl Resources {
+    pub fn new(config: &CheckConfig) -> Resources {
+        let machines = config.members.count();
+        Resources {
+            members: PerMachine::new(machines, |_| Member::default()),
+            has_been_low: PerMachine::new(machines, |_| false),
+            disk_space: DiskSpace::new(machines, config.message_life),
+            may_have_raised_nospace: false,
+        }
+    }
+
+    pub fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel, excuses: &mut Excuses) -> Result<(), String> {
+        let (machine, checked) = match seen.what {
+            Observation::Stepped { machine, view, .. } => {
+                let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine]);
+                (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
+            }
+            Observation::Io { machine, event } => {
+                (machine, self.io(seen.at, machine, &cluster[machine], event, excuses))
+            }
+            Observation::Crashed { machine } => {
+                self.members[machine] = Member::default();
+                self.disk_space.crashed(seen.at, machine);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        checked.map_err(|what| format!("{machine} {what}"))
+    }
+
+    fn stepped(&mut self, machine: MachineId, cluster: &ClusterModel, view: &StoreView) -> Result<(), String> {
+        let owners = view.alarms().into_iter().filter(|alarm| alarm.alarm == NOMEMORY).map(|it| NodeId(it.member_id));
+        let owners: Vec<NodeId> = owners.collect();
+        let was_low = |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(|owner| self.has_been_low[owner]);
+        if let Some(owner) = owners.iter().find(|owner| !was_low(owner)) {
+            return Err(format!(
+                "has the alarm NOMEMORY of {}, which was never low on memory",
+                cluster.ids.name(*owner)
+            ));
+        }
+        let (member, MemberModel { status, status_before, .. }) = (&mut self.members[machine], &cluster[machine]);
+        (member.has_alarm, member.version) = (!owners.is_empty(), view.version());
+        let may_hide_alarm = status.applied.0 > status_before.applied.0 + 2 && self.has_been_low.iter().any(|it| *it);
+        for call in member.calls.values_mut() {
+            (call.was_ever_low, call.may_have_met_alarm) = (call.was_ever_low || member.has_alarm, may_hide_alarm);
+        }
+        Ok(())
+    }
+
+    fn measured(&mut self, machine: MachineId, model: &MemberModel, memory: MemoryUse) {
+        let (member, percent) = (&mut self.members[machine], memory.used_bytes / (memory.limit_bytes / 100));
+        member.is_low = percent >= LOW_PERCENT && model.status.phase.takes_part();
+        member.may_be_low = percent >= LOW_PERCENT || member.may_be_low && percent >= NORMAL_PERCENT;
+        self.has_been_low[machine] |= member.may_be_low;
+        self.may_have_raised_nospace |= member.may_be_low && member.version < NOMEMORY_SINCE;
+        for call in member.calls.values_mut() {
+            call.was_always_low &= member.is_low;
+            call.was_ever_low |= member.may_be_low;
+        }
+    }
+
+    fn io(
+        &mut self,
+        now: Nanos,
+        machine: MachineId,
+        model: &MemberModel,
+        event: IoEvent<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
+        let member = &mut self.members[machine];
+        match event {
+            IoEvent::MemoryMeasured(memory) => self.measured(machine, model, memory),
+            IoEvent::Called { call, request, .. } => {
+                let pending = Call::new(now, request, member);
+                member.calls.insert(call, pending);
+            }
+            IoEvent::Canceled(call) => drop(member.calls.remove(&call)),
+            IoEvent::Answered { call, error } => {
+                let Some(call) = member.calls.remove(&call) else { return Ok(()) };
+                let (name, adds_data) = (|| call.name.replace('_', " "), call.demand == Demand::Data);
+                let checked = match error {
+                    None if adds_data && call.was_always_low => {
+                        return Err(format!("accepts a {} request although it is low on memory", name()));
+                    }
+                    Some(Status::NoMemory) if !call.was_ever_low && call.may_have_met_alarm => {
+                        excuses.count(Excuse::NoMemory);
+                        Ok(())
+                    }
+                    Some(Status::NoMemory) if !call.was_ever_low => {
+                        Err("it has neither the alarm nor a reason for one")
+                    }
+                    Some(Status::DiskFull) => {
+                        excuses.count(Excuse::DiskFull);
+                        self.disk_space.check_refusal(call.arrived_at, now, call.demand)
+                    }
+                    _ => Ok(()),
+                };
+                let error = error.map(Status::message).unwrap_or_default();
+                return checked.map_err(|why| format!("fails a {} request with \"{error}\", but {why}", name()));
+            }
+            _ => self.disk_space.io(now, machine, model, event),
+        }
+        Ok(())
+    }
+}
+
+impl Call {
+    fn new(arrived_at: Nanos, request: &Request, member: &Member) -> Call {
+        let (was_always_low, was_ever_low) = (member.is_low, member.may_be_low || member.has_alarm);
+        Call {
+            name: request.name(),
+            arrived_at,
+            demand: Demand::of(request),
+            was_always_low,
+            was_ever_low,
+            may_have_met_alarm: false,
+        }
+    }
+}
