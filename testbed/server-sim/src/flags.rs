@@ -14,6 +14,8 @@ use crate::world::{World, host_name};
 /// The name of the first cluster of a run: its token, and the name of its directories.
 pub(crate) const ORIGINAL: &str = "original";
 
+pub(crate) const KEEPALIVE_S: u64 = 5;
+
 const ROTATION: &str = r#"log-rotation-config-json={"maxsize":1,"maxbackups":2,"maxage":3,"compress":true}"#;
 
 pub(crate) fn peer_url(world: &World, machine: MachineId) -> String {
@@ -67,6 +69,8 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--watch-progress-notify-interval={}ms", ms(node.watch_progress_interval)),
         format!("--compress-values={}", node.compresses_values),
         format!("--corrupt-check-time={}ms", ms(node.history_check_interval.unwrap_or_default())),
+        format!("--max-txn-ops={}", node.txn_ops_max),
+        format!("--max-learners={}", node.learners_max),
         format!("--auto-promote-learner={}", node.seeks_promotion),
         format!("--auth-token-ttl={}", token_ttl_s(world)),
         format!("--metrics={}", if has(1, 300) { "extensive" } else { "basic" }),
@@ -89,18 +93,24 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
     flags
 }
 
+/// Returns whether a member pings an idle client after [`KEEPALIVE_S`], and waits as long for the answer.
+pub(crate) fn has_keepalive(world: &World, machine: MachineId) -> bool {
+    world.settings.has(machine, 2, 300)
+}
+
 /// Draws a member's optional flags. The members that serve a user's program have none of them.
 fn optional(world: &World, machine: MachineId) -> Vec<String> {
     let has = |number, odds| world.settings.has(machine, number, odds);
     let mut flags = vec!["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))];
     let requires_encryption = world.lock().machines[machine].keys.as_ref().is_some_and(|keys| keys.is_required);
-    let choices: [(bool, &[&str]); 8] = [
-        (has(2, 300), &["grpc-keepalive-interval=5s", "grpc-keepalive-timeout=5s"]),
+    let choices: [(bool, &[&str]); 9] = [
+        (has_keepalive(world, machine), &["grpc-keepalive-interval=5s", "grpc-keepalive-timeout=5s"]),
         (has(3, 300), &["warning-unary-request-duration=20ms"]),
         (has(7, 200), &["warning-apply-duration=0s"]),
         (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),
         // Unusual values that etcd accepts. They mean the default, are clamped to a limit, or have no effect.
         (has(9, 200), &["max-concurrent-streams=0", "self-signed-cert-validity=0x1000", "pre-vote=false"]),
+        (has(12, 200), &["max-concurrent-streams=100_000", "enable-pprof"]),
         (has(10, 200), &["auto-compaction-mode=revision", "auto-compaction-retention=1h"]),
         (world.settings.has_console(machine), &["enable-console"]),
         (requires_encryption, &["encryption-required"]),

@@ -105,7 +105,7 @@ impl Clients {
         format!("{}://{}:{CLIENT_PORT}", self.world().settings.scheme(), host_name(machine))
     }
 
-    pub(super) async fn open_tcp(&self, machine: MachineId, port: u16) -> Option<TcpStream> {
+    pub async fn open_tcp(&self, machine: MachineId, port: u16) -> Option<TcpStream> {
         let address = SocketAddr::new(self.world().lock().tcp.address_of(Some(machine)), port);
         within(self.timeout(), socket::connect(Arc::clone(self.world()), None, address, RETRIES_TIMEOUT)).await?.ok()
     }

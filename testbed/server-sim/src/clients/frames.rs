@@ -10,7 +10,7 @@ use super::Clients;
 use super::connection::Transport;
 use crate::world::{Machine, SECOND, host_name, within};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 pub(super) const GRPC: (&str, &str) = ("content-type", "application/grpc");
 /// The initial flow control window of a connection.
@@ -20,13 +20,13 @@ const SPENT_BYTES: usize = 5 << 20;
 const SPEND_TIME_MAX: u64 = 20 * SECOND;
 
 const DATA: u8 = 0;
-const HEADERS: u8 = 1;
+pub(crate) const HEADERS: u8 = 1;
 const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
+pub(crate) const SETTINGS: u8 = 4;
 const PUSH_PROMISE: u8 = 5;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const UNKNOWN: u8 = 0xee;
@@ -86,7 +86,7 @@ const HARMLESS: [Frame<'static>; 6] = [
     (UNKNOWN, 0xff, 1, b"anything"),
 ];
 
-fn encode((kind, flags, stream, payload): Frame<'_>) -> Vec<u8> {
+pub(crate) fn encode((kind, flags, stream, payload): Frame<'_>) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
@@ -133,13 +133,13 @@ fn finish_call(is_compressed: bool, draw: u64) -> Option<Vec<u8>> {
     Some([padded(DATA, 0, first, nth(draw, 4)), harmless, padded(DATA, 0, second, nth(draw, 5)), end].concat())
 }
 
-async fn write(transport: &mut Transport, bytes: &[u8]) -> Option<()> {
+pub(crate) async fn write(transport: &mut Transport, bytes: &[u8]) -> Option<()> {
     transport.write_all(bytes).await.ok()?;
     transport.flush().await.ok()
 }
 
 /// Reads a frame's type, flags, stream and payload.
-async fn read(transport: &mut Transport) -> Option<(u8, u8, u32, Vec<u8>)> {
+pub(crate) async fn read(transport: &mut Transport) -> Option<(u8, u8, u32, Vec<u8>)> {
     let [length @ .., kind] = transport.read_u32().await.ok()?.to_be_bytes();
     let (flags, stream) = (transport.read_u8().await.ok()?, transport.read_u32().await.ok()?);
     let mut payload = vec![0; length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte))];

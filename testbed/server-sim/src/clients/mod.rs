@@ -29,7 +29,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use detcd_sim::workload::{OpKind, PlannedOp, Seen};
 
-pub(crate) use self::connection::{Connection, text_of};
+pub(crate) use self::connection::{Connection, Transport, text_of};
 pub(crate) use self::errors::status_of;
 use crate::cluster::Cluster;
 use crate::event::Event;

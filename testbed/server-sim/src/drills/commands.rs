@@ -91,6 +91,29 @@ pub(super) async fn invalid_flags(drill: &Drill) -> DrillResult {
     drill.check_refused(drill.flags_with(&["--proxy=on"]), "--proxy").await
 }
 
+/// Values at the limits of a flag are accepted, and those beyond them are refused. With valid flags, a second process
+/// gets as far as the ports of the running member.
+pub(super) async fn flag_limits(drill: &Drill) -> DrillResult {
+    const ACCEPTED: &str = "cannot listen";
+    let cases: [(&[&str], &str); 11] = [
+        (&["-heartbeat-interval", "100", "--election-timeout=500"], ACCEPTED),
+        (&["--heartbeat-interval=100", "--election-timeout=499"], "--election-timeout"),
+        (&["--election-timeout=50_000"], ACCEPTED),
+        (&["--election-timeout=0xc351"], "--election-timeout"),
+        (&["--no-such-flag"], "no-such-flag"),
+        (&["--backend-batch-limit=1", "--experimental-warning-apply-duration=1s"], ACCEPTED),
+        (&["--feature-gates=AllBeta=true,LeaseCheckpoint=true,PriorityRequest=true"], ACCEPTED),
+        (&["--feature-gates=NoSuchGate=true"], "NoSuchGate"),
+        (&["--auth-token=other"], "--auth-token"),
+        (&["--cipher-suites=NO_SUCH_SUITE"], "--cipher-suites"),
+        (&["--quota-backend-bytes=-1"], ACCEPTED),
+    ];
+    for (others, cause) in cases {
+        drill.check_refused(drill.flags_with(others), cause).await?;
+    }
+    Ok(())
+}
+
 /// `check-certs` accepts a valid certificate with any kind of key, and rejects a defective one.
 pub(super) async fn check_certs(drill: &Drill) -> DrillResult {
     skip_unless(drill.world.settings.has_tls)?;

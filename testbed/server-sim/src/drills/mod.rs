@@ -23,7 +23,9 @@ macro_rules! retry_unless {
 }
 
 mod commands;
+mod connections;
 mod console;
+mod endpoints;
 mod messages;
 mod outages;
 mod peers;
@@ -85,6 +87,14 @@ const DRILLS: &[(&str, Body)] = drills![
     commands::invalid_flags,
     commands::check_certs,
     commands::top,
+    commands::flag_limits,
+    endpoints::methods,
+    endpoints::plain_paths,
+    endpoints::gateway,
+    connections::stalls,
+    connections::keepalive,
+    connections::pings,
+    connections::metadata,
     peers::handshakes,
     peers::delivery,
     peers::new_learner,

@@ -19,7 +19,7 @@ use crate::pki::Defect;
 use crate::world::{SECOND, host_name, machine_of, sleep};
 
 impl Drill {
-    fn member_id(&self) -> DrillResult<u64> {
+    pub(super) fn member_id(&self) -> DrillResult<u64> {
         or_retry(self.world.lock().machines[self.machine].status, "the member").map(|status| status.member.0)
     }
 }

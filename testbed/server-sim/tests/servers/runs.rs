@@ -42,8 +42,8 @@ fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() 
     let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", "), 1_000), 2);
     // Two kinds may have no effect: three members in a ring all reach each other, and a bridge may cut nothing.
     assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
-    // A few of the 27 drills are skipped unless the seed draws the settings that they need.
-    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 23, "{:?}", report.marks);
+    // A few of the 35 drills are skipped unless the seed draws the settings that they need.
+    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 29, "{:?}", report.marks);
 }
 
 #[test]

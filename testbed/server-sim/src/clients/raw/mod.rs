@@ -229,7 +229,7 @@ impl Session<'_> {
     }
 
     /// Starts a call with these bytes as its whole request, or else with an open one. It does not log in.
-    pub async fn start(&self, (grpc_path, json_path): Method, whole: Option<Bytes>) -> Result<Call, End> {
+    pub async fn start(&self, (grpc_path, json_path): (&str, &str), whole: Option<Bytes>) -> Result<Call, End> {
         let ((sender, mut requests), (received, responses)) = (mpsc::unbounded_channel(), mpsc::channel(1));
         let (protocol, world, mut messages) = (self.protocol, Arc::clone(self.clients.world()), None);
         let body = match whole {
@@ -258,6 +258,7 @@ impl Session<'_> {
             request.headers_mut().insert(*name, value.parse().expect("a header value"));
         }
         let (response, machine, own) = (self.send(request).await?, self.machine, Arc::clone(&world));
+        let grpc_path = grpc_path.to_string();
         spawn(async move {
             let end = tokio::select! {
                 biased;
