@@ -47,22 +47,24 @@ pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageErro
 }
 
 fn rule_lines(table: &Table) -> Vec<String> {
-    let mut rows = vec![["section", "rule", "must succeed", "must be refused", "not judged"]];
+    let mut rows = vec![["section", "rule", "must succeed", "must be refused", "not judged", "test"]];
     for section in &table.sections {
         let number = section.heading.split(' ').next().unwrap_or_default().trim_end_matches('.');
-        rows.extend(section.rules.iter().map(|rule| [number, &rule.name, &rule.succeeds, &rule.refused, &rule.gap]));
+        rows.extend(
+            section.rules.iter().map(|rule| [number, &rule.name, &rule.succeeds, &rule.refused, &rule.gap, &rule.test]),
+        );
     }
     align(&rows)
 }
 
 fn excuse_lines(counts: Option<&Excuses>) -> Vec<String> {
-    let uses = Excuse::ALL.iter().map(|excuse| match counts.filter(|_| excuse.kind() != ExcuseKind::Trusts) {
-        Some(counts) => counts.get(*excuse).to_string(),
+    let uses = Excuse::in_use().map(|excuse| match counts.filter(|_| excuse.kind() != ExcuseKind::Trusts) {
+        Some(counts) => counts.get(excuse).to_string(),
         None => "-".to_string(),
     });
     let uses: Vec<String> = uses.collect();
     let mut rows = vec![["checker", "kind", "uses", "what"]];
-    let excuses = Excuse::ALL.iter().zip(&uses);
+    let excuses = Excuse::in_use().zip(&uses);
     rows.extend(excuses.map(|(excuse, uses)| [excuse.checker(), excuse.kind().name(), uses, excuse.shows()]));
     align(&rows)
 }
@@ -75,8 +77,8 @@ fn summary_lines(table: &Table) -> Vec<String> {
         .map(|extent| rules(true).filter(|rule| rule.extent() == extent).count());
     let (all, outside) = (rules(true).count() + rules(false).count(), rules(false).count());
     let [excuses, skips, trusts] = [ExcuseKind::Excuses, ExcuseKind::Skips, ExcuseKind::Trusts]
-        .map(|kind| Excuse::ALL.iter().filter(|excuse| excuse.kind() == kind).count());
-    let (places, counted) = (Excuse::ALL.len(), excuses + skips);
+        .map(|kind| Excuse::in_use().filter(|excuse| excuse.kind() == kind).count());
+    let (places, counted) = (excuses + skips + trusts, excuses + skips);
     vec![
         format!("{all} rules: {fully} judged, {partly} partly judged, {not} not judged, {outside} not simulated"),
         format!("{places} places: {excuses} excuse, {skips} skip, {trusts} trust a member; {counted} are counted"),

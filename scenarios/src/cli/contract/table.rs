@@ -31,13 +31,17 @@ pub(super) struct Section {
 #[derive(Debug, Deserialize)]
 pub(super) struct Rule {
     pub name: String,
-    /// The checkers that judge what must succeed and its result, separated by spaces.
+    /// The checkers that judge what must succeed and its result, separated by spaces. Those of the server level, and
+    /// its drills, begin with `server:`.
     pub succeeds: String,
     /// The checkers that judge what must be refused or must not happen.
     pub refused: String,
     /// The part of the rule that those checkers do not judge. Empty if there is none.
     #[serde(default)]
     pub gap: String,
+    /// The name of a test of the rule, unless it is wholly judged.
+    #[serde(default)]
+    pub test: String,
 }
 
 /// How much of a rule is judged.

@@ -46,8 +46,9 @@ fn every_named_checker_exists_and_every_checker_is_named() {
     let table = Table::built_in();
     let known = check::names();
     let rules = table.sections.iter().flat_map(|section| &section.rules);
-    let excused = Excuse::ALL.iter().map(|excuse| excuse.checker());
-    let named: Vec<&str> = rules.flat_map(|rule| rule.checkers()).chain(excused).collect();
+    let excused = Excuse::in_use().map(|excuse| -> &str { excuse.checker() });
+    let named: Vec<&str> =
+        rules.flat_map(|rule| rule.checkers()).filter(|name| !name.starts_with("server:")).chain(excused).collect();
     assert_eq!(named.iter().find(|name| !known.contains(name)), None, "there is no such checker");
     assert_eq!(known.iter().find(|name| !named.contains(name)), None, "add it to scenarios/contract.toml");
     let outside = table.sections.iter().filter(|section| !section.simulated).flat_map(|section| &section.rules);
@@ -55,16 +56,23 @@ fn every_named_checker_exists_and_every_checker_is_named() {
 }
 
 #[test]
+fn a_rule_names_a_test_unless_it_is_wholly_judged() {
+    for rule in Table::built_in().sections.iter().flat_map(|section| &section.rules) {
+        assert_eq!(rule.test.is_empty(), rule.extent() == Extent::Fully, "{}", rule.name);
+    }
+}
+
+#[test]
 fn the_manual_lists_the_excuses_of_the_code() {
-    let row = |excuse: &Excuse| format!("| `{}` | {} | {} |\n", excuse.checker(), excuse.kind().name(), excuse.shows());
-    let rows: String = Excuse::ALL.iter().map(row).collect();
+    let row = |excuse: Excuse| format!("| `{}` | {} | {} |\n", excuse.checker(), excuse.kind().name(), excuse.shows());
+    let rows: String = Excuse::in_use().map(row).collect();
     crate::doc_tables::check("docs/reference/excuses.md", "## All excuses", &rows);
 }
 
 #[test]
 fn a_run_counts_the_excuses_that_it_uses() {
     let (mut counts, swarm) = (Excuses::default(), catalogue::one("swarm").expect("it is built in").scenario);
-    let expected = [Excuse::UnknownOutcome, Excuse::FollowersCommit, Excuse::AcknowledgedTermUnknown];
+    let expected = [Excuse::UnknownOutcome, Excuse::StorageNotAtRest, Excuse::AcknowledgedTermUnknown];
     let is_complete = (0..20).any(|seed| {
         counts.merge(&run_counting_excuses(&swarm, seed, &RunOptions::default()).1);
         expected.iter().all(|excuse| counts.get(*excuse) > 0)
@@ -78,5 +86,5 @@ fn the_command_prints_a_row_for_each_rule_and_each_excuse() {
     assert_eq!(contract(&ContractArgs { scenario: "swarm".into(), runs: 0 }, &mut output), Ok(0));
     let output = String::from_utf8(output).expect("it is text");
     assert!(table.sections.iter().flat_map(|section| &section.rules).all(|rule| output.contains(&rule.name)));
-    assert!(Excuse::ALL.iter().all(|excuse| output.contains(excuse.shows())));
+    assert!(Excuse::in_use().all(|excuse| output.contains(excuse.shows())));
 }
