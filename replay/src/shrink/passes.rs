@@ -1,12 +1,15 @@
-//! The shrinking passes. Every candidate is smaller in one respect and no larger in any other, so shrinking terminates.
+//! The shrinking passes. Except in the first, which runs once, every candidate is smaller in one respect and no larger
+//! in any other. So shrinking terminates.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
+use detcd_sim::Scenario;
 use detcd_sim::history::MS;
 use detcd_sim::scenario::{Only, Span};
+use detcd_sim::workload::PlannedOp;
 
-use super::case::ended_at;
+use super::case::{Case, ended_at};
 use super::search::Search;
 
 /// Effort levels: the maximum number of chunks that a list is split into, and the number of extra seeds that each
@@ -14,7 +17,18 @@ use super::search::Search;
 const EFFORTS: [(usize, u64); 7] = [(4, 0), (16, 0), (4, 3), (64, 1), (8, 15), (usize::MAX, 3), (32, 40)];
 
 /// The sections that may be removed from a scenario. Time limits are kept, because they define what a failure is.
-const SECTIONS: [&str; 6] = ["clock", "disk", "knobs", "members", "network", "users"];
+const SECTIONS: [&str; 7] = ["archive", "clock", "disk", "knobs", "members", "network", "users"];
+
+/// For a run of at least this many operations, how many workloads are tried without faults, by cluster size.
+const REDRAWN_OPERATIONS_MIN: u64 = 500;
+const REDRAWS: [(u64, u64); 2] = [(1, 12), (3, 3)];
+
+/// The sections that add operations or work to every second of a run. They are removed first.
+const FEATURES: [&str; 4] = ["archive", "workload.locks", "users", "members"];
+
+/// How much of a run before its violation is kept when its beginning is cut, and the time left for a first election.
+const ENDINGS_MS: [u64; 4] = [1_000, 3_000, 7_000, 15_000];
+const WARMUP_MS: u64 = 2_000;
 
 /// Selects one of the lists of `[only]`: operations or faults.
 type List = fn(&mut Only) -> &mut BTreeSet<u64>;
@@ -22,14 +36,18 @@ type List = fn(&mut Only) -> &mut BTreeSet<u64>;
 impl Search {
     /// Repeats all passes until the highest effort level finds nothing smaller, or the time is up.
     pub fn shrink(&mut self) {
+        self.without_faults();
         let mut effort = 0;
         while let Some(&(parts, extra_seeds)) = EFFORTS.get(effort).filter(|_| !self.is_over()) {
             let before = self.best.clone();
             self.extra_seeds = extra_seeds;
             self.cut_tail();
+            self.only_the_end();
             self.fewer_members();
             self.thin(self.best.plan().faults.iter().map(|fault| fault.id).collect(), |only| &mut only.faults, parts);
-            self.fewer_kinds();
+            self.fewer_features();
+            self.fewer_groups(|op| discriminant(&op.kind), usize::MAX);
+            self.fewer_groups(|op| op.client, parts);
             self.thin(self.best.plan().ops.iter().map(|op| op.id).collect(), |only| &mut only.operations, parts);
             self.less_time();
             if self.best.only == before.only {
@@ -37,6 +55,26 @@ impl Search {
             }
             effort = if self.best == before { effort + 1 } else { effort.saturating_sub(1) };
         }
+    }
+
+    /// Looks for the violation in a small cluster without faults, also with other operations from the same mix.
+    ///
+    /// Under faults, almost any removal changes the rest of a long run, and loses the violation. Many bugs need no
+    /// fault, and a run without faults is both cheap and stable.
+    fn without_faults(&mut self) {
+        let best = self.best.clone();
+        // A redrawn run has all its operations again, so a run that was shrunk before would grow.
+        let is_whole = best.only.operations.len()
+            >= Case::drawn(&best.scenario, best.only.seed, &best.options()).only.operations.len();
+        if best.size(&self.report).operations < REDRAWN_OPERATIONS_MIN || best.crash.is_some() || !is_whole {
+            return;
+        }
+        let draws = REDRAWS.into_iter().filter(|(nodes, _)| *nodes <= best.scenario.nodes.min);
+        self.take_first(draws.flat_map(|(nodes, count)| (0..count).map(move |n| (nodes, n))).map(|(nodes, n)| {
+            let faults = best.scenario.faults.as_ref().map(|_| Vec::new());
+            let scenario = Scenario { nodes: Span::fixed(nodes), faults, ..best.scenario.clone() };
+            Case::drawn(&scenario, best.only.seed.wrapping_add(n), &best.options())
+        }));
     }
 
     /// Tries to remove everything that is planned after the violation, and then the injected crash point.
@@ -57,15 +95,39 @@ impl Search {
         self.take_first(sizes.map(|nodes| best.with(|case| case.scenario.nodes = Span::fixed(nodes))));
     }
 
-    /// Tries to remove all operations of one kind at once, for each kind.
-    fn fewer_kinds(&mut self) {
-        let (mut ops, mut kinds) = (self.best.plan().ops, Vec::new());
-        while let Some(kind) = ops.first().map(|op| discriminant(&op.kind)) {
-            kinds.push(ops.extract_if(.., |op| discriminant(&op.kind) == kind).map(|op| op.id).collect::<Vec<_>>());
+    /// Tries to start the run shortly before its violation, without what was planned earlier.
+    fn only_the_end(&mut self) {
+        let (best, plan) = (self.best.clone(), self.best.plan());
+        let end = ended_at(&self.report).min(plan.heal_at);
+        let starts = ENDINGS_MS.iter().filter_map(|ms| end.checked_sub(ms * MS)).filter(|at| *at > 2 * WARMUP_MS * MS);
+        self.take_first(starts.map(|start| {
+            best.with(|case| {
+                case.only.from_ms += start / MS - WARMUP_MS;
+                case.only.operations = plan.ops.iter().filter(|op| op.at >= start).map(|op| op.id).collect();
+                case.only.faults = plan.faults.iter().filter(|it| it.end >= start).map(|fault| fault.id).collect();
+            })
+        }));
+    }
+
+    /// Tries to remove each feature, with all its operations.
+    fn fewer_features(&mut self) {
+        for path in FEATURES {
+            let path: Vec<String> = path.split('.').map(String::from).collect();
+            self.take_first(self.best.without(&path));
         }
-        kinds.retain(|ids| ids.len() > 1);
-        kinds.sort_by_key(|ids| std::cmp::Reverse(ids.len()));
-        self.leave_out(&kinds, |only| &mut only.operations);
+    }
+
+    /// Tries to remove all operations of one group at once, for each group, or for `parts_max` sets of them. The
+    /// largest come first.
+    fn fewer_groups<T: PartialEq>(&mut self, group_of: impl Fn(&PlannedOp) -> T, parts_max: usize) {
+        let (mut ops, mut groups) = (self.best.plan().ops, Vec::new());
+        while let Some(group) = ops.first().map(&group_of) {
+            groups.push(ops.extract_if(.., |op| group_of(op) == group).map(|op| op.id).collect::<Vec<_>>());
+        }
+        groups.retain(|ids| ids.len() > 1);
+        groups.sort_by_key(|ids| std::cmp::Reverse(ids.len()));
+        let parts: Vec<_> = groups.chunks(groups.len().div_ceil(parts_max).max(1)).map(<[_]>::concat).collect();
+        self.leave_out(&parts, |only| &mut only.operations);
     }
 
     /// Delta debugging: tries to remove all of `ids` from `list`, then each half, each quarter and so on.
