@@ -287,7 +287,8 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
 async fn undo(endpoints: &Endpoints, args: &Migrate) -> Result<String, String> {
     let client = endpoints.connect_any().await?;
     if alarm(&client, AlarmAction::Get).await?.iter().all(|alarm| alarm.member_id != FENCE_ID) {
-        return match client.history().await {
+        let status: pb::StatusResponse = client.call("Maintenance/Status", &pb::StatusRequest {}).await?;
+        return match status.detcd {
             Some(_) => Err(format!("{} is detcd, and not fenced; stop it, and start the old members", client.url)),
             None => Ok(format!("nothing to undo: no migration has stopped the writes of {}\n", client.url)),
         };
