@@ -22,14 +22,23 @@ macro_rules! retry_unless {
     };
 }
 
+/// Lists drills, each with its coverage mark.
+macro_rules! drills {
+    ($($module:ident::$name:ident),* $(,)?) => {
+        &[$((concat!("drill: ", stringify!($name)), |drill| Box::pin($module::$name(drill)))),*]
+    };
+}
+
 mod commands;
 mod connections;
 mod console;
 mod endpoints;
+mod limits;
 mod messages;
 mod outages;
 mod peers;
 mod probes;
+mod settings;
 mod streams;
 mod tokens;
 
@@ -59,12 +68,6 @@ const RETRY_INTERVAL: Nanos = 3 * SECOND;
 
 type DrillResult<T = ()> = Result<T, DrillError>;
 type Body = for<'a> fn(&'a Drill) -> LocalBoxFuture<'a, DrillResult>;
-
-macro_rules! drills {
-    ($($module:ident::$name:ident),+ $(,)?) => {
-        &[$((concat!("drill: ", stringify!($name)), |drill| Box::pin($module::$name(drill)))),+]
-    };
-}
 
 /// Each drill with its coverage mark. Those that restart a member come last, because a restart would hide leaks.
 const DRILLS: &[(&str, Body)] = drills![
@@ -150,7 +153,7 @@ struct Drill {
 /// Runs the drills that the seed draws. A run with a small quota has none, because it may refuse every write.
 pub(crate) async fn run(clients: &Rc<Clients>) {
     let world = clients.world();
-    for (number, (mark, body)) in (0..).zip(DRILLS).filter(|_| !world.plan.has_quota()) {
+    for (number, (mark, body)) in (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !world.plan.has_quota()) {
         let (draw, voters) = (nth(nth(world.settings.draw, 19), number), voters(world));
         if !permille(draw, world.settings.spec.drills_permille.into()) {
             continue;
