@@ -274,7 +274,7 @@ impl Archiver {
             None => None,
         };
         if let Some(run) = self.run.filter(|run| run.end.index == backlog.start())
-            && let Some(base) = self.bases.iter().find(|base| (run.since..=run.end.index).contains(&base.at.index))
+            && let Some(base) = self.first_base(&run).filter(|base| base.at.index <= run.end.index)
         {
             self.restorable = Some(run.end.max(base.at));
             backlog.confirm();
@@ -327,10 +327,9 @@ impl Archiver {
             false => backlog.bytes_max() / 4,
         };
         // The first base of a run counts only once the log has reached it.
-        let holds_up_base = self.run.is_some_and(|run| {
-            let first = self.bases.iter().find(|base| base.at.index >= run.since);
-            run.is_own && first.is_some_and(|base| base.at.index > run.end.index)
-        });
+        let holds_up_base = self
+            .run
+            .is_some_and(|run| run.is_own && self.first_base(&run).is_some_and(|base| base.at.index > run.end.index));
         backlog.oldest().is_some_and(|oldest| {
             self.is_flushing
                 || holds_up_base
@@ -376,6 +375,10 @@ impl Archiver {
         let (entries, end, digest) = writes.then(|| backlog.oldest_entries(self.config.object_bytes as u64))??;
         let after = backlog.start();
         Some(Job::PutSegment(Segment { after, end, since: run.map_or(after, |run| run.since), digest }, entries))
+    }
+
+    fn first_base(&self, run: &Run) -> Option<&Base> {
+        self.bases.iter().find(|base| base.at.index >= run.since)
     }
 
     fn is_base_due(&self, member: &MemberState<'_>, backlog: &Backlog) -> bool {
