@@ -33,6 +33,9 @@ pub const QUOTA_BYTES: i64 = 2 << 30;
 /// The default for [`NodeConfig::watch_slice_events`].
 pub const SLICE_EVENTS: usize = 4096;
 
+/// The largest and default [`NodeConfig::index_width`].
+pub(crate) const INDEX_WIDTH_MAX: usize = 16;
+
 /// The automatic compaction policy (contract, section 4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum AutoCompaction {
@@ -233,6 +236,21 @@ pub struct NodeConfig {
     /// The number of items at which a node of the key index splits, from 4 to 16. No result depends on it.
     #[serde(default = "index_width")]
     pub index_width: usize,
+    /// The approximate size of the entries that one step applies, in bytes. It applies at least one.
+    #[serde(default = "slice_bytes")]
+    pub apply_step_bytes: usize,
+    /// The size of each read from a checkpoint file at startup, in bytes.
+    #[serde(default = "slice_bytes")]
+    pub checkpoint_read_bytes: usize,
+    /// The maximum number of leases that one step loads or frees after a leader change.
+    #[serde(default = "leases_per_step")]
+    pub leases_per_step: usize,
+    /// The maximum number of requests that one step releases once a starting member is ready for them.
+    #[serde(default = "released_per_step")]
+    pub released_per_step: usize,
+    /// The approximate size of the events that are read from the history at once, and shared among watchers, in bytes.
+    #[serde(default = "slice_bytes")]
+    pub watch_window_bytes: usize,
     /// The approximate size of the events in one watch response, in bytes. A response holds at least one revision.
     pub watch_batch_bytes: usize,
     /// The approximate size of a response fragment for watchers that allow fragmentation, in bytes. A fragment holds at
@@ -262,7 +280,22 @@ fn apply_slice_keys() -> u64 {
 
 /// Returns the default of [`NodeConfig::index_width`].
 fn index_width() -> usize {
-    16
+    INDEX_WIDTH_MAX
+}
+
+/// Returns the default size of what is applied or read at once.
+pub(crate) const fn slice_bytes() -> usize {
+    256 << 10
+}
+
+/// Returns the default of [`NodeConfig::leases_per_step`].
+pub(crate) fn leases_per_step() -> usize {
+    1_000
+}
+
+/// Returns the default of [`NodeConfig::released_per_step`].
+fn released_per_step() -> usize {
+    256
 }
 
 impl NodeConfig {
@@ -321,6 +354,11 @@ impl NodeConfig {
             scan_keys_max: scan_keys_max(),
             apply_slice_keys: apply_slice_keys(),
             index_width: index_width(),
+            apply_step_bytes: slice_bytes(),
+            checkpoint_read_bytes: slice_bytes(),
+            leases_per_step: leases_per_step(),
+            released_per_step: released_per_step(),
+            watch_window_bytes: slice_bytes(),
             watch_batch_bytes: 256 << 10,
             watch_fragment_bytes: REQUEST_BYTES_MAX + (512 << 10),
             watch_slice_events: SLICE_EVENTS,

@@ -37,8 +37,6 @@ const REVOKES_PER_BATCH_MAX: usize = 500;
 const CHECKPOINTS_PER_BATCH_MAX: usize = 1000;
 /// The window of the rate limits.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
-/// The maximum number of leases that are loaded or freed in one step.
-const LEASES_PER_SLICE: usize = 1000;
 /// A revocation, or the clearing of a checkpoint, is proposed again if it is not applied within this time (contract,
 /// section 1.3).
 const RETRY_AFTER: Duration = Duration::from_secs(3);
@@ -153,6 +151,8 @@ pub struct LeaseClock {
     extension: Duration,
     /// The time between two checkpoints of a lease.
     checkpoint_interval: Duration,
+    /// The maximum number of leases that are loaded or freed in one step.
+    leases_per_step: usize,
     leading: bool,
     /// The progress of loading the existing leases at the start of a leadership, until all are loaded.
     adopting: Option<Adopting>,
@@ -218,7 +218,17 @@ impl LeaseClock {
     /// may not have found the new leader (contract, section 1.3). A lease with more than `checkpoint_interval`
     /// remaining gets a checkpoint after that interval.
     pub fn new(extension: Duration, checkpoint_interval: Duration) -> LeaseClock {
-        LeaseClock { extension, checkpoint_interval, ..LeaseClock::default() }
+        LeaseClock {
+            extension,
+            checkpoint_interval,
+            leases_per_step: crate::config::leases_per_step(),
+            ..LeaseClock::default()
+        }
+    }
+
+    /// Sets [`crate::NodeConfig::leases_per_step`].
+    pub(crate) fn with_leases_per_step(self, leases: usize) -> LeaseClock {
+        LeaseClock { leases_per_step: leases.max(1), ..self }
     }
 
     /// Starts a leadership at `since`. Every lease gets its checkpointed or full TTL, plus the extension.
@@ -256,11 +266,11 @@ impl LeaseClock {
     {
         let Some(adopting) = self.adopting else { return };
         let (mut last, mut count) = (None, 0);
-        for (id, time) in after(adopting.after).take(LEASES_PER_SLICE) {
+        for (id, time) in after(adopting.after).take(self.leases_per_step) {
             self.adopt(id, time, now);
             (last, count) = (Some(id), count + 1);
         }
-        self.adopting = (count == LEASES_PER_SLICE).then_some(Adopting { after: last, ..adopting });
+        self.adopting = (count == self.leases_per_step).then_some(Adopting { after: last, ..adopting });
     }
 
     /// Loads one existing lease ahead of its slice, because a request needs it. Does nothing if it is already loaded.
@@ -278,7 +288,7 @@ impl LeaseClock {
     /// Frees the next slice of the deadlines from former leaderships.
     pub fn release_some(&mut self) {
         let Some(Past { leases, orders }) = self.over.last_mut() else { return };
-        for _ in 0..LEASES_PER_SLICE {
+        for _ in 0..self.leases_per_step {
             leases.pop_first();
             orders.due.pop_first();
             orders.deadlines.remove_min();

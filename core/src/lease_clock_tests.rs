@@ -267,11 +267,11 @@ fn a_postponed_revoke_is_retried_and_the_lease_is_not_renewed_meanwhile() {
 #[test]
 fn a_new_leader_loads_leases_in_slices_and_requested_ones_on_demand() {
     let mut clock = LeaseClock::new(Duration::from_secs(1), NO_CHECKPOINTS);
-    let last = 2 * LEASES_PER_SLICE as i64 + 1;
+    let last = 2 * crate::config::leases_per_step() as i64 + 1;
     let leases = |after: Option<LeaseId>| (after.map_or(1, |id| id.0 + 1)..=last).map(|id| (LeaseId(id), full(5)));
     clock.lead(at_s(10));
     clock.adopt_some(at_s(10), leases);
-    assert_eq!(clock.leases.len(), LEASES_PER_SLICE);
+    assert_eq!(clock.leases.len(), crate::config::leases_per_step());
     assert_eq!(clock.renew(LeaseId(last), at_s(11)), Renewal::Unknown);
     clock.adopt(LeaseId(last), full(5), at_s(11));
     assert_eq!(clock.remaining(LeaseId(last), at_s(11)), Remaining::Seconds(5), "counted from the beginning");

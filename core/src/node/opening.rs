@@ -117,9 +117,6 @@ pub(super) enum Opened {
     Ready(Box<MemberStart>),
 }
 
-/// The size of each read from a checkpoint file.
-const READ_BYTES: u64 = 256 << 10;
-
 impl Opening {
     /// Starts recovery from the names and sizes of the files in the data directory.
     pub(super) fn begin(
@@ -223,7 +220,7 @@ impl Opening {
             let reading = &mut self.reading;
             let read = match &mut self.stage {
                 Stage::Log(recovery) => recovery.next_read(),
-                Stage::Checkpoint(loading) => loading.next_read(),
+                Stage::Checkpoint(loading) => loading.next_read(reading.config.checkpoint_read_bytes),
                 Stage::Replay(replay) => replay.next_read(),
                 Stage::Writer(opening) => {
                     opening.writer.flush(&mut reading.disk);
@@ -272,9 +269,9 @@ impl Opening {
 }
 
 impl LoadingCheckpoint {
-    fn next_read(&self) -> Option<DiskAction> {
+    fn next_read(&self, read_bytes: usize) -> Option<DiskAction> {
         let file = checkpoint_name(self.meta.term, self.meta.index).into();
-        let read = DiskAction::Read { file, offset: self.offset, len: READ_BYTES };
+        let read = DiskAction::Read { file, offset: self.offset, len: read_bytes.max(1) as u64 };
         (self.offset < self.size_bytes).then_some(read)
     }
 

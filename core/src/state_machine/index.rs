@@ -22,7 +22,7 @@ use crate::types::Revision;
 
 /// The default and the largest [`Width`]. After a view was taken, a write copies each node on its path, which touches
 /// the reference count of every item, so wider nodes make writes slower.
-const WIDTH_MAX: usize = 16;
+const WIDTH_MAX: usize = crate::config::INDEX_WIDTH_MAX;
 
 /// The number of items at which a node splits. Only simulations lower it, so that few keys make a deep tree.
 #[derive(Clone, Copy, Debug)]

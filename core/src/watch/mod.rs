@@ -156,9 +156,9 @@ impl WatchHub {
             continues_at: None,
             ready: RoundRobin::default(),
             ticks: BTreeSet::new(),
-            live: Window::default(),
-            history: Window::default(),
-            narrow: Window::default(),
+            live: Window::new(crate::config::slice_bytes()),
+            history: Window::new(crate::config::slice_bytes()),
+            narrow: Window::new(crate::config::slice_bytes()),
             narrow_range: None,
             abandoned: Vec::new(),
             retained: Retained::default(),
@@ -177,6 +177,12 @@ impl WatchHub {
     /// Sets the approximate number of events and watchers processed in one slice of work.
     pub fn with_slice_events(mut self, slice_events: usize) -> WatchHub {
         self.slice_events = slice_events.max(1);
+        self
+    }
+
+    /// Sets [`crate::NodeConfig::watch_window_bytes`].
+    pub(crate) fn with_window_bytes(mut self, bytes: usize) -> WatchHub {
+        [self.live, self.history, self.narrow] = [bytes; 3].map(Window::new);
         self
     }
 

@@ -10,16 +10,16 @@ use crate::watch_message::SharedEvent;
 /// The maximum number of revisions in a window, and so in a response. It is etcd's catch-up batch (contract, section
 /// 1.2).
 const WINDOW_REVISIONS_MAX: usize = 1000;
-/// A window ends with the revision at which its events reach this size.
-const WINDOW_BYTES: usize = 256 << 10;
 
 /// The maximum total size of the cached events with previous values.
-const PREVIOUS_BYTES_MAX: usize = 2 * WINDOW_BYTES;
+const PREVIOUS_BYTES_MAX: usize = 2 * crate::config::slice_bytes();
 
 /// The events at a range of positions, which may start and end within a large revision. The cache never goes stale,
 /// because history is immutable and readers check for compaction first.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Window {
+    /// The window ends with the revision at which its events reach this size.
+    bytes_max: usize,
     positions: Range<Position>,
     events: Vec<WindowEvent>,
     /// The total size of the cached events with previous values.
@@ -38,6 +38,12 @@ pub(super) struct WindowEvent {
 }
 
 impl Window {
+    /// Creates an empty window that holds about `bytes_max` bytes of events, and at least one revision.
+    pub fn new(bytes_max: usize) -> Window {
+        let (positions, events, previous_bytes) = Default::default();
+        Window { bytes_max: bytes_max.max(1), positions, events, previous_bytes }
+    }
+
     /// Returns whether the window contains the position `at`.
     pub fn covers(&self, at: Position) -> bool {
         self.positions.contains(&at)
@@ -117,7 +123,7 @@ impl Window {
             let at = record.at();
             assert!(at >= first && at.revision >= current, "events come in order");
             if at.revision != current {
-                if revisions == WINDOW_REVISIONS_MAX || bytes >= WINDOW_BYTES {
+                if revisions == WINDOW_REVISIONS_MAX || bytes >= self.bytes_max {
                     self.positions.end = Position::first_of(at.revision);
                     break;
                 }

@@ -107,6 +107,18 @@ knobs! {
     apply_slice_keys: 1..=u64::MAX, Member(50), Small(50, [1, 3], [1, 32]);
     /// The number of items at which a node of the key index splits. With 4, a hundred keys make a tree of five levels.
     index_width: 4..=16, Member(51), Sometimes(51, 600, [4, 6]);
+    /// The approximate size of the entries that one step applies. Each entry counts 256 bytes more than it has.
+    apply_step_bytes: 1..=GIB, Member(54), Sometimes(54, 400, [1, 4 << 10]);
+    /// The size of each read from a checkpoint file at startup.
+    checkpoint_read_bytes: 1..=GIB, Member(55), Sometimes(55, 400, [2 << 10, 16 << 10]);
+    /// How many leases one step loads or frees after a leader change.
+    leases_per_step: 1..=1_000_000, Member(56), Sometimes(56, 400, [1, 8]);
+    /// How many waiting requests one step releases once a starting member is ready.
+    released_per_step: 1..=1_000_000, Member(57), Sometimes(57, 400, [1, 3]);
+    /// The approximate size of the events that are read from the history at once, and shared among watchers.
+    watch_window_bytes: 1..=GIB, Member(58), Sometimes(58, 400, [1, 2 << 10]);
+    /// The maximum size of a write, encoded as a log entry.
+    request_bytes_max: 1_024..=GIB, Cluster(59), Sometimes(59, 100, [1_024, 4 << 10]);
     /// The maximum number of compares, and of operations in a branch, of a transaction.
     txn_ops_max: 2..=128, Cluster(52), Sometimes(52, 60, [3, 8]);
     /// The maximum number of learners.

@@ -20,9 +20,6 @@ use crate::log::SnapshotMeta;
 use crate::node_status::Readiness;
 use crate::types::{CallId, LogIndex, StreamId, Term};
 
-/// The maximum number of deferred requests that are released at once.
-const RELEASED_PER_STEP: usize = 256;
-
 /// The log position that a restarted member must apply before it serves reads, so that they never go back in time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadBarrier {
@@ -178,11 +175,11 @@ impl DeferredQueue {
         self.is_listed |= is_listed;
     }
 
-    /// Removes and returns a bounded number of requests that can now be served, in order of arrival.
-    pub(crate) fn take_ready(&mut self) -> Vec<Deferred> {
+    /// Removes and returns up to `count_max` requests that can now be served, in order of arrival.
+    pub(crate) fn take_ready(&mut self, count_max: usize) -> Vec<Deferred> {
         let (reached, mut released) = (self.reached(), 0);
         let has_turn = |deferred: &mut Deferred| {
-            let has_turn = released < RELEASED_PER_STEP && deferred.need() <= reached;
+            let has_turn = released < count_max && deferred.need() <= reached;
             released += usize::from(has_turn);
             has_turn
         };
@@ -199,6 +196,8 @@ impl DeferredQueue {
 mod tests {
     use super::*;
     use crate::proto::etcdserverpb as pb;
+
+    const RELEASED_PER_STEP: usize = 256;
 
     fn applied(index: u64, term: u64) -> SnapshotMeta {
         SnapshotMeta { index: LogIndex(index), term: Term(term), ..SnapshotMeta::default() }
@@ -234,15 +233,15 @@ mod tests {
         for call in 2..=RELEASED_PER_STEP as u64 + 2 {
             deferred.push(Deferred::call(CallId(call), &range()));
         }
-        assert!(deferred.take_ready().is_empty() && !deferred.has_work());
+        assert!(deferred.take_ready(RELEASED_PER_STEP).is_empty() && !deferred.has_work());
         deferred.update_progress(&applied(1, 1), false);
         assert!(!deferred.must_defer(&range(), LogIndex(1)) && deferred.must_defer(&members(), LogIndex(1)));
-        assert_eq!(deferred.take_ready().len(), RELEASED_PER_STEP);
+        assert_eq!(deferred.take_ready(RELEASED_PER_STEP).len(), RELEASED_PER_STEP);
         assert!(deferred.has_work());
-        assert_eq!(deferred.take_ready().len(), 1);
+        assert_eq!(deferred.take_ready(RELEASED_PER_STEP).len(), 1);
         assert!(!deferred.has_work());
         deferred.update_progress(&applied(1, 1), true);
-        assert!(matches!(deferred.take_ready()[..], [Deferred::Call(CallId(1), _)]));
+        assert!(matches!(deferred.take_ready(RELEASED_PER_STEP)[..], [Deferred::Call(CallId(1), _)]));
         assert!(deferred.is_done());
     }
 }

@@ -205,7 +205,7 @@ impl Member {
 
     /// Resumes the calls and watch requests that the member has become ready to serve.
     pub(super) fn resume_after_readiness(&mut self, out: &mut Outputs) {
-        for deferred in self.clients.deferred.take_ready() {
+        for deferred in self.clients.deferred.take_ready(self.ctx.config.released_per_step.max(1)) {
             match deferred {
                 Deferred::Call(call, _) => self.resume(call, out),
                 Deferred::Stream(stream, op) => self.stream_now(stream, op, out),

@@ -14,9 +14,6 @@ use crate::state_machine::txn::SCAN_BYTES_PER_KEY;
 use crate::state_machine::{Asker, Command, LeaseChange, StoreView};
 use crate::types::{LogIndex, NodeId, Term};
 
-/// The approximate number of entry bytes in one [`Batch`].
-const APPLY_BYTES_PER_STEP: usize = 256 << 10;
-
 /// The overhead that each entry adds to that budget.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
@@ -29,7 +26,7 @@ const SHORT_TXNS_PER_STEP: u64 = 1_000;
 /// The entries that one round of a step applies.
 #[derive(Default)]
 pub(crate) struct Batch {
-    /// How much of `APPLY_BYTES_PER_STEP` they have used.
+    /// How much of `apply_step_bytes` they have used.
     cost_bytes: usize,
     /// The last of them, until Raft and the watchers are informed of it.
     pub(crate) last: Option<(LogIndex, Term)>,
@@ -81,7 +78,7 @@ impl Store {
         out: &mut Outputs,
     ) -> bool {
         batch.cost_bytes += entry.data.len() + ENTRY_OVERHEAD_BYTES + command.swept_records() * SWEPT_RECORD_BYTES;
-        if batch.cost_bytes > APPLY_BYTES_PER_STEP && batch.last.is_some() || ctx.budget.is_spent(Scan::Apply) {
+        if batch.cost_bytes > ctx.config.apply_step_bytes && batch.last.is_some() || ctx.budget.is_spent(Scan::Apply) {
             return false;
         }
         let changes_voters = entry.kind == EntryKind::ConfChange || command.binds_directories();

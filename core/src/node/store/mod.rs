@@ -54,8 +54,10 @@ impl Store {
             unapplied_bytes: 0,
             watches: WatchHub::new(config.watch_batch_bytes, config.watch_progress_interval)
                 .with_fragment_bytes(config.watch_fragment_bytes)
-                .with_slice_events(config.watch_slice_events),
-            leases: LeaseClock::new(config.election_timeout, config.lease_checkpoint_interval),
+                .with_slice_events(config.watch_slice_events)
+                .with_window_bytes(config.watch_window_bytes),
+            leases: LeaseClock::new(config.election_timeout, config.lease_checkpoint_interval)
+                .with_leases_per_step(config.leases_per_step),
             leads_in: None,
             compression: Compression::new(config),
             hashes: Hashes::default(),
