@@ -10,7 +10,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::{Cluster, id};
 use detcd_core::testing::disk::Files;
 use detcd_core::types::{CallId, NodeId};
-use detcd_core::{Effect, HaltReason, Input, Node, NodeConfig, Note, Outputs, Role, StoreView};
+use detcd_core::{DiskAction, Effect, HaltReason, Input, Node, NodeConfig, Note, Outputs, Role, StoreView};
 
 use crate::prng::{below, nth};
 
@@ -44,6 +44,8 @@ pub(super) struct CheckedCluster {
     pub may_halt: Option<ExpectedHalt>,
     /// The number of hash requests that members have sent.
     pub hash_requests: usize,
+    /// The number of fsyncs of WAL segments that members have issued.
+    pub wal_fsyncs: usize,
     /// The most keys that one step has scanned.
     pub scanned_keys_max: u64,
     /// The largest response to a transaction that a node has built itself, in bytes.
@@ -108,6 +110,7 @@ impl CheckedCluster {
             loses_digests: false,
             may_halt: None,
             hash_requests: 0,
+            wal_fsyncs: 0,
             scanned_keys_max: 0,
             reply_bytes_max: 0,
             log_bytes_max: 0,
@@ -147,6 +150,17 @@ impl CheckedCluster {
     pub fn replace_files(&mut self, place: usize, files: Files) {
         self.kill(place);
         self.cluster.disks[place] = files;
+    }
+
+    /// Withholds the completions of a member's disk actions, or delivers them and ends that.
+    pub fn stall_disk(&mut self, place: usize, is_stalled: bool) {
+        self.cluster.held[place] = is_stalled;
+        self.cluster.release(place, self.withheld[place].len());
+    }
+
+    /// Shrinks all disks to what the files of one member take now.
+    pub fn fill_disks(&mut self, place: usize) {
+        self.cluster.room_bytes = self.used_bytes(place);
     }
 
     /// Returns the configuration for a member's next start.
@@ -279,6 +293,10 @@ impl CheckedCluster {
                 if self.alarms(place, pb::AlarmType::Nospace).is_empty() =>
             {
                 Err("a member rejects a write for lack of space before it has applied NOSPACE".into())
+            }
+            Effect::Disk { action: DiskAction::Sync { file }, .. } => {
+                self.wal_fsyncs += usize::from(file.ends_with(".wal"));
+                Ok(())
             }
             Effect::Push { batch, .. } => {
                 self.watched.extend(batch.iter().map(|message| message.head().clone()));

@@ -85,6 +85,9 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
             RecoveryOutcome::Halts(why) if !why.to_string().contains("nothing was written") => {
                 return Err(format!("{what}, a member halts for another reason: {why}"));
             }
+            RecoveryOutcome::Halts(why) if damage == Damage::Flipped => {
+                check_location(&why, &file, (&intact[&file], &files[&file])).map_err(|why| format!("{what}, {why}"))?;
+            }
             RecoveryOutcome::Halts(_) => {}
             RecoveryOutcome::BeginsAnew(_) if size == 1 => {
                 return Err(format!("{what}, a member discards the only copy"));
@@ -102,6 +105,22 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     let started = cluster.restart(place).and_then(|()| cluster.run_until(TICK * 20 * ELECTION_TICKS, is_whole));
     started.map_err(|why| format!("{what}, {why}"))?;
     if is_whole(&cluster) { Ok(()) } else { Err(format!("{what}, a member starts and does not get all writes back")) }
+}
+
+/// Checks that a refusal names the file with the flipped bit, and the record or chunk that has it.
+fn check_location(refusal: &HaltReason, file: &str, (old, new): (&[u8], &[u8])) -> Result<(), String> {
+    let flipped_at = old.iter().zip(new).position(|(old, new)| old != new).expect("a bit differs");
+    let starts = match file.ends_with(".wal") {
+        true => super::wal::frames(old)?.iter().map(|frame| frame.offset).take_while(|at| *at <= flipped_at).last(),
+        false => None,
+    };
+    let offsets = starts.map_or(0..=flipped_at, |start| start..=start);
+    match refusal {
+        HaltReason::Damaged { file: named, offset, .. } if named == file && offsets.contains(&(*offset as usize)) => {
+            Ok(())
+        }
+        _ => Err(format!("the bit at offset {flipped_at} is reported as: {refusal}")),
+    }
 }
 
 /// Checks that a member refuses the intact data directory of another member.

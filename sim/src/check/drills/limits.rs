@@ -131,3 +131,40 @@ fn reading_txn(draw: u64, round: u64) -> pb::TxnRequest {
     let puts = (0..between::<u64>(nth(draw, 1), 1, 5)).map(|n| Op::RequestPut(put(&format!("{own}/{n}"), "")));
     txn(puts.chain(std::iter::repeat_n(range, between(nth(draw, 2), 1, 5))))
 }
+
+/// Compares a large value as often as the scan limit allows, and once more. Then lets a write in flight take such a
+/// transaction over the limit.
+pub(super) fn compared_values(draw: u64) -> Result<(), String> {
+    use pb::compare::CompareResult::{Equal, Greater, Less, NotEqual};
+    let (value_kib, compares): (usize, usize) = (between(nth(draw, 0), 2, 6), between(nth(draw, 1), 3, 8));
+    let keys_max = compares * (1 + value_kib);
+    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| config.scan_keys_max = keys_max as u64)?;
+    let place = between(nth(draw, 3), 0, 1);
+    let write = |kib: usize| Request::Put(put("k", &"v".repeat((kib << 10) + 500)));
+    let comparing = |result: pb::compare::CompareResult, end: &'static str, operand_bytes, count| {
+        let target_union = Some(pb::compare::TargetUnion::Value("a".repeat(operand_bytes).into()));
+        let (result, target) = (result.into(), pb::compare::CompareTarget::Value.into());
+        let compare = vec![pb::Compare { result, target, key: "k".into(), range_end: end.into(), target_union }; count];
+        Request::Txn(pb::TxnRequest { compare, ..txn([Op::RequestPut(put("a", ""))]) })
+    };
+    cluster.succeed(place, write(value_kib))?;
+    for (result, end, operand_bytes, count) in [
+        (Greater, "", 1, compares),
+        (Less, "l", 1, compares),
+        (Equal, "l", 8 << 10, compares),
+        (NotEqual, "l", 1 << 10, keys_max / 2),
+        (Equal, "l", 1, keys_max),
+    ] {
+        cluster.succeed(place, comparing(result, end, operand_bytes, count))?;
+        cluster.fail(place, comparing(result, end, operand_bytes, count + 1), Status::TooManyOps)?;
+    }
+    let leader = cluster.leader;
+    cluster.lagging = Some(1 - leader);
+    cluster.call(leader, write(keys_max));
+    cluster.fail(leader, comparing(Greater, "", 1, 2), Status::TooManyRequests)?;
+    cluster.lagging = None;
+    cluster.wait(3)?;
+    // The value alone now exceeds the limit.
+    cluster.succeed(place, comparing(Greater, "", 1, 1))?;
+    cluster.fail(place, comparing(Greater, "", 1, 2), Status::TooManyOps)
+}

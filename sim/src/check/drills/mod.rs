@@ -41,6 +41,7 @@ mod streams;
 mod tokens;
 mod validation;
 mod versions;
+mod wal;
 
 use std::panic::catch_unwind;
 
@@ -62,7 +63,7 @@ fn alarmed(ids: &[u64]) -> String {
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
 type Drill = fn(draw: u64) -> Result<(), String>;
 
-const DRILLS: [(&str, Drill); 23] = [
+const DRILLS: [(&str, Drill); 27] = [
     ("corruption check", corruption::drill),
     ("quota", limits::quota),
     ("scan limit", limits::scans),
@@ -86,6 +87,10 @@ const DRILLS: [(&str, Drill); 23] = [
     ("expiry rate", leases::expiry_rate),
     ("range stream", streams::chunks),
     ("watch creation", streams::rejected_watchers),
+    ("compared values", limits::compared_values),
+    ("WAL format", wal::format),
+    ("WAL ordering", wal::ordering),
+    ("disk reserve", wal::reserve),
 ];
 
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.

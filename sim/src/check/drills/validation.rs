@@ -10,8 +10,9 @@ use crate::prng::nth;
 
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 const TXN_DEPTH_MAX: usize = 32;
-/// A put's entry is at most this much longer than its value.
-const PUT_OVERHEAD_BYTES_MAX: usize = 32;
+/// In etcd's encoding, a put of a few KiB to a key of one byte is this much longer than its value: 14 bytes for the
+/// header with the request ID, and 3 each for the put, the key and the value.
+const PUT_OVERHEAD_BYTES: usize = 23;
 
 /// Sends each kind of invalid request, and the valid ones next to the limits.
 pub(super) fn drill(draw: u64) -> Result<(), String> {
@@ -28,7 +29,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     if cluster.view(place).revision() != 1 || cluster.view(place).leases_after(None).next().is_some() {
         return Err("a rejected request changes the store".into());
     }
-    let largest_put = Request::Put(put("k", &"v".repeat(bytes_max - PUT_OVERHEAD_BYTES_MAX)));
+    let largest_put = Request::Put(put("k", &"v".repeat(bytes_max - PUT_OVERHEAD_BYTES)));
     let valid = [reads(ops_max), nest(reads(ops_max - 1), 1), nest(txn([]), TXN_DEPTH_MAX - 1)].map(Request::Txn);
     for request in valid.into_iter().chain([largest_put, grant(LEASE_TTL_MAX_S), add_user("root")]) {
         cluster.succeed(place, request)?;
@@ -56,7 +57,7 @@ fn invalid(ops_max: usize, bytes_max: usize) -> Vec<(Request, Status)> {
         (Request::Txn(reads(ops_max + 1)), Status::TooManyOps),
         (Request::Txn(nest(reads(ops_max), 1)), Status::TooManyOps),
         (Request::Txn(nest(txn([]), TXN_DEPTH_MAX)), Status::TooManyOps),
-        (Request::Put(put("k", &"v".repeat(bytes_max))), Status::RequestTooLarge),
+        (Request::Put(put("k", &"v".repeat(bytes_max - PUT_OVERHEAD_BYTES + 1))), Status::RequestTooLarge),
         (Request::Compact(compaction), Status::FutureRevision),
         (grant(LEASE_TTL_MAX_S + 1), Status::LeaseTtlTooLarge),
         (add_user(""), Status::UserEmpty),
