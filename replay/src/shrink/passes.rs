@@ -64,9 +64,11 @@ impl Search {
     fn without_faults(&mut self) {
         let best = self.best.clone();
         // A redrawn run has all its operations again, so a run that was shrunk before would grow.
-        let is_whole = best.only.operations.len()
-            >= Case::drawn(&best.scenario, best.only.seed, &best.options()).only.operations.len();
-        if best.size(&self.report).operations < REDRAWN_OPERATIONS_MIN || best.crash.is_some() || !is_whole {
+        let all = || Case::drawn(&best.scenario, best.only.seed, &best.options()).only.operations.len();
+        if best.size(&self.report).operations < REDRAWN_OPERATIONS_MIN
+            || best.crash.is_some()
+            || best.only.operations.len() < all()
+        {
             return;
         }
         let draws = REDRAWS.into_iter().filter(|(nodes, _)| *nodes <= best.scenario.nodes.min);
@@ -166,7 +168,7 @@ impl Search {
     fn fewer_settings(&mut self) {
         let mut paths = self.best.settings();
         paths.retain(|path| match &path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["phases", "minority_left_behind_permille"] | ["workload", "locks"] | ["faults"] => true,
+            ["phases", "minority_left_behind_permille"] | ["faults"] => true,
             other => SECTIONS.contains(&other[0]),
         });
         loop {
