@@ -112,6 +112,15 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
     vec![deposed, along("deposed", ClientCut, others, timeouts(3, 4)), crash, corrupt, full]
 }
 
+/// Moves the corruption of disks to the last two seconds of the faults. In a cluster that can spare no member, it would
+/// otherwise end the run before the other faults have tested anything.
+pub(crate) fn corrupt_last(specs: &mut [FaultSpec], draw: u64) {
+    let is_fatal = |spec: &&mut FaultSpec| spec.kind.damage().is_some() && spec.kind != FaultKind::Wipe;
+    for spec in specs.iter_mut().filter(is_fatal).filter(|spec| spec.per_minute.is_some()) {
+        *spec = timed(spec.kind, spec.place.clone(), &[28_000 + below(draw, 1_500)], Span::new(10, 500));
+    }
+}
+
 /// Draws the template of members that are low on memory now and then.
 pub(crate) fn low_memory(draw: u64) -> FaultSpec {
     FaultSpec { duration_ms: Some(Span::new(100, 3_000)), ..template(FaultKind::LowMemory, draw) }
@@ -195,6 +204,7 @@ fn leader_fault(draw: u64, nodes: u64) -> FaultSpec {
 pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
     let (duration_ms, strength) = match kind {
         FaultKind::LateWakeups => (Span::new(500, 8_000), Some(Span::new(10, 2_000))),
+        FaultKind::SlowMember => (Span::new(500, 8_000), Some(Span::new(100, 1_000 << below(nth(draw, 3), 7)))),
         FaultKind::SlowDisk => (Span::new(500, 10_000), Some(Span::new(2, 100))),
         FaultKind::ClockSkew => (Span::new(1_000, 20_000), Some(Span::new(1, 200))),
         FaultKind::ClockStep => (Span::fixed(0), Some(Span::new(1, 4_000))),

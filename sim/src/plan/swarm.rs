@@ -12,7 +12,8 @@ impl Scenario {
     /// swarm would draw filled in.
     pub fn settled(&self, seed: u64) -> Scenario {
         let prng = Prng::new(self.only.as_ref().map_or(seed, |only| only.seed));
-        let nodes = self.nodes.pick(prng.choose(Choice::Members, []));
+        let (draw, is_core_swarm) = (prng.choose(Choice::Members, []), self.swarm && self.server.is_none());
+        let nodes = if is_core_swarm { swarm_nodes(self.nodes, draw) } else { self.nodes.pick(draw) };
         let mut settled = Scenario { nodes: Span::fixed(nodes), swarm: false, ..self.clone() };
         if self.swarm && self.server.is_some() {
             settled.draw_server_sections(prng, nodes);
@@ -21,13 +22,16 @@ impl Scenario {
             settled.disk.get_or_insert_with(|| swarm_disk(prng));
             settled.clock.get_or_insert_with(|| swarm_clock(prng));
             let focus = Focus::draw(prng, nodes);
-            let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(prng)));
+            let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(prng), nodes));
             settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(prng, workload)));
             settled.faults.get_or_insert_with(|| {
                 let draw = prng.choose(Choice::SwarmAlarms, [1]);
                 // The `progress` checker judges full disks only while there is no other fault.
                 let is_low = has_alarms(prng) && focus != Focus::FullDisks && permille(draw, 600);
                 let mut faults = focus.faults(prng, nodes);
+                if nodes < 3 && permille(nth(draw, 3), 750) {
+                    swarm_faults::corrupt_last(&mut faults, nth(draw, 4));
+                }
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
                 let is_encrypted = self.releases.is_none() && permille(nth(draw, 1), 330);
                 faults.extend(is_encrypted.then(|| swarm_faults::key_changes(nth(draw, 2))));
@@ -74,7 +78,7 @@ impl Scenario {
         let workload = self.workload.get_or_insert_with(|| {
             let mut drawn = swarm_workload(prng);
             (drawn.short_deadlines_permille, drawn.startup_probes_permille, drawn.mix.admin) = (0, 0, 5);
-            drawn.ops_per_second = Span::new(50, 90);
+            (drawn.ops_per_second, drawn.burst) = (Span::new(50, 90), Span::fixed(1));
             drawn.locks = drawn.locks.map(|locks| LockSpec { pause_permille: 0, service_permille: 0, ..locks });
             drawn
         });
@@ -84,6 +88,8 @@ impl Scenario {
                 heartbeat_interval_ms: Some(Span::new(50, 100)),
                 election_timeout_ms: Some(Span::new(500, 1_000)),
                 wal_segment_bytes: drawn.wal_segment_bytes.or(Some(Span::fixed(1 << 20))),
+                // This level draws the flag.
+                request_bytes_max: None,
                 ..drawn
             }
         });
@@ -125,10 +131,10 @@ enum Focus {
 impl Focus {
     fn draw(prng: Prng, nodes: u64) -> Focus {
         match below(prng.choose(Choice::SwarmFocus, []), 10) {
-            0..=2 if nodes <= 4 => Focus::Reconfiguration,
+            0..=1 if nodes <= 4 => Focus::Reconfiguration,
             4 | 5 | 9 if nodes == 1 => Focus::Growth,
             7 | 8 if nodes == 2 => Focus::Replacement,
-            3..=5 if nodes <= 4 => Focus::QuorumFlips,
+            3..=4 if nodes <= 4 => Focus::QuorumFlips,
             8 if nodes >= 3 => Focus::Snapshots,
             9 if nodes >= 2 => Focus::FullDisks,
             _ if swarm_members(prng).is_some() || swarm_users(prng).is_some() => Focus::Nothing,
@@ -154,7 +160,11 @@ impl Focus {
         }
     }
 
-    fn workload(self, mut drawn: WorkloadSpec) -> WorkloadSpec {
+    fn workload(self, mut drawn: WorkloadSpec, nodes: u64) -> WorkloadSpec {
+        // An operation costs each member about the same, and large clusters are drawn for their quorums.
+        if nodes >= 5 {
+            drawn.ops_per_second = Span::new(35, 60);
+        }
         match self {
             Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
             Focus::Nothing | Focus::Upgrade | Focus::LateStart | Focus::AbsentMember => {}
@@ -226,6 +236,14 @@ impl Focus {
     }
 }
 
+/// Draws the size of a cluster from `span`. Five members cost more than twice the CPU time of three, and reach rare
+/// branches only half as often again, so large clusters are rare.
+fn swarm_nodes(span: Span, draw: u64) -> u64 {
+    const WEIGHTS: [usize; 6] = [0, 3, 3, 8, 4, 3];
+    let copies = |nodes: u64| std::iter::repeat_n(nodes, WEIGHTS.get(nodes as usize).copied().unwrap_or(1));
+    one_of(draw, &Vec::from_iter((span.min..=span.max).flat_map(copies)))
+}
+
 /// Draws membership changes for a third of the runs.
 fn swarm_members(prng: Prng) -> Option<MemberSpec> {
     let draw = prng.choose(Choice::SwarmMembers, []);
@@ -282,7 +300,10 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
     let draw = prng.choose(Choice::SwarmClients, []);
     let mut spec = WorkloadSpec {
         clients: Span::new(4, 24),
-        ops_per_second: Span::new(60, 160),
+        ops_per_second: if permille(nth(draw, 71), 200) { Span::new(80, 160) } else { Span::new(40, 80) },
+        // Bursts give a light load the concurrency of a heavy one.
+        burst: one_of(nth(draw, 72), &[Span::fixed(1), Span::new(2, 4), Span::new(2, 12)]),
+        realistic_values_permille: one_of(nth(draw, 73), &[0, 100, 300, 800]),
         keys: Span::new(3, 10),
         value_bytes: Span::new(8, 200),
         timeout_ms: Span::new(500, 4_000),

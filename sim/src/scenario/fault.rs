@@ -159,6 +159,8 @@ kinds! {
     LostRequest = "lost-request";
     /// For programs. All leases end at once, as if their holders had been paused for their TTL.
     LeaseExpiry = "lease-expiry";
+    /// Each step of the member takes up to `strength` µs, as on a starved CPU. Its inputs queue up meanwhile.
+    SlowMember = "slow-member", strength 1..=60_000_000;
 }
 
 impl FaultKind {

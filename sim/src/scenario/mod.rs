@@ -268,6 +268,11 @@ section! {
         value_bytes: Span = Span::fixed(16), 0..=1 << 20;
         /// Out of 1,000 values, how many are several sectors longer, so that a crash can tear their WAL records.
         long_values_permille: u32 = 40, 0..=1_000;
+        /// Out of 1,000 values, how many look like those of real programs: JSON, protobuf, random bytes, or a sparse
+        /// bitmap. A third of them have a size next to a limit or a chunk size of the members.
+        realistic_values_permille: u32 = 0, 0..=1_000;
+        /// Operations start in bursts of this many, at the same average rate.
+        burst: Span = Span::fixed(1), 1..=1_000;
         /// How long a client waits for a response.
         timeout_ms: Span = Span::fixed(3_000), 1..=HOUR_MS;
         /// Out of 1,000 KV calls, how many reach their member with only a fraction of that time left.

@@ -6,7 +6,8 @@ use detcd_core::proto::etcdserverpb::compare::CompareResult;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
 use super::Workload;
-use super::request::{compare_mod, op_of, padded};
+use super::request::{compare_mod, op_of};
+use super::values::padded;
 use crate::prng::{below, nth, permille};
 
 /// The number of keys with large values.

@@ -6,10 +6,12 @@ pub mod locks;
 mod request;
 mod seen;
 pub mod users;
+mod values;
 
 pub(crate) use boundaries::Boundaries;
-pub use request::{padded, probe_alarm, probe_put, request, watch_create};
+pub use request::{probe_alarm, probe_put, request, watch_create};
 pub use seen::Seen;
+pub use values::padded;
 
 use detcd_core::NodeConfig;
 
@@ -125,6 +127,12 @@ pub struct Workload {
     pub value_bytes: u64,
     /// Out of 1,000 values, how many are several sectors longer.
     pub long_values_permille: u64,
+    /// Out of 1,000 values, how many look like those of real programs.
+    pub realistic_values_permille: u64,
+    /// The sizes in bytes at which a member treats a value differently.
+    pub size_boundaries: Vec<u64>,
+    /// The number of operations that start together.
+    pub burst: u64,
     /// How long a client waits for a response.
     pub timeout_ns: u64,
     /// Out of 1,000 KV calls, how many reach their member with only a fraction of that time left.
@@ -158,6 +166,9 @@ impl Workload {
             keys: pick(2, spec.keys),
             value_bytes: pick(3, spec.value_bytes),
             long_values_permille: spec.long_values_permille.into(),
+            realistic_values_permille: spec.realistic_values_permille.into(),
+            size_boundaries: values::size_boundaries(config),
+            burst: pick(5, spec.burst),
             timeout_ns: (pick(4, spec.timeout_ms) * MS).min(request_timeout_ns),
             short_deadlines_permille: spec.short_deadlines_permille.into(),
             startup_probes_permille: spec.startup_probes_permille.into(),
@@ -196,7 +207,11 @@ pub fn draw_ops(prng: Prng, workload: &Workload, from: u64, until: u64) -> Vec<P
     let mut ops = Vec::with_capacity(usize::try_from(total).expect("fits into memory"));
     for n in 0..total {
         let draw = prng.draw(Domain::Operation, &[n]);
-        let at = from + n * slot + below(nth(draw, 0), slot);
+        // A burst begins in the slot of its first operation, and lasts from microseconds to a whole slot.
+        let leading = n - n % workload.burst;
+        let burst = prng.draw(Domain::Operation, &[leading]);
+        let delay_ns = if n == leading { 0 } else { below(nth(draw, 0), slot >> below(nth(burst, 5), 10)) };
+        let at = from + leading * slot + below(nth(burst, 0), slot) + delay_ns;
         let client = u32::try_from(below(nth(draw, 1), u64::from(workload.clients))).expect("few clients");
         let mut kind = kind(&workload.mix, workload.nodes, nth(draw, 2), at, until);
         if let (OpKind::LeaseGrant { ttl_s, .. }, Some(span)) = (&mut kind, workload.lease_ttl_s) {

@@ -9,11 +9,9 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::types::Revision;
 
 use super::seen::Seen;
+use super::values::{padded, value, write_digits, write_value};
 use super::{OpKind, PlannedOp, Workload, below_i64, extreme, lease_id};
 use crate::prng::{below, nth, permille};
-
-/// The number of decimal digits of `u64::MAX`.
-const DIGITS_MAX: usize = 20;
 
 /// The size of the larger key set, besides the hot keys. Few operations touch each of its keys.
 pub(super) const WIDE_KEYS: u64 = 400;
@@ -173,23 +171,6 @@ fn write_hot_key(number: u64, out: &mut Vec<u8>) {
     write_digits(number, out);
 }
 
-/// Appends a number in decimal. Every write needs this, and `format!` is much slower.
-fn write_digits(number: u64, out: &mut Vec<u8>) {
-    if number < 10 {
-        return out.push(b'0' + number as u8);
-    }
-    let mut digits = [0; DIGITS_MAX];
-    let (mut rest, mut place) = (number, DIGITS_MAX);
-    loop {
-        place -= 1;
-        digits[place] = b'0' + u8::try_from(rest % 10).expect("one digit");
-        rest /= 10;
-        if rest == 0 {
-            return out.extend_from_slice(&digits[place..]);
-        }
-    }
-}
-
 /// Draws a `key` and `range_end`, in any of the forms that etcd supports.
 pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
     let hot = |n: u64| hot_key(below(nth(draw, n), load.keys));
@@ -206,48 +187,12 @@ pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
     }
 }
 
-/// A value that no other write of the run has.
-fn value(id: u64, place: u64, load: &Workload) -> Bytes {
-    padded(id, place, value_bytes(id, place, load))
-}
-
-/// Returns the minimum size of a write's value. Occasionally it is several sectors.
-fn value_bytes(id: u64, place: u64, load: &Workload) -> u64 {
-    let draw = nth(id, place);
-    let is_long = permille(draw, load.long_values_permille);
-    load.value_bytes + if is_long { 500 + below(nth(draw, 0), 4_000) } else { 0 }
-}
-
-/// Returns a value of at least `bytes` bytes that is unique to write number `place` of operation `id`.
-pub fn padded(id: u64, place: u64, bytes: u64) -> Bytes {
-    let mut text = Vec::new();
-    write_padded(id, place, bytes, &mut text);
-    Bytes::from(text)
-}
-
-fn write_padded(id: u64, place: u64, bytes: u64, out: &mut Vec<u8>) {
-    let end = out.len() + usize::try_from(bytes).expect("a value fits into memory");
-    write_digits(id, out);
-    out.push(b'.');
-    write_digits(place, out);
-    let dots_end = out.len() + 16;
-    out.resize(end.max(out.len()), b'.');
-    // Long values end in one of three texts, so that they compress only against each other, or in dots.
-    if !id.is_multiple_of(4) {
-        for (number, part) in (0..).zip(out.get_mut(dots_end..).unwrap_or_default().chunks_mut(8)) {
-            let text = nth(id % 4, number).to_le_bytes().map(|byte| b'a' + byte % 26);
-            part.copy_from_slice(&text[..part.len()]);
-        }
-    }
-}
-
 /// Builds a put whose key and value share one buffer, as they do in a request that a server has decoded.
 fn put(op: &PlannedOp, load: &Workload, place: u64) -> pb::PutRequest {
-    let bytes = value_bytes(op.id, place, load);
     let mut text = Vec::with_capacity(128);
     write_key(nth(op.draw, 16 * place), load, &mut text);
     let key_bytes = text.len();
-    write_padded(op.id, place, bytes, &mut text);
+    write_value(op.id, place, load, &mut text);
     let mut key = Bytes::from(text);
     let value = key.split_off(key_bytes);
     pb::PutRequest { key, value, prev_kv: permille(nth(op.draw, 16 * place + 1), 200), ..Default::default() }

@@ -21,6 +21,9 @@ fn workload(mix: Mix) -> Workload {
         txn_writes: None,
         watch_read_ms: None,
         long_values_permille,
+        realistic_values_permille: 0,
+        size_boundaries: Vec::new(),
+        burst: 1,
         timeout_ns: MS,
         short_deadlines_permille: 0,
         startup_probes_permille: 0,
@@ -84,4 +87,27 @@ fn no_two_writes_have_the_same_value() {
         let Request::Put(put) = request(op, &workload(Mix::default()), &mut Seen::default()) else { panic!("a put") };
         assert!(keeps(&put) || values.insert(put.value));
     }
+}
+
+#[test]
+fn bursts_start_together_and_keep_the_rate() {
+    let of = |burst| {
+        let load = Workload { burst, ..workload(Mix { lease: 0, ..Mix::default() }) };
+        let ops = draw_ops(Prng::new(1), &load, 0, 20_000 * MS);
+        assert!(ops.iter().all(|op| op.at < 20_000 * MS));
+        (ops.len(), ops.windows(2).filter(|pair| pair[1].at - pair[0].at < MS / 2).count())
+    };
+    let ((even, even_pairs), (bursty, bursty_pairs)) = (of(1), of(7));
+    assert_eq!(even, bursty);
+    assert!(even_pairs < even / 20 && bursty_pairs > bursty / 2, "{even_pairs} and {bursty_pairs} of {even}");
+}
+
+#[test]
+fn realistic_values_are_unique_binary_and_on_both_sides_of_a_boundary() {
+    let load = Workload { realistic_values_permille: 1_000, size_boundaries: vec![700], ..workload(Mix::default()) };
+    let all: BTreeSet<_> = (0..3_000).map(|id| values::value(id, 0, &load)).collect();
+    assert_eq!(all.len(), 3_000);
+    assert!([699, 700, 701].iter().all(|bytes| all.iter().any(|value| value.len() == *bytes)));
+    assert!(all.iter().any(|value| str::from_utf8(value).is_err()));
+    assert!(all.iter().any(|value| value.windows(512).any(|sector| sector == [0; 512])));
 }

@@ -149,6 +149,7 @@ pub(super) enum Event {
     Frame { from: Departure, to: MachineId, frame: Bytes },
     MemoryDue { machine: MachineId, boot: u32 },
     KeysDue { machine: MachineId },
+    Idle { machine: MachineId },
     LinkHint { machine: MachineId, peer: MachineId, up: bool },
     DiskDone { machine: MachineId, boot: u32, op: DiskOp, reply: DiskAnswer, durable: Option<Durable> },
     ReadDue { machine: MachineId, boot: u32, call: CallId, read: Box<PendingRead> },

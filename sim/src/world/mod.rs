@@ -192,13 +192,14 @@ impl<'a> World<'a> {
 
     /// Executes one event.
     fn happen(&mut self, event: Event) {
-        if let Some(waiting) = self.cluster.deferral_queue(&event) {
+        if let Some(waiting) = self.cluster.deferral_queue(&event, self.run.now()) {
             return waiting.push_back(event);
         }
         match event {
             Event::Wake { machine, token } => self.wake(machine, token),
             Event::Frame { from, to, frame } => self.frame_arrives(from, to, frame),
             Event::MemoryDue { machine, boot } => self.measure_memory(machine, boot),
+            Event::Idle { machine } => self.cluster.take_deferred(&mut self.run, machine),
             Event::KeysDue { machine } => self.reload_keys(machine),
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),

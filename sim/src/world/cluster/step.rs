@@ -100,6 +100,7 @@ impl World<'_> {
             Err(payload) => self.run.report_panic(machine, Task::Step, &*payload),
         }
         self.outputs = out;
+        self.cluster.occupy(&mut self.run, machine);
     }
 
     /// Reports a step to the checkers, and performs its effects. The simulation has one thread, so the view need not be
@@ -320,7 +321,7 @@ impl World<'_> {
         if let Some(durable) = &durable {
             host.drive.disk.complete(durable);
         }
-        if host.faults.is_paused() {
+        if host.faults.is_blocked(self.run.now()) {
             let durable = durable.filter(|durable| matches!(durable, Durable::Dropped { .. }));
             host.faults.deferred.push_back(Event::DiskDone { machine, boot, op, reply: result, durable });
             return;

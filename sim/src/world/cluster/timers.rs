@@ -1,5 +1,5 @@
 //! Schedules members' wake-ups by their own clocks and link up/down notifications, and defers the events of paused
-//! members.
+//! and slow members.
 
 use std::collections::VecDeque;
 
@@ -74,8 +74,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the queue in which `event` must wait because its member is paused, or `None` if it need not.
-    pub fn deferral_queue(&mut self, event: &Event) -> Option<&mut VecDeque<Event>> {
+    /// Returns the queue in which `event` must wait because its member is paused or busy, if it must.
+    pub fn deferral_queue(&mut self, event: &Event, now: u64) -> Option<&mut VecDeque<Event>> {
         let machine = match event {
             Event::Wake { machine, .. }
             | Event::ReadDue { machine, .. }
@@ -93,7 +93,26 @@ impl Cluster {
             _ => return None,
         };
         let host = &mut self[machine];
-        (host.faults.is_paused() && host.is_up()).then_some(&mut host.faults.deferred)
+        (host.faults.is_blocked(now) && host.is_up()).then_some(&mut host.faults.deferred)
+    }
+
+    /// Lets the step that a member has just taken last for a while, if the member is slow.
+    pub fn occupy(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        let draw = || run.prng.draw(Domain::Read, &[machine.word(), run.now(), 0, 4]);
+        if let Some(until) = self[machine].faults.occupy(run.now(), draw) {
+            run.at(until, Event::Idle { machine });
+        }
+    }
+
+    /// Schedules the oldest deferred event of a member that is no longer busy, and then looks for the next.
+    pub fn take_deferred(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        let faults = &mut self[machine].faults;
+        if !faults.is_blocked(run.now())
+            && let Some(event) = faults.deferred.pop_front()
+        {
+            run.at(run.now(), event);
+            run.at(run.now(), Event::Idle { machine });
+        }
     }
 
     /// Schedules the events that were deferred while the member was paused.

@@ -24,7 +24,9 @@ impl World<'_> {
         use FaultKind as Kind;
         match kind {
             Kind::PowerLoss => self.cluster.hosts.iter().any(|host| host.is_up()),
-            Kind::Crash | Kind::Restart | Kind::Pause | Kind::ClientCut => self.cluster[machine].is_up(),
+            Kind::Crash | Kind::Restart | Kind::Pause | Kind::SlowMember | Kind::ClientCut => {
+                self.cluster[machine].is_up()
+            }
             Kind::KeyChange => self.cluster[machine].keys.is_some(),
             Kind::LateWakeups | Kind::ClockSkew | Kind::ClockStep | Kind::LowMemory => self.cluster[machine].is_up(),
             _ => kind.damage().is_some(),

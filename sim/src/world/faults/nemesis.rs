@@ -155,6 +155,7 @@ impl World<'_> {
                 self.ask_to_stop(machine);
             }
             FaultKind::Pause => host.faults.pause(),
+            FaultKind::SlowMember => host.faults.slow_down(fault.strength * 1_000, fault.end),
             FaultKind::LateWakeups => host.wakeups.delay(fault.strength * MS, fault.end),
             FaultKind::ClockSkew => {
                 let skew_ppm = fault.strength * 1_000;
