@@ -7,7 +7,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 59] = [
+const INVARIANTS: [(&str, &str); 61] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -47,6 +47,7 @@ const INVARIANTS: [(&str, &str); 59] = [
     ("program", "The program under test succeeds, whatever faults etcd's contract allows."),
     ("protocol", "Every response is well-formed, and its status code fits its message."),
     ("progress", "Writes are committed as long as a majority of the members is connected."),
+    ("raft-messages", "Each vote, campaign, append and heartbeat has the cause and the contents that Raft gives it."),
     ("read-quorum", "A linearizable read waits for a quorum, and sees all that was committed before it arrived."),
     ("readiness", "A member that reports ready or healthy has been heard by a peer, unless it is the only voter."),
     ("reconfiguration", "A membership change succeeds only if it is safe, and each refusal of one has a true cause."),
@@ -54,6 +55,7 @@ const INVARIANTS: [(&str, &str); 59] = [
     ("recovery", "A backup restores the same data, and --force-new-cluster keeps every committed entry on the disk."),
     ("refusals", "A request is refused only for a true cause, and an applied write is answered."),
     ("replicas-agree", "All members have the same state after applying the same entry."),
+    ("reports", "What a member reports about itself agrees with its WAL, its frames and its store."),
     ("requests", "A member serves each request as soon as it can, or fails it at its deadline with the true cause."),
     ("responses", "Each field of a response fits the state of the member that sends it."),
     ("revisions", "A member's revision never decreases, and each revision has the same events on all members."),

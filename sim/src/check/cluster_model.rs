@@ -1,16 +1,21 @@
 //! What the observations so far say about the members and their configurations.
 //!
 //! The [`super::Suite`] updates one model before it passes an observation on, so a checker sees the state *after* that
-//! observation. The model only records what members report. It is the checkers that judge it.
+//! observation. The model only records what members report and what their disks have. It is the checkers that judge
+//! it, and [`super::reports`] that compares the two.
 
+use std::collections::VecDeque;
 use std::ops::Index;
 use std::sync::Arc;
 
+use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{NodeConfig, NodeStatus, Note, Phase, StoreView};
 
 use super::configurations::Configurations;
+use super::lineage::{Lineage, Position};
+use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{IoEvent, Notes, Observation, Observed};
@@ -22,6 +27,7 @@ pub struct ClusterModel {
     pub(super) ids: Members,
     members: PerMachine<MemberModel>,
     pub(super) configurations: Configurations,
+    pub(super) logs: Lineage,
     /// The configurations as clients see them, in which an unbound member is a voter.
     pub(super) lists: Configurations,
     /// The indexes of the membership changes that the last step was the first to apply.
@@ -40,8 +46,20 @@ type Bindings = Option<Vec<(NodeId, u64)>>;
 pub struct MemberModel {
     /// Its ID.
     pub id: NodeId,
-    /// Its status after its last step in this incarnation. The phase is `Halted` if there was none.
+    /// Its status after its last step in this incarnation. The phase is `Halted` if there was none. A member reports
+    /// only its phase after the step in which it halts, so the rest then follows from its notes and its store.
     pub status: NodeStatus,
+    /// Whether this incarnation has left recovery, so that `status` has more than a phase.
+    pub has_status: bool,
+    /// The last entry of its log.
+    pub(super) log_end: Position,
+    /// The last entry of the log that a power loss would leave, and the term in that WAL.
+    pub(super) disk_end: Position,
+    pub(super) disk_term: Term,
+    /// The entries that it has appended, and that are not fsynced yet.
+    pub(super) unsynced: VecDeque<Position>,
+    /// An fsynced entry that was not the first of `unsynced`.
+    pub(super) unreported: Option<Position>,
     /// Its status before that step.
     pub status_before: NodeStatus,
     /// The settings with which it last finished recovery. Only the simulator reports them.
@@ -79,6 +97,7 @@ impl ClusterModel {
             members: ids.ids().map(|id| MemberModel::new(id, initial.clone())).collect(),
             configurations: Configurations::new(initial.clone()),
             lists: Configurations::new(initial),
+            logs: Lineage::default(),
             binds: false,
             changed_at: Vec::new(),
             conflict: None,
@@ -88,7 +107,7 @@ impl ClusterModel {
     pub(super) fn update(&mut self, what: &Observation<'_>) {
         match *what {
             Observation::Stepped { machine, notes, status, view } => {
-                self.record_step(machine, notes, status);
+                self.record_step(machine, notes, status, view);
                 self.members[machine].record_bindings(view);
                 self.binds |= view.binds();
             }
@@ -98,6 +117,9 @@ impl ClusterModel {
             }
             Observation::Crashed { machine } => self.members[machine].end_incarnation(),
             Observation::Damaged { machine, .. } => self.members[machine].is_damaged = true,
+            Observation::Io { machine, event: IoEvent::Fsynced(records) } => {
+                records.iter().for_each(|record| self.members[machine].record_fsync(&mut self.logs, *record));
+            }
             Observation::Io { machine, event: IoEvent::Recovered(config) } => {
                 let member = &mut self.members[machine];
                 (member.config, member.has_recovered) = (Some(config.clone()), true);
@@ -132,19 +154,29 @@ impl ClusterModel {
         })
     }
 
-    fn record_step(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus) {
+    fn record_step(&mut self, machine: MachineId, notes: Notes<'_>, status: &NodeStatus, view: &StoreView) {
         self.changed_at.clear();
         self.conflict = None;
         let member = &mut self.members[machine];
         member.keep_only_last_conf();
         member.status_before = std::mem::replace(&mut member.status, *status);
+        if status.phase == Phase::Halted && member.has_status {
+            member.status = last_status(member.status_before, notes.all(), view);
+        } else if status.phase.takes_part() && !member.has_status {
+            (member.has_status, member.log_end) = (true, member.disk_end);
+        }
         member.has_rejected_peer |= status.unheard.is_some();
         let mut unbound: &[NodeId] = &[];
         for note in notes.all() {
             let member = &mut self.members[machine];
             match note {
                 Note::Applied { term, .. } => member.applied_term = *term,
-                Note::Installing { .. } => member.is_installing = true,
+                Note::Appended { index, term, .. } => {
+                    self.logs.record(member.log_end, (*index, *term));
+                    member.log_end = (*index, *term);
+                    member.unsynced.extend(member.has_recovered.then_some(member.log_end));
+                }
+                Note::Installing { index, term } => (member.is_installing, member.log_end) = (true, (*index, *term)),
                 Note::Installed { term, .. } => (member.is_installing, member.applied_term) = (false, *term),
                 Note::Unbound { members } => unbound = members,
                 Note::Configured { index, conf } => {
@@ -172,6 +204,28 @@ impl ClusterModel {
     }
 }
 
+/// Returns the digest of the member list in `view`, as a status has it.
+pub(super) fn members_digest(view: &StoreView) -> Digest {
+    view.digests().into_iter().find(|(part, _)| *part == "member list").expect("the list has a digest").1
+}
+
+/// Returns the status of a member after the step in which it has halted, given the one before.
+fn last_status(mut status: NodeStatus, notes: &[Note], view: &StoreView) -> NodeStatus {
+    for note in notes {
+        match *note {
+            Note::Role { role, term, leader } => (status.role, status.term, status.leader) = (role, term, leader),
+            Note::Appended { index, .. } => {
+                (status.last, status.durable) = (index, status.durable.min(LogIndex(index.0 - 1)));
+            }
+            Note::Installing { index, .. } => (status.last, status.commit) = (index, index),
+            Note::Durable { index, .. } => status.durable = index,
+            _ => {}
+        }
+    }
+    let (applied, state, members) = (view.applied(), view.digest(), members_digest(view));
+    NodeStatus { phase: Phase::Halted, commit: status.commit.max(applied), applied, state, members, ..status }
+}
+
 /// Returns `conf` as clients see it: with the `unbound` learners as voters.
 fn as_listed(conf: &ConfState, unbound: &[NodeId]) -> ConfState {
     let mut list = conf.clone();
@@ -195,6 +249,12 @@ impl MemberModel {
             id,
             status: NodeStatus::of_phase(Phase::Halted),
             status_before: NodeStatus::of_phase(Phase::Halted),
+            has_status: false,
+            log_end: Position::default(),
+            disk_end: Position::default(),
+            disk_term: Term(0),
+            unsynced: VecDeque::new(),
+            unreported: None,
             config: None,
             has_recovered: false,
             applied_term: Term(0),
@@ -245,6 +305,23 @@ impl MemberModel {
         let of = |bindings: &Bindings| Some(bindings.as_ref()?.iter().find(|it| it.0 == member).map_or(0, |it| it.1));
         let has_changed = self.status.members != self.status_before.members;
         Some([of(&self.bindings[usize::from(!has_changed)])?, of(&self.bindings[1])?])
+    }
+
+    fn record_fsync(&mut self, logs: &mut Lineage, record: WalRecord) {
+        match record {
+            WalRecord::Entry(index, term) => {
+                if !self.has_status && !logs.knows(term) {
+                    logs.record(self.disk_end, (index, term));
+                }
+                self.disk_end = (index, term);
+                if self.has_status && self.unsynced.pop_front() != Some(self.disk_end) {
+                    self.unreported.get_or_insert(self.disk_end);
+                }
+            }
+            WalRecord::Snapshot(index, term) if logs.has(self.disk_end, (index, term)) => {}
+            WalRecord::Snapshot(index, term) => self.disk_end = (index, term),
+            WalRecord::HardState(term, _) => self.disk_term = term,
+        }
     }
 
     fn record_bindings(&mut self, view: &StoreView) {
@@ -302,8 +379,10 @@ impl OwnModel {
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::Role;
+
     use super::*;
-    use crate::check::observations::configured;
+    use crate::check::observations::{appended, configured};
     use crate::machine::{M1, M2, M3};
 
     fn step(model: &mut ClusterModel, machine: MachineId, notes: &[Note]) {
@@ -325,6 +404,18 @@ mod tests {
         assert!(model[M3].is_removed && !model[M2].is_removed);
         step(&mut model, M2, &notes);
         assert_eq!((model.changes().count(), &model.conflict), (0, &None));
+    }
+
+    #[test]
+    fn a_member_keeps_its_status_in_the_step_in_which_it_halts() {
+        let mut model = ClusterModel::new(&Members::simulated(1));
+        let leads = NodeStatus { role: Role::Leader, commit: LogIndex(4), ..NodeStatus::of_phase(Phase::Serving) };
+        for (status, notes) in [(leads, vec![]), (NodeStatus::of_phase(Phase::Halted), vec![appended(5, 1)])] {
+            let (notes, view) = (Notes::new(&notes), &StoreView::default());
+            model.update(&Observation::Stepped { machine: M1, notes, status: &status, view });
+        }
+        let NodeStatus { phase, role, commit, last, .. } = model[M1].status;
+        assert_eq!((phase, role, commit.0, last.0), (Phase::Halted, Role::Leader, 4, 5));
     }
 
     #[test]

@@ -1,119 +1,145 @@
 //! The `commit-rule` checker: a member advances its commit index only as Raft allows (COMMIT).
 //!
-//! Whenever a leader's commit index advances, two rules are checked against the simulated disks:
+//! Whenever a leader's commit index advances, in its status or in a frame, two rules are checked:
 //! * The entry at the new commit index is of the leader's term (Raft, section 5.4.2 and figure 8).
-//! * A majority of the voters have fsynced that entry (Raft thesis, section 3.8; contract, section 7). A copy that was
-//!   corrupted or wiped after its fsync still counts, because the leader cannot know of the loss. From cluster version
-//!   6 on, the copy must be in the data directory to which the leader has that voter bound.
+//! * A majority of the voters have fsynced that entry (Raft thesis, section 3.8; contract, section 7). For the leader,
+//!   its disk shows that. For a follower, its acknowledgement must have been delivered in this term, and
+//!   [`super::acknowledgements`] has compared that with its disk. From cluster version 6 on, it must come from the data
+//!   directory to which the leader has that voter bound.
 //!
-//! Any other member advances its commit index only as far as a leader has.
+//! Any other member advances its commit index only as far as a leader has, also during recovery, and only over the
+//! same entries. A heartbeat lets a follower commit only what it has acknowledged.
 //!
 //! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
 
 use detcd_core::Role;
 use detcd_core::log::ConfState;
-use detcd_core::types::{LogIndex, Term};
+use detcd_core::types::{LogIndex, NodeId, Term};
+use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::fsynced_terms::FsyncedTerms;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::lineage::{BOOTSTRAP_TERM, Position};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, Observation, Observed};
+use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
 /// The checker's name.
 pub const NAME: &str = "commit-rule";
 
-/// Checks each advance of a leader's commit index against the disks.
+/// The newest acknowledgement that was delivered from one data directory of a peer.
+#[derive(Debug)]
+struct Acknowledged {
+    from: NodeId,
+    directory: u64,
+    term: Term,
+    index: LogIndex,
+}
+
+/// Checks each advance of a commit index against the disks and the acknowledgements.
 #[derive(Debug)]
 pub struct CommitRule {
     own_model: OwnModel,
-    fsynced: PerMachine<FsyncedTerms>,
-    /// The ID of each machine's directory when it last went down.
-    directories: PerMachine<u64>,
-    /// The directories of each machine that were wiped, with what they had fsynced.
-    wiped: PerMachine<Vec<(u64, FsyncedTerms)>>,
-    /// The highest commit index of a leader, or of a member that has just recovered it from its disk.
-    committed: LogIndex,
-    excuses: Excuses,
+    acknowledged: PerMachine<Vec<Acknowledged>>,
+    /// The newest entry that a leader has committed.
+    committed: Position,
 }
 
 impl CommitRule {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> CommitRule {
-        let fsynced = PerMachine::new(config.members.count(), |_| FsyncedTerms::default());
-        let count = config.members.count();
-        let (directories, wiped) = (PerMachine::new(count, |_| 0), PerMachine::new(count, |_| Vec::new()));
         CommitRule {
             own_model: OwnModel::new(&config.members),
-            fsynced,
-            directories,
-            wiped,
-            committed: LogIndex(0),
-            excuses: Excuses::default(),
+            acknowledged: PerMachine::new(config.members.count(), |_| Vec::new()),
+            committed: Position::default(),
         }
     }
 
-    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId) -> Result<(), String> {
+    fn record_acknowledgement(&mut self, machine: MachineId, from: NodeId, message: &RaftHeader<'_>) {
+        let (all, &RaftHeader { directory, term, index, .. }) = (&mut self.acknowledged[machine], message);
+        match all.iter_mut().find(|it| (it.from, it.directory) == (from, directory)) {
+            Some(known) => (known.term, known.index) = (known.term, known.index).max((term, index)),
+            None => all.push(Acknowledged { from, directory, term, index }),
+        }
+    }
+
+    /// Returns the directories from which `peer` has acknowledged `index` to the leader of `term` on `machine`.
+    fn acknowledgers(&self, machine: MachineId, peer: NodeId, (index, term): Position) -> impl Iterator<Item = u64> {
+        let all = self.acknowledged[machine].iter();
+        all.filter(move |it| (it.from, it.term) == (peer, term) && it.index >= index).map(|it| it.directory)
+    }
+
+    /// Checks that the member on `machine` may take the entry at `index` as committed.
+    fn check_commit(&mut self, cluster: &ClusterModel, machine: MachineId, index: LogIndex) -> Result<(), String> {
         let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
-        if !member.has_recovered || !before.phase.takes_part() {
-            self.committed = self.committed.max(status.commit);
-            return Ok(());
-        }
-        if !status.phase.takes_part() && before.role == Role::Leader {
-            // It has halted, and no longer reports what its last step has committed.
-            self.committed = self.committed.max(before.last);
-        }
-        if status.commit <= before.commit || status.role != Role::Leader && status.commit <= self.committed {
-            return Ok(());
+        let Some(term) = cluster.logs.term_at(member.log_end, index) else {
+            return Err(format!("commits index {index}, but its log ends at {}", member.log_end.0));
+        };
+        let (entry, known) = ((index, term), self.committed);
+        self.committed = known.max(entry);
+        if !cluster.logs.has(self.committed, known.min(entry)) {
+            return Err(format!(
+                "commits index {index} of term {term}, but another log is committed up to {}",
+                known.0
+            ));
         }
         // A leader steps down in the step in which it commits its own removal.
-        if status.role != Role::Leader && (before.role, before.term) != (Role::Leader, status.term) {
-            let (index, committed) = (status.commit, self.committed);
-            return Err(format!("{machine} commits index {index} as a follower, but no leader is beyond {committed}"));
+        let has_led = (before.role, before.term) == (Role::Leader, status.term);
+        if before.phase.takes_part() && (status.role == Role::Leader || has_led && index > known.0) {
+            self.check_leader(cluster, machine, entry)
+        } else if index > known.0 && term != BOOTSTRAP_TERM {
+            Err(format!("commits index {index} as a follower, but no leader is beyond {}", known.0))
+        } else {
+            Ok(())
         }
-        self.committed = self.committed.max(status.commit);
-        self.check_term(machine, status.commit, status.term)?;
-        let confs = member.confs_of_step();
-        let has_quorum = |counts_damaged| {
-            confs.iter().any(|conf| self.holders(cluster, conf, member, counts_damaged) > conf.voters.len() / 2)
+    }
+
+    fn check_leader(&self, cluster: &ClusterModel, machine: MachineId, entry: Position) -> Result<(), String> {
+        let (leader, (index, of_term)) = (&cluster[machine], entry);
+        let term = leader.status.term;
+        if of_term != term {
+            return Err(format!("commits index {index} in term {term}, but that entry is of term {of_term}"));
+        }
+        let holds = |voter: &&NodeId| {
+            if **voter == leader.id {
+                return cluster.logs.has(leader.disk_end, entry);
+            }
+            let counts = |directory| {
+                leader.directories_of_step(**voter).is_none_or(|bound| directory != 0 && bound.contains(&directory))
+            };
+            self.acknowledgers(machine, **voter, entry).any(counts)
         };
-        if has_quorum(false) {
-            return Ok(());
-        } else if has_quorum(true) {
-            self.excuses.count(Excuse::LostCopyCommits);
+        let count = |conf: &ConfState| (conf.voters.iter().filter(holds).count(), conf.voters.len());
+        if leader.confs_of_step().iter().map(count).any(|(holders, voters)| holders > voters / 2) {
             return Ok(());
         }
-        let count = |conf: &ConfState| (self.holders(cluster, conf, member, true), conf.voters.len());
-        let (holders, voters) = confs.first().map(count).unwrap_or_default();
+        let (holders, voters) = leader.confs_of_step().first().map(count).unwrap_or_default();
         Err(format!(
-            "{machine} commits index {} in term {}, but only {holders} of {voters} voters have fsynced it",
-            status.commit, status.term
+            "commits index {index} in term {term}, but only {holders} of {voters} voters are known to have fsynced it"
         ))
     }
 
-    fn check_term(&self, leader: MachineId, index: LogIndex, term: Term) -> Result<(), String> {
-        let wiped = self.wiped.iter().flatten().map(|(_, disk)| disk);
-        let starts = self.fsynced.iter().chain(wiped).filter_map(|disk| disk.span(term)).map(|span| *span.start());
-        if starts.min().is_some_and(|first| first <= index) {
-            return Ok(());
-        }
-        Err(format!("{leader} commits index {index} in term {term}, but no disk has an entry of that term up to there"))
-    }
-
-    /// Returns how many voters of `conf` have fsynced the entry at the commit index of `leader`.
-    fn holders(&self, cluster: &ClusterModel, conf: &ConfState, leader: &MemberModel, counts_damaged: bool) -> usize {
-        let has_entry = |disk: &FsyncedTerms| disk.reaches(leader.status.commit, Some(leader.status.term));
-        let holds = |machine: &MachineId| {
-            let (current, wiped) = (&self.fsynced[*machine], &self.wiped[*machine]);
-            let of = |bound: u64| wiped.iter().find(|(id, _)| *id == bound).map_or(current, |(_, disk)| disk);
-            match leader.directories_of_step(cluster[*machine].id) {
-                Some(bound) => bound.into_iter().any(|bound| bound != 0 && has_entry(of(bound))),
-                None => has_entry(current) || wiped.iter().any(|(_, disk)| has_entry(disk)),
+    fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+        match event {
+            IoEvent::Received { from, frame: PeerFrame::Raft(message) }
+                if message.kind == MessageType::MsgAppendResponse && !message.reject =>
+            {
+                self.record_acknowledgement(machine, from, message);
             }
-        };
-        let machines = conf.voters.iter().filter_map(|voter| cluster.ids.machine_of(*voter));
-        machines.filter(|machine| counts_damaged || !cluster[*machine].is_damaged).filter(holds).count()
+            IoEvent::Sent { to, frame: PeerFrame::Raft(RaftHeader { kind, term, commit, .. }) } => {
+                if *commit > self.committed.0 {
+                    self.check_commit(cluster, machine, *commit)?;
+                }
+                if *kind == MessageType::MsgHeartbeat
+                    && *commit > LogIndex(0)
+                    && self.acknowledgers(machine, to, (*commit, *term)).next().is_none()
+                {
+                    return Err(format!("tells m{} to commit index {commit}, which it has not acknowledged", to.0));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 }
 
@@ -123,11 +149,7 @@ impl Checker for CommitRule {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS)
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
+        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -136,67 +158,79 @@ impl Checker for CommitRule {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
-        match seen.what {
-            Observation::Io { machine, event: IoEvent::Down { disk, .. } } => {
-                self.directories[machine] = disk.directory_id();
+        let (machine, checked) = match seen.what {
+            Observation::Stepped { machine, .. }
+                if let MemberModel { has_recovered: true, status, status_before, .. } = &cluster[machine]
+                    && status.commit > status_before.commit =>
+            {
+                (machine, self.check_commit(cluster, machine, status.commit))
             }
-            Observation::Damaged { machine, is_emptied: true, .. } => {
-                let directory = std::mem::take(&mut self.directories[machine]);
-                self.wiped[machine].push((directory, std::mem::take(&mut self.fsynced[machine])));
-            }
-            Observation::Stepped { machine, .. } => {
-                return self.stepped(cluster, machine).map_err(|detail| Violation::safety(NAME, seen.at, detail));
-            }
-            Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.fsynced[machine].add(records),
-            _ => {}
-        }
-        Ok(())
+            Observation::Io { machine, event } => (machine, self.io(cluster, machine, event)),
+            _ => return Ok(()),
+        };
+        checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::observations::{entry_record, judge};
+    use crate::check::observations::{Script, appended, entry_record, judge};
     use crate::machine::{M1, M2, M3};
 
-    /// All have entry 1 of term 1, and `holders` also have entry 2 of term 2. Then m1 leads term 2 and commits.
-    fn commit(index: u64, holders: &[MachineId]) -> Result<(), String> {
+    /// All have entry 1 of term 1, m1 leads term 2 with the entry 2, and `holders` have fsynced that.
+    fn violation(holders: &[MachineId], rest: impl FnOnce(&mut Script) -> &mut Script) -> String {
         let verdict = judge(CommitRule::new(&CheckConfig::new(3)), |run| {
             for machine in [M1, M2, M3] {
-                run.recover(machine, &[1, 2, 3]).fsync(machine, &[entry_record(1, 1)]);
+                run.load(machine, &[entry_record(1, 1)]).recover(machine, &[1, 2, 3]);
             }
+            run.lead(M1, 2).notes(M1, &[appended(2, 2)]);
+            let response =
+                RaftHeader { index: LogIndex(2), ..RaftHeader::new(MessageType::MsgAppendResponse, Term(2)) };
             for machine in holders {
-                run.fsync(*machine, &[entry_record(2, 2)]);
+                run.fsync(*machine, &[entry_record(2, 2)]).deliver(*machine, M1, PeerFrame::Raft(response));
             }
-            run.lead(M1, 2).status(M1).commit = LogIndex(index);
-            run.notes(M1, &[]);
+            rest(run);
         });
-        verdict.map_err(|violation| violation.detail)
+        verdict.err().map(|violation| violation.detail).unwrap_or_default()
+    }
+
+    fn commit(run: &mut Script, machine: MachineId, index: u64) -> &mut Script {
+        run.status(machine).commit = LogIndex(index);
+        run.notes(machine, &[])
     }
 
     #[test]
     fn a_commit_needs_the_fsync_of_a_majority_but_not_the_leaders() {
-        assert_eq!(commit(2, &[M1, M3]), Ok(()));
-        assert_eq!(commit(2, &[M2, M3]), Ok(()));
-        assert!(commit(2, &[M1]).expect_err("one copy").contains("only 1 of 3"));
+        assert_eq!(violation(&[M1, M3], |run| commit(run, M1, 2)), "");
+        assert_eq!(violation(&[M2, M3], |run| commit(run, M1, 2)), "");
+        assert!(violation(&[M2], |run| commit(run, M1, 2)).contains("only 1 of 3"));
+        assert!(violation(&[M1], |run| commit(run.fsync(M2, &[entry_record(2, 2)]), M1, 2)).contains("only 1 of 3"));
     }
 
     #[test]
     fn a_follower_commits_only_what_a_leader_has_committed() {
-        for index in [1, 2] {
-            let verdict = judge(CommitRule::new(&CheckConfig::new(2)), |run| {
-                run.recover(M1, &[1]).recover(M2, &[1]).fsync(M1, &[entry_record(1, 2), entry_record(2, 2)]);
-                run.lead(M1, 2).status(M1).commit = LogIndex(1);
-                run.notes(M1, &[]).status(M2).commit = LogIndex(index);
-                run.notes(M2, &[]);
-            });
-            assert_eq!(verdict.is_ok(), index == 1);
-        }
+        let follow = |is_committed: bool, term| {
+            violation(&[M1, M3], |run| {
+                commit(commit(run, M1, if is_committed { 2 } else { 0 }).notes(M2, &[appended(2, term)]), M2, 2)
+            })
+        };
+        assert_eq!(follow(true, 2), "");
+        assert!(follow(false, 2).contains("as a follower"));
+        assert!(follow(true, 1).contains("another log is committed"));
     }
 
     #[test]
     fn an_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() {
-        assert!(commit(1, &[M1, M2]).expect_err("figure 8").contains("no disk has an entry of that term"));
+        assert!(violation(&[M1, M2], |run| commit(run, M1, 1)).contains("that entry is of term 1"));
+    }
+
+    #[test]
+    fn a_heartbeat_carries_only_what_is_committed_and_acknowledged() {
+        let heartbeat = RaftHeader { commit: LogIndex(2), ..RaftHeader::new(MessageType::MsgHeartbeat, Term(2)) };
+        let send = |holders, to| violation(holders, |run| run.send(M1, to, PeerFrame::Raft(heartbeat)));
+        assert_eq!(send(&[M1, M2], M2), "");
+        assert!(send(&[M1, M2], M3).contains("has not acknowledged"));
+        assert!(send(&[M2], M2).contains("only 1 of 3"));
     }
 }

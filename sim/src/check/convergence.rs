@@ -67,7 +67,8 @@ impl Convergence {
         self.record_head(now, survey);
         let Err(why) = self.check_converged(now, survey) else {
             if now >= *self.settled_since.get_or_insert(now) + SETTLED_NS {
-                self.excuses.count_if(self.config.has_full_disks, Excuse::DirectoryIdOnFullDisk);
+                let lacking = survey.listed.iter().filter(|machine| had_no_space_for_id(&survey.hosts[**machine]));
+                self.excuses.add(Excuse::DirectoryIdOnFullDisk, lacking.count() as u64);
                 self.ending = Some(Ending::Converged);
             }
             return Ok(());
@@ -144,8 +145,7 @@ impl Convergence {
         } else if is_complete && view.founding() == 0 {
             return Some("has no cluster incarnation ID");
         }
-        // A member does without a directory ID if it has no space for the file.
-        if self.config.has_full_disks {
+        if had_no_space_for_id(host) {
             return None;
         }
         let file = format!("{WAL_DIR}/{:016x}.directory", view.directory_of(host.config.node_id));
@@ -177,6 +177,11 @@ impl Convergence {
     fn host_of<'a>(&self, survey: &'a Survey<'a>, member: &pb::Member) -> &'a HostState<'a> {
         &survey.hosts[self.config.members.machine_of(NodeId(member.id)).expect("each member has a machine")]
     }
+}
+
+/// Returns whether a member does without an ID file, as it may if its own disk had no space for that.
+fn had_no_space_for_id(host: &HostState<'_>) -> bool {
+    host.drive.met.refusals > 0 && host.drive.disk.directory_id() == 0
 }
 
 fn newest_leader<'a>(hosts: impl Iterator<Item = &'a HostState<'a>>) -> Option<&'a HostState<'a>> {

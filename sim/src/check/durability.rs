@@ -2,7 +2,7 @@
 //!
 //! Rules and their sources, each checked by the function of the same name:
 //! * **Durable on a majority.** Before a client receives the acknowledgement of a write, a majority of the members
-//!   report their log as durable up to its entry (thesis 3.8 and 10.2.1; contract, section 7: followers reply after
+//!   have fsynced its entry (thesis 3.8 and 10.2.1; contract, section 7: followers reply after
 //!   fsync, and a single member does not acknowledge before its own fsync). The majority is taken in any configuration
 //!   under which the entry may have been committed.
 //! * **Entry is durable.** A write that creates no revision is checked at its member: that has applied an entry since
@@ -14,9 +14,8 @@
 //! * **Applied has acknowledged.** A member that has applied up to the index at which an acknowledged revision first
 //!   appeared has that revision, in every incarnation.
 //!
-//! This checker trusts the durable index that members report. [`super::acknowledgements`] compares that claim with the
-//! simulated disk when it is made, and [`super::log_matching`] with the log after a crash. [`super::revisions`] and
-//! [`super::replicas_agree`] check that a revision keeps its contents.
+//! In the simulator, the WALs show what is fsynced. Elsewhere, the durable indexes that members report stand in for
+//! them. [`super::revisions`] and [`super::replicas_agree`] check that a revision keeps its contents.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +26,7 @@ use detcd_core::{Note, Role};
 
 use super::by_term::ByTerm;
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::lineage::Position;
 use super::model::has_effect;
 use super::recent::Recent;
 use super::serializability::{header_revision, may_write};
@@ -46,18 +46,25 @@ const WINDOW: usize = 50_000;
 struct Reached {
     first: LogIndex,
     last: LogIndex,
+    /// The term of the entry at `first`, if the member's disk is observed.
+    term: Option<Term>,
+}
+
+impl Reached {
+    fn at(cluster: &ClusterModel, member: &MemberModel, first: LogIndex) -> Reached {
+        let term = cluster.logs.term_at(member.log_end, first).filter(|_| member.has_recovered);
+        Reached { first, last: member.status.applied, term }
+    }
 }
 
 /// Checks that acknowledged writes are durable on a majority and are never lost.
 #[derive(Debug)]
 pub struct Durability {
     own_model: OwnModel,
-    /// The durable index that each member has reported.
-    durable: PerMachine<LogIndex>,
-    /// The durable index that each member had reported when its disk was corrupted. It still counts.
-    before_damage: PerMachine<LogIndex>,
-    /// The applied index of each member after its last step.
-    applied: PerMachine<LogIndex>,
+    /// The end of the durable log of each member, which stays while it is down.
+    durable: PerMachine<Position>,
+    /// The logs that were durable on a machine when its disk was corrupted or wiped. They still count.
+    lost: Vec<(MachineId, Position)>,
     /// The pending writes of each member that may create no revision, each with the applied index at its arrival.
     writes: PerMachine<BTreeMap<CallId, (&'static str, LogIndex)>>,
     /// The steps in which revisions first appeared, keyed by the store's revision after the step.
@@ -78,9 +85,8 @@ impl Durability {
         let machines = config.members.count();
         Durability {
             own_model: OwnModel::new(&config.members),
-            durable: PerMachine::new(machines, |_| LogIndex(0)),
-            before_damage: PerMachine::new(machines, |_| LogIndex(0)),
-            applied: PerMachine::new(machines, |_| LogIndex(0)),
+            durable: PerMachine::new(machines, |_| Position::default()),
+            lost: Vec::new(),
             writes: PerMachine::new(machines, |_| BTreeMap::new()),
             reached: Recent::new(WINDOW),
             required_revision: Recent::new(WINDOW),
@@ -93,27 +99,23 @@ impl Durability {
 
     fn stepped(
         &mut self,
+        cluster: &ClusterModel,
         machine: MachineId,
         notes: &[Note],
-        member: &MemberModel,
         revision: Revision,
     ) -> Result<(), String> {
-        let status = &member.status;
+        let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
         for note in notes {
-            match note {
-                Note::Durable { index, .. } => self.durable[machine] = *index,
-                Note::Role { role: Role::Leader, term, .. } => self.newest_leader = self.newest_leader.max(*term),
-                _ => {}
+            if let Note::Role { role: Role::Leader, term, .. } = note {
+                self.newest_leader = self.newest_leader.max(*term);
             }
         }
-        if !status.phase.takes_part() {
+        if !member.has_status {
             return Ok(());
         }
-        self.durable[machine] = status.durable;
-        let before = self.applied[machine];
-        self.applied[machine] = status.applied;
+        self.durable[machine] = if member.has_recovered { member.disk_end } else { (status.durable, Term(0)) };
         if self.reached.newest().is_none_or(|(newest, _)| *newest < revision) && revision > 1 {
-            self.reached.get_or_insert(revision, Reached { first: before.next(), last: status.applied });
+            self.reached.get_or_insert(revision, Reached::at(cluster, member, before.applied.next()));
         }
         self.check_applied_has_acknowledged(machine, status.applied, revision)?;
         self.check_leader_completeness(machine, member, revision)
@@ -188,7 +190,7 @@ impl Durability {
         machine: MachineId,
         event: IoEvent<'_>,
     ) -> Result<(), String> {
-        let applied = self.applied[machine];
+        let applied = cluster[machine].status.applied;
         match event {
             IoEvent::Called { call, request, .. } if may_create_no_revision(request) => {
                 self.writes[machine].insert(call, (request.name(), applied));
@@ -197,8 +199,7 @@ impl Durability {
                 if let Some((name, before)) = self.writes[machine].remove(&call) =>
             {
                 let checked = match applied > before {
-                    _ if !cluster[machine].status.phase.takes_part() => Ok(()),
-                    true => self.check_durable_on_a_majority(cluster, Reached { first: applied, last: applied }),
+                    true => self.check_durable_on_a_majority(cluster, Reached::at(cluster, &cluster[machine], applied)),
                     false => Err("but has applied nothing since it arrived".into()),
                 };
                 let name = || name.replace('_', " ");
@@ -218,8 +219,13 @@ impl Durability {
         reached: Reached,
         counts_lost: bool,
     ) -> impl Iterator<Item = (usize, usize)> {
+        let has_entry = move |log: Position| match reached.term {
+            Some(term) => cluster.logs.has(log, (reached.first, term)),
+            None => log.0 >= reached.first,
+        };
         let holds = move |machine: MachineId| {
-            self.durable[machine] >= reached.first || counts_lost && self.before_damage[machine] >= reached.first
+            has_entry(self.durable[machine])
+                || counts_lost && self.lost.iter().any(|(on, log)| *on == machine && has_entry(*log))
         };
         let is_holder = move |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(holds);
         let count = move |conf: &ConfState| (conf.voters.iter().filter(is_holder).count(), conf.voters.len());
@@ -236,7 +242,7 @@ impl Durability {
             return Ok(());
         }
         let (holders, voters) = self.holders(cluster, reached, true).next().unwrap_or_default();
-        Err(format!("but only {holders} of {voters} members say that their log is durable up to there"))
+        Err(format!("but only {holders} of {voters} members have it in their durable log"))
     }
 }
 
@@ -256,7 +262,7 @@ impl Checker for Durability {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS.and(Interest::RETURNS).and(Interest::CALLS)
+        Interest::CHANGES.and(Interest::WALS).and(Interest::RETURNS).and(Interest::CALLS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -271,15 +277,14 @@ impl Checker for Durability {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let result = match seen.what {
             Observation::Stepped { machine, notes, view, .. } => {
-                self.stepped(machine, notes.all(), &cluster[machine], view.revision())
+                self.stepped(cluster, machine, notes.with_rare(), view.revision())
             }
             Observation::Opened { machine } | Observation::Crashed { machine } => {
-                self.applied[machine] = LogIndex(0);
                 self.writes[machine].clear();
                 Ok(())
             }
             Observation::Damaged { machine, .. } => {
-                self.before_damage[machine] = self.before_damage[machine].max(self.durable[machine]);
+                self.lost.push((machine, std::mem::take(&mut self.durable[machine])));
                 Ok(())
             }
             Observation::History(HistoryEvent::Return { op, outcome: Outcome::Ok(response) })
@@ -300,7 +305,7 @@ mod tests {
     use detcd_core::types::NodeId;
 
     use super::*;
-    use crate::check::observations::{Replica, Script, put_answered};
+    use crate::check::observations::{Replica, Script, appended, entry_record, put_answered};
     use crate::machine::{M1, M2, M3};
 
     fn applied(index: u64, term: u64) -> Note {
@@ -346,6 +351,18 @@ mod tests {
         assert!(checked(1).expect_err("one of three").detail.contains("only 1 of 3"));
         // The leader's own write may still be on its way.
         assert_eq!(checked(2), Ok(()));
+    }
+
+    #[test]
+    fn in_the_simulator_only_the_same_entry_in_a_wal_counts() {
+        for term in [1, 2] {
+            let (mut run, mut replica) = (script(), Replica::new());
+            run.load(M2, &[entry_record(1, term)]).notes(M2, &[durable(1)]);
+            run.recover(M1, &[1, 2, 3]).notes(M1, &[appended(1, 2)]).fsync(M1, &[entry_record(1, 2)]);
+            replica.put("k", "v");
+            run.view(M1, replica.view()).notes(M1, &[applied(1, 2)]).history(&put_answered(7, 2));
+            assert_eq!(run.verdict().is_ok(), term == 2);
+        }
     }
 
     #[test]

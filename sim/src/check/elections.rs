@@ -13,7 +13,7 @@
 //! * In the simulator, the grants of that majority must also have been delivered to the leader, from the data
 //!   directories to which it has the voters bound. Its own directory must be bound, too.
 //! * A member whose disk was wiped does not know how it voted. Before cluster version 6, it must neither vote nor lead
-//!   again, and the terms that it reports are ignored.
+//!   again. Its terms start over.
 //! * The majority is taken in the configuration that the leader has applied by then (thesis 4.1, in the variant where a
 //!   change takes effect when it is applied).
 //! * It is legal for a candidate to learn of its victory late, after a newer term has begun elsewhere.
@@ -95,10 +95,6 @@ impl Elections {
         match note {
             Note::Role { role: Role::Leader, .. } | Note::Voted { .. } if self.members[machine].is_emptied => {
                 Err(format!("{machine} has a say in an election, and does not know how it voted before"))
-            }
-            Note::Role { .. } | Note::Durable { .. } if self.members[machine].is_emptied => {
-                self.excuses.count(Excuse::WipedMembersTerm);
-                Ok(())
             }
             Note::Role { role, term, .. } => {
                 self.term(machine, *term)?;
@@ -227,8 +223,8 @@ impl Elections {
             self.note(machine, note, &conf.voters)?;
         }
         let status = &member.status;
-        // A member that is recovering does not know its term yet, and one that has halted no longer takes part.
-        if status.phase.takes_part() && !self.members[machine].is_emptied {
+        // A member that is recovering does not know its term yet.
+        if member.has_status {
             self.term(machine, status.term)?;
             if status.role == Role::Leader {
                 self.leads(machine, status.term, &member.conf().voters)?;
@@ -309,6 +305,11 @@ mod tests {
         assert!(checked(false, follows()).expect_err("it forgot its term").detail.contains("after term 5"));
         assert!(checked(true, voted(6, 3)).expect_err("it does not know").detail.contains("has a say"));
         assert!(checked(true, leader(6, 1)).is_err());
+        let goes_back = judge(|run| {
+            run.tell(Observation::Damaged { machine: M1, is_emptied: true, is_known: true }).open(M1);
+            run.term(M1, 3).notes(M1, &[]).notes(M1, &[follows()]);
+        });
+        assert!(goes_back.expect_err("its new terms count").detail.contains("after term 3"));
     }
 
     fn leader(term: u64, leader: u64) -> Note {

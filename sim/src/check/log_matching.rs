@@ -13,23 +13,25 @@
 //! * The durable index that a member reports refers to its current log, and never exceeds it (figure 2, "log[]"). An
 //!   old write that completes late does not make entries durable that have been overwritten since.
 //! * A crash loses only entries that were not durable (figure 2, "Persistent state"). A member whose disk was corrupted
-//!   may lose more if it is in repair ([`detcd_core::Phase::Repairing`]), and a wiped member loses everything. A single
-//!   member leads before its term is durable. If a crash loses that term, no one has seen it, and it may be used again.
-//! * A snapshot replaces a log that conflicts with it (Raft, section 7). A crash before the replacement is durable may
-//!   leave either.
+//!   discards more, once, and only for a repair (ARCHITECTURE.md, "Recovery"). A wiped member loses everything.
+//!   [`super::reports`] checks that the log is then that of the WAL. A single member leads before its term is
+//!   durable. If a crash loses that term, no one has seen it, and it may be used again.
+//! * A snapshot replaces a log that conflicts with it (Raft, section 7). After a crash during the replacement, the
+//!   log is the snapshot if the WAL has its record, and otherwise the former log.
 //!
 //! The checker keeps a shadow copy of each member's log, built from the appends that the member reports. After a crash,
 //! the part that was not durable is unknown until it is appended again or a check no longer needs it.
 
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{NodeStatus, Note, Phase, Role};
+use detcd_core::{Note, Phase, Role};
 
 use super::by_term::ByTerm;
-use super::cluster_model::{ClusterModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::lineage::Position;
 use super::log_terms::LogTerms;
 use super::recent::Recent;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
@@ -63,7 +65,7 @@ struct Shadow {
     /// Whether its disk was wiped. It has then lost everything, and cannot know that.
     emptied: bool,
     /// The end of a snapshot that is taking the log's place.
-    installing: Option<LogIndex>,
+    installing: Option<Position>,
     leads: Option<Term>,
 }
 
@@ -94,7 +96,6 @@ pub struct LogMatching {
     newest_leader: Term,
     /// For each term, the newest entry that was applied while no later term had a leader.
     committed: ByTerm<(LogIndex, Term)>,
-    excuses: Excuses,
 }
 
 impl LogMatching {
@@ -107,17 +108,16 @@ impl LogMatching {
             applied: (LogIndex(0), Term(0)),
             newest_leader: Term(0),
             committed: ByTerm::default(),
-            excuses: Excuses::default(),
         }
     }
 
-    fn note(&mut self, machine: MachineId, note: &Note) -> Result<(), String> {
+    fn note(&mut self, cluster: &ClusterModel, machine: MachineId, note: &Note) -> Result<(), String> {
         match note {
             Note::Appended { index, term, entry } => self.appended(machine, *index, *term, *entry),
             Note::Applied { index, term, .. } => self.applied(machine, *index, *term),
             Note::Installing { index, term } => {
                 let log = &mut self.logs[machine];
-                log.installing = Some(*index).filter(|_| log.term(index.0) != Some(*term));
+                log.installing = Some((*index, *term)).filter(|_| log.term(index.0) != Some(*term));
                 Ok(())
             }
             Note::Installed { index, term, .. } => {
@@ -140,7 +140,7 @@ impl LogMatching {
                 log.durable_term = *term;
                 Ok(())
             }
-            Note::Role { role: Role::Leader, term, .. } => self.elected(machine, *term),
+            Note::Role { role: Role::Leader, term, .. } => self.elected(cluster, machine, *term),
             Note::Role { .. } => {
                 self.logs[machine].leads = None;
                 Ok(())
@@ -197,7 +197,7 @@ impl LogMatching {
         Ok(())
     }
 
-    fn elected(&mut self, machine: MachineId, term: Term) -> Result<(), String> {
+    fn elected(&mut self, cluster: &ClusterModel, machine: MachineId, term: Term) -> Result<(), String> {
         let log = &mut self.logs[machine];
         log.leads = Some(term);
         self.newest_leader = self.newest_leader.max(term);
@@ -205,31 +205,31 @@ impl LogMatching {
         if log.last() < index.0 {
             return Err(format!("{machine} leads term {term} without index {index}, which was applied"));
         }
-        match log.term(index.0) {
+        match log.term(index.0).or_else(|| cluster.logs.leaders_term_at(term, *index)) {
             Some(stands) if stands != *of_term => Err(format!(
                 "{machine} leads term {term} with term {stands} at index {index}, where term {of_term} was applied"
             )),
-            Some(_) => Ok(()),
-            None => {
-                self.excuses.count(Excuse::LeadersTermUnknown);
-                Ok(())
+            None if cluster[machine].has_recovered => {
+                Err(format!("{machine} leads term {term} without an entry of it"))
             }
+            _ => Ok(()),
         }
     }
 
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
-        let serving = status.phase.takes_part();
-        if serving && self.logs[machine].reopened {
-            self.reopened(machine, notes, status)?;
+    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, notes: &[Note]) -> Result<(), String> {
+        let member @ MemberModel { status, .. } = &cluster[machine];
+        if member.has_status && self.logs[machine].reopened {
+            self.reopened(machine, notes, member)?;
         }
         if status.role != Role::Leader || self.logs[machine].leads != Some(status.term) {
             self.logs[machine].leads = None;
         }
-        notes.iter().try_for_each(|note| self.note(machine, note))
+        notes.iter().try_for_each(|note| self.note(cluster, machine, note))
     }
 
     /// Checks a log in the first step after a restart. It must have the durable entries, and may have the others.
-    fn reopened(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
+    fn reopened(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), String> {
+        let status = &member.status;
         // The entries that this step has appended were not recovered.
         let appended = notes.iter().find_map(|note| match note {
             Note::Appended { index, .. } | Note::Installed { index, .. } => Some(LogIndex(index.0 - 1)),
@@ -239,15 +239,13 @@ impl LogMatching {
         log.reopened = false;
         let may_have_lost = std::mem::take(&mut log.emptied) || status.phase == Phase::Repairing;
         if std::mem::take(&mut log.damaged) && may_have_lost && status.last.0 < log.durable {
-            self.excuses.count(Excuse::LogLostToDamage);
             log.durable = status.last.0;
         }
         let last = appended.unwrap_or(status.last).0;
-        if log.installing.take().is_some_and(|snapshot| snapshot.0 == last) {
-            // The disk may have the snapshot or the former log.
-            self.excuses.count(Excuse::InstallInterrupted);
-            log.durable = 0;
-            log.end_at(0);
+        let is_in_wal =
+            |snapshot: &Position| snapshot.0.0 == last && (!member.has_recovered || member.disk_end == *snapshot);
+        if let Some((index, term)) = log.installing.take().filter(is_in_wal) {
+            (log.terms, log.durable) = (LogTerms::beginning_with(index.0, term), index.0);
         }
         if appended.is_none() && last < log.durable {
             let durable = log.durable;
@@ -275,11 +273,7 @@ impl Checker for LogMatching {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
+        Interest::CHANGES.and(Interest::WALS)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -289,8 +283,8 @@ impl Checker for LogMatching {
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
-            Observation::Stepped { machine, notes, status, .. } => {
-                self.stepped(machine, notes.all(), status).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            Observation::Stepped { machine, notes, .. } => {
+                self.stepped(cluster, machine, notes.all()).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.crashed(machine, cluster[machine].conf().is_alone());
@@ -312,6 +306,7 @@ mod tests {
 
     use super::*;
     use crate::check::observations::{self, Script};
+    use crate::disk::WalRecord;
     use crate::machine::{M1, M2};
 
     fn appended(index: u64, term: u64, entry: u128) -> Note {
@@ -437,6 +432,22 @@ mod tests {
         assert_eq!(checked(3), Ok(()));
         assert_eq!(checked(4), Ok(()));
         assert!(checked(2).expect_err("neither").detail.contains("was durable"));
+    }
+
+    #[test]
+    fn the_wal_says_whether_a_snapshot_has_taken_the_place_of_the_log() {
+        let checked = |wal: WalRecord| {
+            judge(|run| {
+                run.notes(M1, &[appended(1, 1, 11), appended(2, 1, 12), appended(3, 1, 13), durable(3)]);
+                run.notes(M1, &[Note::Installing { index: LogIndex(2), term: Term(2) }]).crash(M1).open(M1);
+                run.status(M1).last = LogIndex(2);
+                run.load(M1, &[wal]).notes(M1, &[]);
+            })
+        };
+        assert_eq!(checked(WalRecord::Snapshot(LogIndex(2), Term(2))), Ok(()));
+        assert!(
+            checked(WalRecord::Entry(LogIndex(2), Term(1))).expect_err("it lost one").detail.contains("was durable")
+        );
     }
 
     #[test]

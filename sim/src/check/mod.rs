@@ -29,6 +29,7 @@ mod generated;
 pub mod hashes;
 mod interest;
 pub mod leases;
+mod lineage;
 pub mod locks;
 pub mod log_matching;
 mod log_terms;
@@ -41,12 +42,14 @@ mod no_panic;
 pub(crate) mod observations;
 pub mod permissions;
 pub(crate) mod progress;
+mod raft_messages;
 pub mod read_quorum;
 mod recent;
 pub mod reconfiguration;
 pub mod recovery;
 mod released;
 pub mod replicas_agree;
+mod reports;
 mod requests;
 mod responses;
 pub mod revisions;
@@ -158,6 +161,8 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         // It also reports as `timers`.
         Box::new(requests::Requests::new(config)),
         Box::new(responses::Responses::new(config)),
+        Box::new(reports::Reports::new(config)),
+        Box::new(raft_messages::RaftMessages::new(config)),
     ];
     all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));

@@ -10,7 +10,8 @@
 
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{HaltReason, Phase};
+use detcd_core::voters::Binding;
+use detcd_core::{HaltReason, Phase, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation, durability};
@@ -93,10 +94,10 @@ impl NoHalt {
             HaltReason::Removed if is_removed => {}
             HaltReason::EncryptionHeld { .. } if host.config.holds_version => {}
             HaltReason::TooOld { .. } if host.config.version < CLUSTER_VERSION => {}
-            HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. } if damages.is_emptied => {
+            HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. } if lacks_own_directory(host) => {
                 self.excuses.count(Excuse::HaltAfterWipe);
             }
-            HaltReason::Disk { .. } if host.has_disk_failed => self.excuses.count(Excuse::HaltAfterIoError),
+            HaltReason::Disk { .. } if host.has_disk_failed => {}
             _ => return Err(format!("halted: {reason}")),
         }
         Ok(())
@@ -122,6 +123,13 @@ impl NoHalt {
         }
         Ok(())
     }
+}
+
+/// Returns whether a member's disk was wiped, and it has not applied an entry that binds its new directory.
+fn lacks_own_directory(host: &HostState<'_>) -> bool {
+    let own = Binding::Bound(host.drive.disk.directory_id());
+    let is_bound = |view: &StoreView| view.binds() && view.binding_of(host.config.node_id) == own;
+    host.drive.damages.is_emptied && !host.view.as_ref().is_some_and(is_bound)
 }
 
 impl Checker for NoHalt {

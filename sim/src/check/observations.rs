@@ -2,7 +2,7 @@
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{CallId, ClusterId, LogIndex, NodeId, Term};
-use detcd_core::{NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
+use detcd_core::{Instant, NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Response, Status};
@@ -11,11 +11,11 @@ use detcd_core::state_machine::{Command, StateMachine};
 use detcd_core::types::Revision;
 
 use super::{Checker, Violation};
-use crate::disk::WalRecord;
+use crate::disk::{Disk, WalRecord};
 use crate::drive::Drive;
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{HostState, IoEvent, KernelEvent, Notes, Observation, Observed, PeerFrame};
+use crate::observe::{HostState, IoEvent, KernelEvent, Notes, Observation, Observed, PeerFrame, StepEnd};
 
 /// Runs a script against `checker`, and returns its verdict.
 pub(crate) fn judge(checker: impl Checker + 'static, run: impl FnOnce(&mut Script)) -> Result<(), Violation> {
@@ -120,8 +120,22 @@ impl Script {
 
     /// `machine` finishes recovery, with etcd's defaults and these voters.
     pub(crate) fn recover(&mut self, machine: MachineId, voters: &[u64]) -> &mut Script {
+        self.load(machine, &[]).notes(machine, &[configured(0, voters, &[])])
+    }
+
+    /// `machine` has read this WAL. Its next step is the first after recovery.
+    pub(crate) fn load(&mut self, machine: MachineId, wal: &[WalRecord]) -> &mut Script {
         let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(machine.number()), Vec::new(), 0);
-        self.io(machine, IoEvent::Recovered(&config)).notes(machine, &[configured(0, voters, &[])])
+        self.io(machine, IoEvent::Recovered(&config)).fsync(machine, wal)
+    }
+
+    /// The outputs of the last step of `machine` have been performed.
+    pub(crate) fn end_step(&mut self, machine: MachineId) -> &mut Script {
+        let now = Instant::default() + std::time::Duration::from_nanos(self.at);
+        let (status, view, disk) = (&{ self.statuses[machine] }, &self.views[machine].clone(), &Disk::default());
+        let (notes, events, log_base) = (&[][..], &[][..], LogIndex(0));
+        let end = StepEnd { now, wakeup: now, notes, events, status, view, log_base, log_bytes: 0, disk };
+        self.io(machine, IoEvent::StepEnded(&end))
     }
 
     pub(crate) fn lead(&mut self, machine: MachineId, term: u64) -> &mut Script {
@@ -231,6 +245,14 @@ pub(crate) fn configured(index: u64, voters: &[u64], learners: &[u64]) -> Note {
     let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
     let conf = ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() };
     Note::Configured { index: LogIndex(index), conf }
+}
+
+pub(crate) fn role(role: Role, term: u64, leader: u64) -> Note {
+    Note::Role { role, term: Term(term), leader: NodeId(leader) }
+}
+
+pub(crate) fn appended(index: u64, term: u64) -> Note {
+    Note::Appended { index: LogIndex(index), term: Term(term), entry: Default::default() }
 }
 
 pub(crate) fn entry_record(index: u64, term: u64) -> WalRecord {

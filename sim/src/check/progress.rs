@@ -15,6 +15,9 @@
 //! and clients can reach all of them. A link that works in only one direction counts as cut, and so does
 //! one that `[[links]]` makes very lossy. A snapshot that the quorum needs may wait for bandwidth.
 //!
+//! A commit index is no mere claim: [`super::commit_rule`] checks that a quorum has fsynced each advance, and
+//! [`super::requests`] that an applied write is answered.
+//!
 //! Full disks are the other fault under which progress is required, because deletions must still commit (contract,
 //! section 1.5 Full disk). That holds for an odd number of voters that are all up and connected, until the WALs of too
 //! many of them have used up the space that is reserved for deletions.
@@ -104,6 +107,7 @@ impl Progress {
         let Some(since) = self.stalls_since else { return Ok(()) };
         let waited_ns = now.saturating_sub(since.max(self.snapshot_sent_at));
         if waited_ns <= stall_timeout(&self.config) {
+            self.excuses.count_if(now - since > stall_timeout(&self.config), Excuse::SnapshotWaitsForBandwidth);
             return Ok(());
         }
         if !self.conditions.full_disks.is_empty() && !self.has_space_for_deletions(voters) {
@@ -144,7 +148,6 @@ impl Checker for Progress {
                 self.conditions.clone_from(conditions);
             }
             Observation::Kernel(KernelEvent::SnapshotQueued(until)) => {
-                self.excuses.count(Excuse::SnapshotWaitsForBandwidth);
                 self.snapshot_sent_at = self.snapshot_sent_at.max(until);
             }
             Observation::Io {

@@ -207,7 +207,7 @@ impl Member {
                 let Some(((arrival, committed), name)) = self.reads.remove(&call) else { return Ok(()) };
                 if !self.is_confirmed_since(arrival, voters) {
                     return Err(unconfirmed(name));
-                } else if applied < committed && model.status.phase.takes_part() {
+                } else if applied < committed {
                     let name = name.replace('_', " ");
                     return Err(format!(
                         "answers a {name} request at applied index {applied}, but entry {committed} was committed \
@@ -275,8 +275,8 @@ impl Checker for ReadQuorum {
             Observation::Kernel(KernelEvent::Output(&StepOutput { machine, out, .. })) => {
                 return self.members[machine].check_read_indexes(out).map_err(violation(machine));
             }
-            Observation::Stepped { machine, status, .. } => {
-                self.committed = self.committed.max(status.commit);
+            Observation::Stepped { machine, .. } => {
+                self.committed = self.committed.max(cluster[machine].status.commit);
                 self.members[machine].stepped(&cluster[machine]);
             }
             Observation::Opened { machine } => {

@@ -6,6 +6,8 @@
 //!   "State Machine Safety"), and the replicated state is a function of the applied entries. So the state digest and
 //!   the entry's term are equal on all members at every index, whether the entry was applied, installed from a snapshot
 //!   or replayed after a restart.
+//! * A digest could miss a difference, so once the faults have ended, each store is also read and compared with another
+//!   one at the same index.
 //! * The members' MVCC histories have the same hashes, so a leader's corruption check finds no difference.
 //! * Within one incarnation a member applies each index once, in order, and skips indexes only by installing a
 //!   snapshot.
@@ -17,10 +19,11 @@ use detcd_core::state_machine::StoreView;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{NodeStatus, Note};
 
+use super::recovery::Readable;
 use super::window::Window;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{Observation, Observed};
+use crate::observe::{KernelEvent, Observation, Observed, Survey};
 
 /// The checker's name.
 pub const NAME: &str = "replicas-agree";
@@ -52,6 +55,8 @@ pub struct ReplicasAgree {
     points: Window<Point>,
     /// Each member's applied index in its current incarnation.
     applied: PerMachine<Option<LogIndex>>,
+    /// Whether the contents of each member's store have been compared.
+    is_compared: PerMachine<bool>,
 }
 
 impl ReplicasAgree {
@@ -60,6 +65,7 @@ impl ReplicasAgree {
         ReplicasAgree {
             points: Window::new(WINDOW_INDICES),
             applied: PerMachine::new(config.members.count(), |_| None),
+            is_compared: PerMachine::new(config.members.count(), |_| false),
         }
     }
 
@@ -121,6 +127,27 @@ impl ReplicasAgree {
         }
     }
 
+    /// Compares the stores that have caught up with the newest one.
+    fn compare_stores(&mut self, survey: &Survey<'_>) -> Result<(), String> {
+        let stores = survey.hosts.iter().filter_map(|host| Some((host.machine, host.view.as_ref()?)));
+        let Some((first, newest)) = stores.clone().max_by_key(|(_, view)| view.applied()) else { return Ok(()) };
+        let index = newest.applied();
+        let mut expected = None;
+        for (machine, view) in stores.filter(|(machine, view)| *machine != first && view.applied() == index) {
+            if index == LogIndex(0) || self.is_compared[machine] && self.is_compared[first] {
+                continue;
+            }
+            (self.is_compared[machine], self.is_compared[first]) = (true, true);
+            let lists =
+                [("members", view.members().eq(newest.members())), ("alarms", view.alarms() == newest.alarms())];
+            let differs = expected.get_or_insert_with(|| Readable::of(newest)).difference(view);
+            if let Some(what) = differs.or(lists.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)) {
+                return Err(format!("at index {index} {machine} has different {what} than {first}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Names the parts in which `view` differs from the state of the first member, if that is known.
     fn differing_parts(&self, view: &StoreView) -> Option<String> {
         let parts = view.digests().into_iter().zip(self.points.get(view.applied().0)?.parts?);
@@ -136,7 +163,7 @@ impl Checker for ReplicasAgree {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS
+        Interest::CHANGES.and(Interest::KERNEL)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -155,6 +182,9 @@ impl Checker for ReplicasAgree {
                 self.applied[machine] = None;
                 Ok(())
             }
+            Observation::Kernel(KernelEvent::Surveyed(survey)) => {
+                self.compare_stores(survey).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            }
             _ => Ok(()),
         }
     }
@@ -163,8 +193,9 @@ impl Checker for ReplicasAgree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::observations::{self, Script};
+    use crate::check::observations::{self, Host, Replica, Script};
     use crate::machine::{M1, M2};
+    use crate::observe::HostState;
 
     fn applied(index: u64, state: u128) -> Note {
         Note::Applied { index: LogIndex(index), term: Term(1), state: Digest(state) }
@@ -187,6 +218,22 @@ mod tests {
         };
         assert!(checked(21).expect_err("they differ").detail.contains("at index 2"));
         assert_eq!(checked(20), Ok(()));
+    }
+
+    #[test]
+    fn stores_are_compared_by_their_contents_after_the_faults() {
+        let checked = |second: &str| {
+            let hosts = PerMachine::new(2, Host::new);
+            let state = |machine| {
+                let mut replica = Replica::new();
+                replica.put("k", if machine == M1 { "v" } else { second });
+                HostState { view: Some(replica.view()), ..hosts[machine].state() }
+            };
+            let survey = Survey { hosts: PerMachine::new(2, state), listed: vec![], can_elect: true, pending: None };
+            judge(|run| _ = run.kernel(KernelEvent::Surveyed(&survey)))
+        };
+        assert_eq!(checked("v"), Ok(()));
+        assert!(checked("w").expect_err("they differ").detail.contains("different keys"));
     }
 
     #[test]

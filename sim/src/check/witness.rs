@@ -2,6 +2,9 @@
 //!
 //! Clients and members only compact revisions that they have seen. So the reference watcher, which reads the events of
 //! each revision from the first member that applies it, misses none.
+//!
+//! Nothing rests on that member being right. [`super::serializability`] checks each event against a sequential model
+//! and the operation that caused it, and [`super::revisions`] against every other member.
 
 use detcd_core::types::Revision;
 

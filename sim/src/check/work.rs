@@ -2,6 +2,7 @@
 //!
 //! * A step deletes at most two slices of keys, and scans at most twice the limit. It stops once it has reached the
 //!   slice or the limit, and its last entry may do as much again.
+//! * No more keys vanish from a store than its member has reported as deleted for those entries.
 //! * Small requests do not take the store far beyond its quota. The limit on uncommitted data bounds the growth that
 //!   requests carry themselves. A put with `ignore_value` carries nothing, and stores a value again. Every other value
 //!   of the workload is unique, so such puts show in the history of revisions. Those in flight when the quota is
@@ -17,6 +18,7 @@ use detcd_core::{NodeConfig, Note};
 use super::cluster_model::{ClusterModel, OwnModel};
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::HistoryEvent;
+use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
 const NAME: &str = "work";
@@ -28,12 +30,33 @@ pub(super) struct Work {
     /// An upper bound on the number of keys that exist at the same time.
     keys_max: u64,
     quota: Option<QuotaBound>,
+    /// The number of keys in each store, and of those that slices of the next entry have deleted.
+    keys: PerMachine<(u64, u64)>,
 }
 
 impl Work {
     pub fn new(config: &CheckConfig) -> Work {
         let quota = config.simulation.quota_bytes.map(|quota_bytes| QuotaBound { quota_bytes, ..Default::default() });
-        Work { own_model: OwnModel::new(&config.members), keys_max: config.simulation.keys_max, quota }
+        let keys = PerMachine::new(config.members.count(), |_| (0, 0));
+        Work { own_model: OwnModel::new(&config.members), keys_max: config.simulation.keys_max, quota, keys }
+    }
+
+    /// Checks the reported deletions of a step after which the store has `keys`.
+    fn check_deletions(&mut self, machine: MachineId, notes: &[Note], keys: u64) -> Result<(), String> {
+        let ((mut before, mut sliced), mut deleted) = (self.keys[machine], 0);
+        for note in notes {
+            match note {
+                Note::Deleted { keys } => sliced += keys,
+                Note::Applied { .. } => deleted += std::mem::take(&mut sliced),
+                Note::Installed { .. } => (before, sliced) = (0, 0),
+                _ => {}
+            }
+        }
+        self.keys[machine] = (keys, sliced);
+        if before > keys + deleted {
+            return Err(format!("lost {} keys in one step, but reports {deleted} as deleted", before - keys));
+        }
+        Ok(())
     }
 
     fn check_step(&self, config: &NodeConfig, notes: &[Note]) -> Result<(), String> {
@@ -107,8 +130,8 @@ impl Checker for Work {
     }
 
     fn interest(&self) -> Interest {
-        let steps = Interest::RARE_STEPS.and(Interest::WALS);
-        if self.quota.is_some() { steps.and(Interest::CHANGES).and(Interest::HISTORY) } else { steps }
+        let steps = Interest::CHANGES.and(Interest::WALS);
+        if self.quota.is_some() { steps.and(Interest::HISTORY) } else { steps }
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
@@ -117,10 +140,13 @@ impl Checker for Work {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
-        if let Observation::Stepped { machine, notes, .. } = seen.what
+        if let Observation::Opened { machine } = seen.what {
+            self.keys[machine] = (0, 0);
+        } else if let Observation::Stepped { machine, notes, view, .. } = seen.what
             && let Some(config) = &cluster[machine].config
         {
             let checked = self.check_step(config, notes.with_rare());
+            let checked = checked.and_then(|()| self.check_deletions(machine, notes.all(), view.key_count()));
             checked.map_err(|what| Violation::liveness(NAME, seen.at, format!("{machine} {what}")))?;
         }
         self.quota.as_mut().map_or(Ok(()), |quota| quota.observe(seen))
@@ -134,6 +160,16 @@ mod tests {
     use super::*;
     use crate::check::observations::judge;
     use crate::machine::M1;
+
+    #[test]
+    fn keys_do_not_vanish_without_a_report() {
+        let applied = || Note::Applied { index: LogIndex(1), term: Default::default(), state: Default::default() };
+        for (reported, is_allowed) in [(2, true), (1, false)] {
+            let mut work = Work::new(&CheckConfig::new(1));
+            assert_eq!(work.check_deletions(M1, &[Note::Deleted { keys: reported }], 5), Ok(()));
+            assert_eq!(work.check_deletions(M1, &[applied()], 3).is_ok(), is_allowed);
+        }
+    }
 
     #[test]
     fn a_step_may_exceed_its_slice_or_its_limit_only_by_its_last_entry() {

@@ -323,6 +323,11 @@ impl Disk {
         self.names.get(file) == self.durable_names.get(file)
     }
 
+    /// Returns whether a file exists, and every crash leaves it as it is.
+    pub(crate) fn is_durable(&self, file: &str) -> bool {
+        self.is_name_durable(file) && self.names.get(file).is_some_and(|inode| self.inodes[inode].unsynced.is_empty())
+    }
+
     /// Returns the size of a file in bytes, if it exists.
     pub fn size_of(&self, file: &str) -> Option<u64> {
         self.names.get(file).map(|inode| self.inodes[inode].live.len())

@@ -49,6 +49,10 @@ impl WalReader {
             let after = self.segment.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Excluded(name.clone()));
             let names = disk.durable_names.range((after, Bound::Unbounded));
             for (name, inode) in names.filter(|(name, _)| name.starts_with(WAL_DIR) && name.ends_with(".wal")) {
+                // A rebuild begins a new WAL at index 0, and keeps the corrupt one until it has ended.
+                if name.ends_with("-0000000000000000.wal") {
+                    self.records.clear();
+                }
                 (self.segment, self.offset) = (Some((name.clone(), *inode)), 0);
                 self.read_segment(disk);
             }

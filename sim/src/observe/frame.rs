@@ -28,7 +28,7 @@ pub enum PeerFrame<'a> {
     },
 }
 
-/// A Raft message without its entries and snapshot.
+/// A Raft message, whose entries and snapshot are not decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftHeader<'a> {
     /// The type of the message.
@@ -47,6 +47,18 @@ pub struct RaftHeader<'a> {
     pub context: &'a [u8],
     /// The ID of the sender's data directory, or 0 if the frame has none.
     pub directory: u64,
+    /// The commit index that it carries, or 0.
+    pub commit: LogIndex,
+    /// The whole message.
+    pub encoded: &'a [u8],
+}
+
+/// An entry in an append.
+pub(crate) struct SentEntry<'a> {
+    pub index: LogIndex,
+    /// Whether it is a membership change.
+    pub is_change: bool,
+    pub data: &'a [u8],
 }
 
 /// The value of a protobuf field. Peer frames use no other wire types.
@@ -110,8 +122,18 @@ impl<'a> PeerFrame<'a> {
 impl<'a> RaftHeader<'a> {
     /// Returns a message of this type and term whose other fields are empty.
     pub fn new(kind: MessageType, term: Term) -> RaftHeader<'a> {
-        let (index, log_term) = (LogIndex(0), Term(0));
-        RaftHeader { kind, term, index, log_term, last_entry: None, reject: false, context: &[], directory: 0 }
+        let (index, log_term, commit) = (LogIndex(0), Term(0), LogIndex(0));
+        let (last_entry, context, encoded) = (None, &[][..], &[][..]);
+        RaftHeader { kind, term, index, log_term, last_entry, reject: false, context, directory: 0, commit, encoded }
+    }
+
+    /// Decodes the entries of an append.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = SentEntry<'a>> {
+        fields(self.encoded).filter_map(|field| {
+            let (7, Value::Bytes(entry)) = field else { return None };
+            let ((index, kind), data) = summarize(entry, (3, 1), &[4]);
+            Some(SentEntry { index: LogIndex(index), is_change: kind != 0, data: data.unwrap_or_default() })
+        })
     }
 
     fn decode(message: &'a [u8]) -> Option<RaftHeader<'a>> {
@@ -124,13 +146,15 @@ impl<'a> RaftHeader<'a> {
                 (5, Value::Number(term)) => header.log_term = Term(term),
                 (6, Value::Number(index)) => header.index = LogIndex(index),
                 (7, Value::Bytes(entry)) => last_entry = Some(entry),
+                (8, Value::Number(commit)) => header.commit = LogIndex(commit),
                 (10, Value::Number(reject)) => header.reject = reject != 0,
                 (12, Value::Bytes(context)) => header.context = context,
                 _ => {}
             }
         }
         let position = last_entry.map(|entry| summarize(entry, (3, 2), &[]).0);
-        Some(RaftHeader { last_entry: position.map(|(index, term)| (LogIndex(index), Term(term))), ..header })
+        let last_entry = position.map(|(index, term)| (LogIndex(index), Term(term)));
+        Some(RaftHeader { last_entry, encoded: message, ..header })
     }
 }
 
@@ -150,14 +174,19 @@ mod tests {
         let entries = vec![entry(6), entry(7)];
         let mut message = raft::eraftpb::Message { term: 4, index: 5, log_term: 2, entries, ..Default::default() };
         message.set_msg_type(MessageType::MsgAppend);
-        let frame = encode(Body::Raft(message.encode_to_vec().into()));
+        message.commit = 3;
+        let encoded = &message.encode_to_vec();
+        let frame = encode(Body::Raft(encoded.clone().into()));
         let expected = RaftHeader {
+            commit: LogIndex(3),
+            encoded,
             index: LogIndex(5),
             log_term: Term(2),
             last_entry: Some((LogIndex(7), Term(3))),
             ..RaftHeader::new(MessageType::MsgAppend, Term(4))
         };
         assert_eq!(PeerFrame::decode(&frame), Some(PeerFrame::Raft(expected)));
+        assert!(expected.entries().map(|entry| (entry.index.0, entry.data.len())).eq([(6, 200), (7, 200)]));
     }
 
     #[test]

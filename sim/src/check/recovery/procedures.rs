@@ -44,11 +44,11 @@ pub(super) fn back_up_and_restore(
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
-/// the member starts with. Returns `None` if the disk has no other members, or does not list its own member.
+/// the member starts with. Returns `None` if it refuses the disk for a reason that `may_refuse` accepts.
 pub(super) fn force_new_cluster(
     mut disk: Disk,
-    config: &NodeConfig,
-    keys: &KeyFile,
+    (config, keys): (&NodeConfig, &KeyFile),
+    may_refuse: &dyn Fn(&HaltReason) -> bool,
     draw: u64,
 ) -> Result<Option<StoreView>, String> {
     disk.fail_next(None);
@@ -58,13 +58,10 @@ pub(super) fn force_new_cluster(
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
             Ok(survivor) => survivor,
-            Err(HaltReason::Removed | HaltReason::Foreign { .. } | HaltReason::TooOld { .. }) => return Ok(None),
+            Err(why) if may_refuse(&why) => return Ok(None),
             Err(why) => return Err(format!("it refuses its disk: {why}")),
         };
         if survivor.others().next().is_none() {
-            if attempt == 1 {
-                return Ok(None);
-            }
             break;
         }
         let forced = survivor.go_on_alone(config, Some(keys.encryption(nth(draw, 4 + attempt))), &mut |action| {

@@ -1,9 +1,11 @@
-use detcd_core::Member;
 use detcd_core::state_machine::{Command, StateMachine};
 use detcd_core::types::{ClusterId, NodeId};
+use detcd_core::{Member, NodeConfig};
 
 use super::*;
+use crate::check::observations::{appended, entry_record};
 use crate::machine::M1;
+use crate::observe::Notes;
 
 fn config() -> NodeConfig {
     let member = |id| Member { id: NodeId(id), name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")] };
@@ -44,10 +46,13 @@ fn a_forced_cluster_must_keep_what_was_durable() {
 fn only_committed_entries_that_are_still_on_the_disk_count() {
     let mut checker = Recovery::new(&CheckConfig::new(3));
     checker.committed.extend([(4, 1), (5, 1), (6, 3)].map(|(index, term)| (LogIndex(index), Term(term), index as i64)));
-    let entry = |index, term| WalRecord::Entry(LogIndex(index), Term(term));
-    checker.fsynced(M1, &[entry(4, 1), entry(5, 1), entry(6, 1)]);
-    assert_eq!(checker.durable_revision(M1, LogIndex(6)), 5);
-    assert_eq!(checker.durable_revision(M1, LogIndex(4)), 4);
-    checker.fsynced(M1, &[entry(5, 2)]);
-    assert_eq!(checker.durable_revision(M1, LogIndex(5)), 4);
+    let (mut cluster, config) = (ClusterModel::new(&CheckConfig::new(3).members), config());
+    let wal = [entry_record(4, 1), entry_record(5, 1), entry_record(6, 1)];
+    for event in [IoEvent::Recovered(&config), IoEvent::Fsynced(&wal)] {
+        cluster.update(&Observation::Io { machine: M1, event });
+    }
+    assert_eq!(checker.durable_revision(&cluster, &cluster[M1]), 5);
+    let (notes, status) = ([appended(5, 2)], &detcd_core::NodeStatus::of_phase(Phase::Serving));
+    cluster.update(&Observation::Stepped { machine: M1, notes: Notes::new(&notes), status, view: &store(&[]) });
+    assert_eq!(checker.durable_revision(&cluster, &cluster[M1]), 4);
 }

@@ -139,8 +139,15 @@ impl Checkpoints {
         }
     }
 
-    pub(super) fn durable(&mut self) {
+    /// Checks the report that a checkpoint is durable.
+    pub(super) fn durable(&mut self, disk: &Disk) -> Result<(), String> {
         (self.newest, self.is_first) = (self.writing.take(), false);
+        let index = self.newest.map(|(state, _)| state.index).unwrap_or_default();
+        let covers = |file: &&str| parse_checkpoint_name(file).is_some_and(|(_, at)| at >= index);
+        if disk.files().filter(covers).any(|file| disk.is_durable(file)) {
+            return Ok(());
+        }
+        Err(format!("reports its checkpoint of index {index} as durable, but its disk lacks it"))
     }
 
     pub(super) fn installed(&mut self, view: &StoreView) {

@@ -2,13 +2,15 @@
 //!
 //! * Every write goes to allocated space, so that only an allocation can find the disk full.
 //! * WAL writes keep to the configured size and number in flight, and segment numbers only increase.
+//! * A snapshot record is written, and a snapshot installed, only when its checkpoint is durable.
 //! * One checkpoint is written at a time. Older checkpoints, the segments before them and temporary files are removed.
 //! * The reserve covers the state and one segment. It is given up only on a full disk, or if it is twice too large.
 
 use std::collections::VecDeque;
 
 use detcd_core::effect::FileName;
-use detcd_core::types::LogIndex;
+use detcd_core::snapshot::parse_checkpoint_name;
+use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, NodeConfig, StoreView};
 
 use super::state_bytes;
@@ -80,6 +82,15 @@ pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), Strin
     Ok(())
 }
 
+/// Checks that the checkpoint of a snapshot record is durable, or a later one that has replaced it since.
+pub(super) fn check_snapshot_record(index: LogIndex, term: Term, disk: &Disk) -> Result<(), String> {
+    let covers = |file: &&str| parse_checkpoint_name(file).is_some_and(|it| it == (term, index) || it.1 > index);
+    if disk.files().filter(covers).any(|file| disk.is_durable(file)) {
+        return Ok(());
+    }
+    Err(format!("relies on its checkpoint of index {index}, which is not durable"))
+}
+
 /// What a member has done to its files since its recovery.
 #[derive(Debug, Default)]
 pub(super) struct Files {
@@ -92,6 +103,8 @@ pub(super) struct Files {
     reserve_asked_before: u64,
     /// The size of the reserve that the current step removes.
     reserve_removed: Option<u64>,
+    /// Whether the current step creates a checkpoint file.
+    has_new_checkpoint: bool,
 }
 
 impl Files {
@@ -126,10 +139,18 @@ impl Files {
             DiskAction::Allocate { file, size_bytes } if **file == *RESERVE_FILE => {
                 self.reserve_asked = Some(*size_bytes);
             }
+            DiskAction::Allocate { file, .. } if is_partial_checkpoint(file) => {
+                self.has_new_checkpoint |= disk.size_of(file).is_none();
+            }
             DiskAction::Remove { file } if **file == *RESERVE_FILE => self.reserve_removed = disk.size_of(file),
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns whether a checkpoint file was created since the last call.
+    pub(super) fn take_new_checkpoint(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_checkpoint)
     }
 
     /// Handles a completed operation. An fsync covers the earlier ones, whose completions may come later.

@@ -77,19 +77,13 @@ impl Memory {
         }
     }
 
-    /// Checks a step whose applied entries have been added. `lacks_sizes` suspends the rules for the log.
-    pub(super) fn step_ended(
-        &mut self,
-        config: &NodeConfig,
-        step: &StepEnd<'_>,
-        lacks_sizes: bool,
-    ) -> Result<(), String> {
+    /// Checks a step whose applied entries have been added.
+    pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
         if !self.transfers.is_empty() || !step.events.is_empty() {
             self.follow_transfers(config, step)?;
         }
         self.commit = step.status.commit;
-        let checked = if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) };
-        if lacks_sizes { Ok(()) } else { checked }
+        if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) }
     }
 
     fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {

@@ -38,11 +38,28 @@ pub const NAME: &str = "storage";
 /// A member retries a failed allocation within ten ticks. After this many without a failure, its disk has space.
 const RECOVERY_TICKS: u64 = 25;
 
-/// The number of entries whose sizes are remembered.
-const ENTRIES_MAX: usize = 50_000;
+/// The size of the data of each entry that any member has written to its WAL: for each term, the index of its first
+/// entry and the sizes from there on. A member may come back from any index, so none is dropped.
+#[derive(Debug, Default)]
+struct EntrySizes(BTreeMap<Term, (LogIndex, Vec<Option<u32>>)>);
 
-/// The size of the data of each entry that any member has written to its WAL.
-type EntrySizes = BTreeMap<(LogIndex, Term), u64>;
+impl EntrySizes {
+    fn insert(&mut self, index: LogIndex, term: Term, bytes: u64) {
+        let (first, sizes) = self.0.entry(term).or_insert((index, Vec::new()));
+        if index < *first {
+            sizes.splice(0..0, (index.0..first.0).map(|_| None));
+            *first = index;
+        }
+        let place = usize::try_from(index.0 - first.0).expect("the entries fit in memory");
+        sizes.resize(sizes.len().max(place + 1), None);
+        sizes[place] = u32::try_from(bytes).ok();
+    }
+
+    fn get(&self, index: LogIndex, term: Term) -> Option<u64> {
+        let (first, sizes) = self.0.get(&term)?;
+        sizes.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)?.map(u64::from)
+    }
+}
 
 /// Returns the size of a store with its history, as its member stores it.
 fn state_bytes(view: &StoreView) -> u64 {
@@ -80,8 +97,6 @@ struct Running {
     full_until: Option<u64>,
     /// The number of snapshots that are being fetched or installed.
     receiving: u64,
-    /// Whether the size of an applied entry is unknown, which suspends the rules that count bytes.
-    lacks_sizes: bool,
     /// Whether nothing has changed since the member was last checked at rest.
     is_checked: bool,
     /// Whether the member has learned of its removal. Like a stopping member, it starts no new work.
@@ -103,7 +118,6 @@ impl Running {
             next_tick: None,
             full_until: is_full.then_some(RECOVERY_TICKS),
             receiving: 0,
-            lacks_sizes: false,
             is_checked: false,
             is_removed: false,
         }
@@ -145,9 +159,12 @@ impl Running {
             self.is_checked = false;
             self.take_note(note, step, sizes, states)?;
         }
+        if self.files.take_new_checkpoint() && !is_busy && !self.checkpoints.is_writing() {
+            return Err("creates a checkpoint file, but reports neither a checkpoint nor a snapshot".into());
+        }
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
-        self.memory.step_ended(&self.config, step, self.lacks_sizes)
+        self.memory.step_ended(&self.config, step)
     }
 
     fn take_note(
@@ -159,21 +176,21 @@ impl Running {
     ) -> Result<(), String> {
         match *note {
             Note::Applied { index, term, .. } => {
-                let bytes = sizes.get(&(index, term)).copied();
-                self.lacks_sizes |= bytes.is_none();
-                self.checkpoints.applied(bytes.unwrap_or(0));
-                self.memory.applied(bytes.unwrap_or(0));
+                let bytes = sizes.get(index, term).ok_or_else(|| format!("applies entry {index}, which no WAL has"))?;
+                self.checkpoints.applied(bytes);
+                self.memory.applied(bytes);
             }
             Note::Installing { index, .. } => self.memory.replace(index),
-            Note::Installed { .. } => {
+            Note::Installed { index, term, .. } => {
+                files::check_snapshot_record(index, term, step.disk)?;
                 self.receiving = self.receiving.saturating_sub(1);
                 self.checkpoints.installed(step.view);
             }
             Note::Mark(text) if text == Mark::CheckpointBegun.text() => {
                 states.remember(step.view);
-                self.checkpoints.begun(&self.config, step.view, self.lacks_sizes || self.full_until.is_some())?;
+                self.checkpoints.begun(&self.config, step.view, self.full_until.is_some())?;
             }
-            Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(),
+            Note::Mark(text) if text == Mark::CheckpointDurable.text() => self.checkpoints.durable(step.disk)?,
             Note::Mark(text) if text == Mark::RemovedMemberStays.text() => self.is_removed = true,
             _ => {}
         }
@@ -195,9 +212,7 @@ impl Running {
             ));
         }
         self.files.check_reserve(&self.config, step)?;
-        if !self.lacks_sizes {
-            self.checkpoints.check_none_is_due(&self.config, step.view)?;
-        }
+        self.checkpoints.check_none_is_due(&self.config, step.view)?;
         // A member in repair keeps its corrupt files.
         if status.phase == Phase::Serving { self.files.check_none_is_obsolete(step.disk) } else { Ok(()) }
     }
@@ -216,29 +231,29 @@ impl Storage {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Storage {
         let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
-        Storage { members, sizes: EntrySizes::new(), states: States::default(), excuses: Excuses::default() }
+        Storage { members, sizes: EntrySizes::default(), states: States::default(), excuses: Excuses::default() }
     }
 
     fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), String> {
         let member = &mut self.members[machine];
         member.in_flight += 1;
         files::check_action(action, disk)?;
-        let Some(running) = &mut member.running else { return Ok(()) };
-        running.is_checked = false;
         if let DiskAction::Append { file, bytes, .. } = action
             && files::is_segment(file)
         {
             for (record, data_bytes) in written_records(bytes) {
-                match record {
-                    WalRecord::Entry(index, term) => drop(self.sizes.insert((index, term), data_bytes)),
-                    WalRecord::Snapshot(index, _) => running.files.snapshot_recorded(file, index),
-                    WalRecord::HardState(..) => {}
+                match (record, &mut member.running) {
+                    (WalRecord::Entry(index, term), _) => self.sizes.insert(index, term, data_bytes),
+                    (WalRecord::Snapshot(index, term), running) => {
+                        files::check_snapshot_record(index, term, disk)?;
+                        running.iter_mut().for_each(|running| running.files.snapshot_recorded(file, index));
+                    }
+                    (WalRecord::HardState(..), _) => {}
                 }
             }
-            while self.sizes.len() > ENTRIES_MAX {
-                self.sizes.pop_first();
-            }
         }
+        let Some(running) = &mut member.running else { return Ok(()) };
+        running.is_checked = false;
         running.files.issued(&running.config, op, action, disk)
     }
 
@@ -265,7 +280,6 @@ impl Storage {
             running.check_at_rest(step)?;
         }
         self.excuses.count_if(!running.is_checked, Excuse::StorageNotAtRest);
-        self.excuses.count_if(running.lacks_sizes, Excuse::EntrySizeUnknown);
         Ok(())
     }
 

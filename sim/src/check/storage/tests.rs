@@ -50,3 +50,16 @@ fn a_partial_checkpoint_is_removed_before_the_next_one_begins() {
     assert!(passes(vec![create("1.ckpt.tmp"), create("1.ckpt.tmp"), remove, create("2.ckpt.tmp")]));
     assert!(!passes(vec![create("1.ckpt.tmp"), create("2.ckpt.tmp")]));
 }
+
+#[test]
+fn a_snapshot_record_needs_a_checkpoint_whose_contents_and_name_are_fsynced() {
+    let file = || detcd_core::snapshot::checkpoint_name(Term(2), LogIndex(9)).into();
+    let (mut disk, passes) =
+        (Disk::default(), |disk: &Disk, index| files::check_snapshot_record(LogIndex(index), Term(2), disk).is_ok());
+    let create = DiskAction::Allocate { file: file(), size_bytes: 8 };
+    for action in [create, DiskAction::SyncDir { dir: "member/snap".into() }, DiskAction::Sync { file: file() }] {
+        assert!(!passes(&disk, 9));
+        disk.perform(action).expect("it has space");
+    }
+    assert!(passes(&disk, 9) && !passes(&disk, 10));
+}

@@ -153,7 +153,9 @@ struct Drill {
 /// Runs the drills that the seed draws. A run with a small quota has none, because it may refuse every write.
 pub(crate) async fn run(clients: &Rc<Clients>) {
     let world = clients.world();
-    for (number, (mark, body)) in (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !world.plan.has_quota()) {
+    for (number, (mark, body)) in
+        (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !world.plan.has_quota())
+    {
         let (draw, voters) = (nth(nth(world.settings.draw, 19), number), voters(world));
         if !permille(draw, world.settings.spec.drills_permille.into()) {
             continue;
