@@ -122,7 +122,7 @@ impl CommitRule {
     fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
         match event {
             IoEvent::Received { from, frame: PeerFrame::Raft(message) }
-                if message.kind == MessageType::MsgAppendResponse && !message.reject =>
+                if message.kind == MessageType::MsgAppendResponse && !message.reject && message.index > LogIndex(0) =>
             {
                 self.record_acknowledgement(machine, from, message);
             }

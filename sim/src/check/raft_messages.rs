@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use detcd_core::activity::Event;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
@@ -21,6 +22,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::lineage::Position;
+use super::reports::may_hide_campaign;
 use super::{CheckConfig, Checker, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader, StepEnd};
@@ -62,6 +64,8 @@ struct Member {
     justified: BTreeMap<(Term, NodeId, Response), u64>,
     /// The terms for which it has campaigned, each with the end of its log.
     campaigns: BTreeSet<(Term, Position)>,
+    /// The end of its log after the last step.
+    log_end: Position,
     pre_votes: BTreeSet<NodeId>,
     /// Whether it was offered a snapshot. It drops all messages before it installs one.
     may_install: bool,
@@ -72,7 +76,7 @@ struct Member {
 /// Returns whether `model` and the peers for which `agrees` holds are a quorum of `conf`.
 fn is_quorum(model: &MemberModel, conf: &ConfState, agrees: impl Fn(&NodeId) -> bool) -> bool {
     let count = conf.voters.iter().filter(|id| **id == model.id || agrees(id)).count();
-    conf.voters.contains(&model.id) && count > conf.voters.len() / 2
+    count > conf.voters.len() / 2
 }
 
 impl Member {
@@ -109,7 +113,11 @@ impl Member {
 
     fn stepped(&mut self, model: &MemberModel, notes: &[Note]) -> Result<(), String> {
         let is_handed_over = std::mem::take(&mut self.step.is_handed_over);
+        let log_before = std::mem::replace(&mut self.log_end, model.log_end);
         for note in notes {
+            if may_hide_campaign(note) {
+                self.campaigns.insert((model.status_before.term.next(), log_before));
+            }
             let Note::Role { role, term, .. } = *note else { continue };
             let pre_votes = std::mem::take(&mut self.pre_votes);
             let has_won = |conf| is_quorum(model, conf, |id| pre_votes.contains(id));
@@ -170,13 +178,21 @@ impl Member {
         }
     }
 
-    fn step_ended(&mut self, model: &MemberModel, config: &NodeConfig, end: &StepEnd<'_>) -> Result<(), String> {
+    fn step_ended(
+        &mut self,
+        model: &MemberModel,
+        config: &NodeConfig,
+        end: &StepEnd<'_>,
+        has_full_disks: bool,
+    ) -> Result<(), String> {
         let (step, status, before) = (std::mem::take(&mut self.step), &model.status, &model.status_before);
         let tenure = &mut self.tenure;
         tenure.responded_at.extend(step.response_from.map(|peer| (peer, end.now)));
-        // It drops the frames of a rejected peer, and those for an earlier data directory.
-        let may_drop = model.has_rejected_peer || model.is_damaged || status.phase != Phase::Serving;
-        if may_drop || status.members != before.members {
+        // It drops the frames of a rejected peer, those for an earlier data directory, and all until its abstention is
+        // durable.
+        let abstains = end.events.iter().any(|event| matches!(event, Event::Abstaining));
+        let may_drop = model.has_rejected_peer || model.is_damaged || abstains;
+        if may_drop || status.phase != Phase::Serving || status.members != before.members {
             *tenure = Tenure::default();
         } else if (status.role, status.term, status.leader) != (before.role, before.term, before.leader) {
             let responded_at = std::mem::take(tenure).responded_at;
@@ -185,7 +201,7 @@ impl Member {
             let is_active = |id: &NodeId| responded_at.get(id).is_some_and(|at| end.now < *at + window);
             if (before.role, before.term) == (Role::Leader, status.term)
                 && is_quorum(model, model.conf(), is_active)
-                && !end.notes.contains(&Note::Mark(Mark::LeaderBlockedByFullDisks.text()))
+                && !(has_full_disks && end.notes.contains(&Note::Mark(Mark::LeaderBlockedByFullDisks.text())))
             {
                 return Err(format!("steps down in term {}, although a quorum answers it", status.term));
             }
@@ -222,12 +238,13 @@ fn check_append(cluster: &ClusterModel, model: &MemberModel, message: &RaftHeade
 pub(super) struct RaftMessages {
     own_model: OwnModel,
     members: PerMachine<Member>,
+    has_full_disks: bool,
 }
 
 impl RaftMessages {
     pub fn new(config: &CheckConfig) -> RaftMessages {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        RaftMessages { own_model: OwnModel::new(&config.members), members }
+        RaftMessages { own_model: OwnModel::new(&config.members), members, has_full_disks: config.has_full_disks }
     }
 
     fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
@@ -238,7 +255,9 @@ impl RaftMessages {
                 Ok(())
             }
             IoEvent::Sent { to, frame: PeerFrame::Raft(message) } => member.sent(cluster, model, to, message),
-            IoEvent::StepEnded(end) if let Some(config) = &model.config => member.step_ended(model, config, end),
+            IoEvent::StepEnded(end) if let Some(config) = &model.config => {
+                member.step_ended(model, config, end, self.has_full_disks)
+            }
             _ => Ok(()),
         }
     }

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, NodeId, Term};
-use detcd_core::{Note, Phase, Role, StoreView};
+use detcd_core::{Mark, Note, Phase, Role, StoreView};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel, members_digest};
@@ -65,6 +65,7 @@ impl Member {
                         self.unsent.push_back((index, entry));
                     }
                 }
+                _ if may_hide_campaign(note) => _ = self.roles.insert((model.status_before.term, Role::PreCandidate)),
                 _ => {}
             }
         }
@@ -138,6 +139,12 @@ impl Member {
         }
         Ok(())
     }
+}
+
+/// Returns whether a step with this note may ask for pre-votes, and end that campaign before the role is reported. That
+/// happens if the election timeout passes in the step in which Raft gets a fetched snapshot.
+pub(super) fn may_hide_campaign(note: &Note) -> bool {
+    matches!(note, Note::Installing { .. }) || *note == Note::Mark(Mark::SnapshotNotNeeded.text())
 }
 
 /// Returns the term that the sender of `message` must have reached. Pre-votes carry a future one.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use detcd_core::backup::{BackupWriter, Revisions, Survivor, restore, write_member};
 use detcd_core::encryption::Encryption;
-use detcd_core::types::Term;
+use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Outputs, StoreView};
 
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
@@ -40,7 +40,9 @@ pub(super) fn back_up_and_restore(
     write_member(&config, Some(keys.encryption(nth(draw, 3))), &state.view(), &mut |action| disk.perform(action))
         .map_err(|why| why.to_string())?;
     disk.crash(POWER_LOSS, nth(draw, 0));
-    start_alone(config, keys.encryption(nth(draw, 4)), &mut disk).map_err(after_power_loss)
+    start_alone(config, keys.encryption(nth(draw, 4)), &mut disk)
+        .map(|(recovered, _)| recovered)
+        .map_err(after_power_loss)
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
@@ -54,6 +56,7 @@ pub(super) fn force_new_cluster(
     disk.fail_next(None);
     // A member that holds its version may refuse a key.
     let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
+    let mut was_alone = false;
     for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
@@ -62,6 +65,7 @@ pub(super) fn force_new_cluster(
             Err(why) => return Err(format!("it refuses its disk: {why}")),
         };
         if survivor.others().next().is_none() {
+            was_alone = attempt == 1;
             break;
         }
         let forced = survivor.go_on_alone(config, Some(keys.encryption(nth(draw, 4 + attempt))), &mut |action| {
@@ -75,15 +79,18 @@ pub(super) fn force_new_cluster(
             Err(why) => return Err(format!("it fails: {why}")),
         }
     }
-    start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map(Some).map_err(after_power_loss)
+    let (recovered, caught_up) =
+        start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map_err(after_power_loss)?;
+    // Nothing was forced on a sole member, so it commits the end of its log only when it leads.
+    Ok(Some(if was_alone { caught_up } else { recovered }))
 }
 
 fn after_power_loss(why: String) -> String {
     format!("followed by a power loss, {why}")
 }
 
-/// Runs a member without peers until it has applied a new entry. Returns the store that it recovered.
-fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<StoreView, String> {
+/// Runs a member without peers until it has applied a new entry. Returns the store that it recovered, and that one.
+fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<(StoreView, StoreView), String> {
     let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
     let mut node = Node::open_encrypted(config, Some(encryption), disk.listing(), now, &mut out);
     let mut recovered = None;
@@ -91,11 +98,13 @@ fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> R
         effects.extend(out.effects.drain(..));
         out.clear();
         if node.status().phase.takes_part() {
-            let recovered: &StoreView = recovered.get_or_insert_with(|| node.view());
+            // A sole voter appends the first entry of its term in the step that ends recovery.
+            let first = || (node.view(), LogIndex(node.status().last.0.saturating_sub(1)).max(node.status().applied));
+            let (recovered, last) = recovered.get_or_insert_with(first);
             if recovered.members().count() != 1 {
                 return Err("it starts with other members".into());
-            } else if node.status().applied > recovered.applied() {
-                return Ok(recovered.clone());
+            } else if node.status().applied > *last {
+                return Ok((recovered.clone(), node.view()));
             }
         }
         let input = match effects.pop_front() {
