@@ -205,7 +205,8 @@ impl Member {
             {
                 return Err(format!("steps down in term {}, although a quorum answers it", status.term));
             }
-        } else if step.has_sent_heartbeat {
+        } else if step.has_sent_heartbeat && status.role == Role::Leader {
+            // A member that has stepped down may still send the heartbeats of its last tick.
             tenure.heartbeat_at = Some(end.now);
         } else if tenure.heartbeat_at.is_some_and(|at| end.now >= at + config.heartbeat_interval) {
             return Err(format!("leads term {}, and lets a heartbeat interval pass in silence", status.term));
@@ -361,8 +362,11 @@ mod tests {
     #[test]
     fn heartbeats_are_sent_in_every_interval_and_answered_at_once() {
         let (heartbeat, response) = (frame(MsgHeartbeat, 1, 0, false), frame(MsgHeartbeatResponse, 1, 0, false));
-        let waits = |ms| passes(|run| run.send(M1, M2, heartbeat).end_step(M1).at_ms(ms).end_step(M1));
+        let waits = |ms| {
+            passes(|run| run.lead(M1, 1).notes(M1, &[]).send(M1, M2, heartbeat).end_step(M1).at_ms(ms).end_step(M1))
+        };
         assert!(waits(99) && !waits(100));
+        assert!(passes(|run| run.send(M1, M2, heartbeat).end_step(M1).at_ms(100).end_step(M1)), "it has stepped down");
         assert!(passes(|run| run.deliver(M2, M1, heartbeat).end_step(M1)), "its term may not be durable");
         assert!(!passes(|run| run.send(M1, M2, response).deliver(M2, M1, heartbeat).end_step(M1)));
     }

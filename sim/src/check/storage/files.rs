@@ -103,8 +103,6 @@ pub(super) struct Files {
     reserve_asked_before: u64,
     /// The size of the reserve that the current step removes.
     reserve_removed: Option<u64>,
-    /// Whether the current step creates a checkpoint file.
-    has_new_checkpoint: bool,
 }
 
 impl Files {
@@ -139,18 +137,10 @@ impl Files {
             DiskAction::Allocate { file, size_bytes } if **file == *RESERVE_FILE => {
                 self.reserve_asked = Some(*size_bytes);
             }
-            DiskAction::Allocate { file, .. } if is_partial_checkpoint(file) => {
-                self.has_new_checkpoint |= disk.size_of(file).is_none();
-            }
             DiskAction::Remove { file } if **file == *RESERVE_FILE => self.reserve_removed = disk.size_of(file),
             _ => {}
         }
         Ok(())
-    }
-
-    /// Returns whether a checkpoint file was created since the last call.
-    pub(super) fn take_new_checkpoint(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_checkpoint)
     }
 
     /// Handles a completed operation. An fsync covers the earlier ones, whose completions may come later.

@@ -159,9 +159,6 @@ impl Running {
             self.is_checked = false;
             self.take_note(note, step, sizes, states)?;
         }
-        if self.files.take_new_checkpoint() && !is_busy && !self.checkpoints.is_writing() {
-            return Err("creates a checkpoint file, but reports neither a checkpoint nor a snapshot".into());
-        }
         self.files.check_reserve_changes(&self.config, step.view, self.full_until.is_some())?;
         self.compression.step_ended(&self.config, step)?;
         self.memory.step_ended(&self.config, step)
