@@ -109,6 +109,11 @@ impl CheckConfig {
             simulation: SimulationConfig::default(),
         }
     }
+
+    /// Returns whether the run is simulated at the core level, where the checkers see every step of every member.
+    pub(super) fn is_simulated(&self) -> bool {
+        self.simulation.request_bytes_max.is_some()
+    }
 }
 
 /// The kind of reference watcher: the trusted source that reports each revision in a history.

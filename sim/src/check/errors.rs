@@ -7,6 +7,7 @@
 //! * "server stopped" is returned only by a member that is starting, shutting down or removed (section 4).
 //! * A call that arrives at the limit of pending requests fails with "too many requests". Below that limit, only a
 //!   write may, and only if a leader had too much in flight while it was pending (section 1).
+//! * Only the execution of a read finds its revision compacted or in the future, and `responses` judges that.
 //! * No caller is refused in a run without users (section 1.6).
 //! * "leader changed" is never returned (section 8).
 //!
@@ -14,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
-use detcd_core::api::{Request, Status};
+use detcd_core::api::{Request, Status, validate};
 use detcd_core::proto::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request as Op};
 use detcd_core::types::CallId;
-use detcd_core::{NodeStatus, Note, Phase, Role};
+use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
@@ -34,6 +35,7 @@ enum CallKind {
     ForLearners,
     MembershipChange,
     MoveLeader,
+    HashKv,
     Other,
 }
 
@@ -46,6 +48,7 @@ impl CallKind {
                 CallKind::MembershipChange
             }
             Request::MoveLeader(_) => CallKind::MoveLeader,
+            Request::HashKv(_) => CallKind::HashKv,
             _ => CallKind::Other,
         }
     }
@@ -74,6 +77,9 @@ pub struct Errors {
     has_users: bool,
     /// The pending calls of each member.
     calls: PerMachine<BTreeMap<CallId, Call>>,
+    has_quota: bool,
+    /// Whether the store of each member listed it as a learner, before and after the last change of its member list.
+    is_listed_learner: PerMachine<[bool; 2]>,
     /// The number of steps in which a leader may have had too much in flight.
     busy_steps: u64,
     excuses: Excuses,
@@ -86,13 +92,18 @@ impl Errors {
             own_model: OwnModel::new(&config.members),
             has_users: config.token_ttl.is_some(),
             calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            has_quota: config.has_quota,
+            is_listed_learner: PerMachine::new(config.members.count(), |_| [false; 2]),
             busy_steps: 0,
             excuses: Excuses::default(),
         }
     }
 
     /// Forgets the role of a member for the calls during which it has changed, or has become unknown.
-    fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note]) {
+    fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note], view: &StoreView) {
+        if member.status.members != member.status_before.members {
+            self.is_listed_learner[machine] = [self.is_listed_learner[machine][1], view.is_learner(member.id)];
+        }
         self.busy_steps += u64::from(is_busy(member, &member.status_before));
         let installs = notes.iter().any(|note| matches!(note, Note::Installing { .. }));
         if installs || !member.applied_confs().is_empty() {
@@ -102,6 +113,14 @@ impl Errors {
                 .values_mut()
                 .for_each(|call| call.at_learner = call.at_learner.filter(|it| Some(*it) == role));
         }
+    }
+
+    /// Returns whether a member was a learner at any point of its last step.
+    fn was_learner(&self, machine: MachineId, member: &MemberModel) -> bool {
+        let [before, after] = self.is_listed_learner[machine];
+        after
+            || before && member.status.members != member.status_before.members
+            || member.lists_of_step().iter().any(|conf| conf.learners.contains(&member.id))
     }
 
     fn answered(
@@ -122,11 +141,9 @@ impl Errors {
             return Ok(());
         };
         let has_cause = match error {
-            Status::NotForLearner if call.at_learner.is_none() && call.kind != CallKind::ForLearners => {
-                self.excuses.count(Excuse::LearnerChanged);
-                true
-            }
-            Status::NotForLearner => call.at_learner == Some(true) && call.kind != CallKind::ForLearners,
+            Status::NotForLearner => call.kind != CallKind::ForLearners && self.was_learner(machine, member),
+            Status::FutureRevision => call.is_write,
+            Status::Compacted => call.is_write || call.kind == CallKind::HashKv,
             Status::MemberNotFound
             | Status::MemberExists
             | Status::PeerUrlExists
@@ -161,10 +178,13 @@ impl Errors {
                 let pending = Call {
                     name: request.name(),
                     kind: CallKind::of(request),
-                    is_write: request.is_write(),
+                    is_write: request.is_write()
+                        && !matches!(request, Request::Txn(txn) if validate::is_read_only(txn)),
                     has_footprint: match request {
-                        Request::Put(put) => put.ignore_value,
-                        Request::Txn(txn) => has_footprint(txn),
+                        Request::Put(put) => put.ignore_value && self.has_quota,
+                        Request::Txn(txn) => {
+                            matches!(footprint(txn), (scans, keeps) if scans > 1 || keeps && self.has_quota)
+                        }
                         _ => false,
                     },
                     busy_steps: Some(self.busy_steps).filter(|_| !cluster.members().any(|it| is_busy(it, &it.status))),
@@ -194,14 +214,16 @@ fn is_busy(member: &MemberModel, before: &NodeStatus) -> bool {
     entries > config.apply_lag_max || entries > 0 && bytes_max > config.uncommitted_bytes_max
 }
 
-/// Returns whether a transaction compares ranges or values, or keeps a value (contract, sections 1.1 and 1.5).
-fn has_footprint(txn: &pb::TxnRequest) -> bool {
-    txn.compare.iter().any(|compare| !compare.range_end.is_empty() || compare.target() == CompareTarget::Value)
-        || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
-            Some(Op::RequestPut(put)) => put.ignore_value,
-            Some(Op::RequestTxn(nested)) => has_footprint(nested),
-            _ => false,
-        })
+/// Returns how many ranges and values a transaction compares, and whether it keeps a value (contract, sections 1.1 and
+/// 1.5).
+fn footprint(txn: &pb::TxnRequest) -> (usize, bool) {
+    let scans = txn.compare.iter().filter(|it| !it.range_end.is_empty() || it.target() == CompareTarget::Value).count();
+    let parts = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Op::RequestPut(put)) => (0, put.ignore_value),
+        Some(Op::RequestTxn(nested)) => footprint(nested),
+        _ => (0, false),
+    });
+    parts.fold((scans, false), |sum, part| (sum.0 + part.0, sum.1 || part.1))
 }
 
 impl Checker for Errors {
@@ -228,7 +250,9 @@ impl Checker for Errors {
                 let checked = self.io(machine, cluster, event);
                 return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
             }
-            Observation::Stepped { machine, notes, .. } => self.stepped(machine, &cluster[machine], notes.with_rare()),
+            Observation::Stepped { machine, notes, view, .. } => {
+                self.stepped(machine, &cluster[machine], notes.with_rare(), view)
+            }
             Observation::Opened { machine } => self.calls[machine].clear(),
             _ => {}
         }
@@ -260,6 +284,15 @@ mod tests {
         assert!(passes(M1, &put, None) && !passes(M1, &put, Some(Status::NotForLearner)));
         assert!(!passes(M2, &put, None) && passes(M2, &put, Some(Status::NotForLearner)));
         assert!(passes(M2, &status, None) && !passes(M2, &status, Some(Status::NotForLearner)));
+    }
+
+    #[test]
+    fn a_promoted_member_refuses_no_call_that_has_waited_for_that() {
+        let verdict = judge(Errors::new(&CheckConfig::new(2)), |run| {
+            run.notes(M2, &[configured(1, &[1], &[2])]).call(M2, &Request::Put(Default::default()));
+            run.notes(M2, &[configured(2, &[1, 2], &[])]).notes(M2, &[]).answer(M2, Some(Status::NotForLearner));
+        });
+        assert!(verdict.is_err());
     }
 
     #[test]

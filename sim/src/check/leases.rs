@@ -25,10 +25,11 @@
 //! * An applied checkpoint, and a time-to-live response, leave a lease at least the time that its owner was promised.
 //!   The first is checked at once, without waiting for a leader change to expose it.
 //!
-//! In a simulation, `deadlines.rs` also checks each leader's proposals by its own clock.
+//! Those rules see a lease from its clients' side, so they allow for clocks and for ambiguous responses. In a
+//! simulation, `lives.rs` and `deadlines.rs` judge the same cases exactly, by the log and by each leader's own clock.
 
 mod deadlines;
-mod reuse;
+mod lives;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -40,9 +41,9 @@ use detcd_core::types::{LeaseId, LogIndex, NodeId, Term};
 use detcd_core::{Note, Role, StoreView};
 
 use self::deadlines::Deadlines;
-use self::reuse::Reuse;
+use self::lives::Lives;
 use super::serializability::leases_of;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
@@ -119,7 +120,8 @@ pub struct Leases {
     message_life: Nanos,
     open: BTreeMap<OpId, Open>,
     incarnations: BTreeMap<i64, LeaseIncarnation>,
-    reuse: Reuse,
+    is_simulated: bool,
+    lives: Lives,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
     /// Leases in the order of their ends, to be forgotten.
@@ -151,7 +153,8 @@ impl Leases {
             message_life: config.message_life,
             open: BTreeMap::new(),
             incarnations: BTreeMap::new(),
-            reuse: Reuse::default(),
+            is_simulated: config.is_simulated(),
+            lives: Lives::default(),
             gone_index: LogIndex(0),
             ended: VecDeque::new(),
             attached: BTreeMap::new(),
@@ -178,11 +181,12 @@ impl Leases {
     }
 
     fn invoked(&mut self, op: OpId, at: Nanos, request: &Request) {
-        self.reuse.invoked(op, request);
+        self.lives.invoked(request);
         let mut promised = 0;
         match request {
             // In etcd, a deposed leader may answer it.
             Request::LeaseTimeToLive(asked) if self.witness == RevisionSource::Live => {
+                self.deadlines.ask(op, LeaseId(asked.id));
                 promised = self.incarnations.get(&asked.id).map_or(0, |incarnation| incarnation.earliest);
             }
             Request::LeaseGrant(grant) if grant.id != 0 => {
@@ -208,7 +212,10 @@ impl Leases {
 
     fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), String> {
         let Some(open) = self.open.remove(&op) else { return Ok(()) };
-        self.reuse.returned(op, outcome);
+        if self.is_simulated {
+            self.lives.returned(open.at, &open.request, outcome)?;
+        }
+        self.deadlines.answered(op, outcome)?;
         match (&open.request, outcome) {
             (Request::LeaseGrant(_), Outcome::Ok(Response::LeaseGrant(response))) => {
                 self.granted(op, open.at, at, response.id, response.ttl)
@@ -261,9 +268,8 @@ impl Leases {
         let earliest = from.saturating_add(self.shortest(ttl_s));
         let before = self.incarnations.entry(lease).or_default();
         match (before.renewed, before.gone) {
-            (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.reuse.is_reused(lease)) => {
-                // The responses do not show which of two leases ended while the grant was pending. `Reuse` checks them.
-                self.excuses.count(Excuse::LeaseIdReused);
+            (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.lives.is_reused(lease)) => {
+                // The responses do not show which of two leases ended while the grant was pending. `Lives` checks them.
                 self.incarnations.remove(&lease);
                 return Ok(());
             }
@@ -294,7 +300,7 @@ impl Leases {
 
     /// Checks that a new leader, which starts from the lease's checkpoint, would not expire it early.
     fn check_checkpoint(&self, lease: i64) -> Result<(), String> {
-        let incarnation = self.incarnations.get(&lease).filter(|_| !self.reuse.is_reused(lease));
+        let incarnation = self.incarnations.get(&lease).filter(|_| !self.lives.is_reused(lease));
         let Some((incarnation, (at, remaining_s))) =
             incarnation.and_then(|incarnation| Some((incarnation, incarnation.checkpoint?)))
         else {
@@ -318,7 +324,7 @@ impl Leases {
         lease: i64,
         response: &LeaseTimeToLiveResponse,
     ) -> Result<(), String> {
-        let incarnation = self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.reuse.is_reused(lease));
+        let incarnation = self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.lives.is_reused(lease));
         let Some(incarnation) = incarnation else { return Ok(()) };
         if (response.ttl, response.granted_ttl) == (-1, 0) {
             return self.check_reported_gone(op, lease, open.at, at, "was answered with TTL -1");
@@ -363,7 +369,7 @@ impl Leases {
     /// observed.
     fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
         let incarnation =
-            self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.reuse.is_reused(lease));
+            self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.lives.is_reused(lease));
         if incarnation.is_some_and(|incarnation| {
             incarnation.gone.is_none() && incarnation.renewed.is_some_and(|renewed| renewed < from)
         }) {
@@ -377,10 +383,6 @@ impl Leases {
             Note::LeaseGone { lease, index } if *index > self.gone_index => {
                 self.gone_index = *index;
                 self.note_end(lease, *index, at)
-            }
-            Note::LeaseGranted { lease, index } => {
-                self.reuse.granted(lease.0, *index, at);
-                Ok(())
             }
             Note::LeaseCheckpointed { lease, remaining_s, index } if *index >= self.checkpoint_index => {
                 self.checkpoint_index = *index;
@@ -423,9 +425,9 @@ impl Leases {
                 .is_some_and(|gone| gone.index == index)
         {
             self.incarnations.remove(&old);
-            self.reuse.forget(old);
+            self.lives.forget(old);
         }
-        if let Some((granted_at, ttl_s)) = self.reuse.ended(lease.0).filter(|_| self.reuse.is_reused(lease.0)) {
+        if let Some((granted_at, ttl_s)) = self.lives.expired(lease.0).filter(|_| self.lives.is_reused(lease.0)) {
             let earliest = granted_at.saturating_add(self.shortest(ttl_s));
             if at < earliest {
                 let (lease, early) = (lease.0, (earliest - at) / 1_000_000);
@@ -435,13 +437,7 @@ impl Leases {
             }
         }
         let gone = Gone { at, index };
-        let incarnation = self.incarnations.entry(lease.0).or_default();
-        incarnation.gone = Some(gone);
-        let (is_revoked, may_be_revoked, earliest, ttl_s) =
-            (incarnation.revoked, incarnation.excused(), incarnation.earliest, incarnation.ttl_s);
-        let nominal_end = earliest.saturating_add(scale(ttl_s, 1, 1) - self.shortest(ttl_s));
-        self.excuses.count_if(!is_revoked && may_be_revoked && at < earliest, Excuse::RevocationUnknown);
-        self.excuses.count_if(!may_be_revoked && at < nominal_end, Excuse::LeaseClockError);
+        self.incarnations.entry(lease.0).or_default().gone = Some(gone);
         self.check_gone(lease.0, gone)
     }
 
@@ -496,7 +492,11 @@ impl Leases {
             self.moment_over(seen.at, false)?;
         }
         match seen.what {
-            Observation::Stepped { machine, notes, view, .. } => {
+            Observation::Stepped { machine, notes, status, view } => {
+                self.deadlines.stepped(machine, status);
+                if self.is_simulated && !notes.with_rare().is_empty() {
+                    self.lives.stepped(seen.at, notes.all(), view, |id| self.deadlines.counted_from(machine, id))?;
+                }
                 notes.with_rare().iter().try_for_each(|note| self.note(seen.at, note))?;
                 self.stepped(seen.at, machine, notes.all(), view);
                 Ok(())
@@ -510,12 +510,11 @@ impl Leases {
                 self.revision(seen.at, events);
                 Ok(())
             }
-            Observation::Io { machine, event } => self.deadlines.observe(machine, event, &mut self.excuses),
             Observation::Healed => {
                 self.healed = Some(seen.at);
                 Ok(())
             }
-            _ => Ok(()),
+            _ => self.deadlines.observe(seen, &mut self.excuses),
         }
     }
 
@@ -529,7 +528,7 @@ impl Leases {
                 Request::LeaseGrant(grant) => grant.id == *lease,
                 _ => false,
             });
-            if incarnation.gone.is_some() || self.reuse.has_ended(*lease) || renewals_open || incarnation.excused() {
+            if incarnation.gone.is_some() || self.lives.has_ended(*lease) || renewals_open || incarnation.excused() {
                 return None;
             }
             let after_change_s = if incarnation.remaining_s > 0 { incarnation.remaining_s } else { incarnation.ttl_s };
@@ -560,7 +559,7 @@ impl Checker for Leases {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::CLIENTS).and(Interest::WALS).and(Interest::STEP_ENDS)
+        Interest::CHANGES.and(Interest::CLIENTS).and(Interest::WALS).and(Interest::KERNEL_STEPS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {

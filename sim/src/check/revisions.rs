@@ -5,6 +5,7 @@
 //!   only grows and the client has one operation in flight at a time (contract, section 6: per connection). A restarted
 //!   member may be behind, because the commit index is not durable (Raft, figure 2). The response to an operation that
 //!   began before the restart may come from the earlier incarnation, so it sets no lower bound.
+//!   No connection survives a restart. [`super::monotonic_reads`] checks what the contract promises across one.
 //! * Within one incarnation, a member's applied index, revision and compaction revision never decrease.
 //! * A revision has the same events on every member and in every incarnation as when it was created (contract 1.1: one
 //!   revision is one transaction; State Machine Safety). A member is compared after each of its steps. Compacted
@@ -23,7 +24,7 @@ use detcd_core::{NodeStatus, StoreView};
 
 use super::serializability::header;
 use super::window::Window;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -104,7 +105,6 @@ pub struct Revisions {
     open: InOrder<(ClientId, u64), OpId>,
     /// The last header that each client has received from each member.
     sessions: BTreeMap<ClientId, Vec<Session>>,
-    excuses: Excuses,
 }
 
 impl Revisions {
@@ -119,7 +119,6 @@ impl Revisions {
             contents: Window::new(WINDOW_REVISIONS),
             open: InOrder::default(),
             sessions: BTreeMap::new(),
-            excuses: Excuses::default(),
         }
     }
 
@@ -214,7 +213,6 @@ impl Revisions {
             let (before, member) = (before.revision, self.members.name(member));
             return Err(format!("client {} was told revision {revision} by {member} after {before}", client.0));
         }
-        self.excuses.count_if(revision < before.revision, Excuse::RevisionAcrossRestart);
         Ok(())
     }
 }
@@ -267,10 +265,6 @@ impl Checker for Revisions {
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::CLIENTS)
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

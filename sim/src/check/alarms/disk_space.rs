@@ -21,6 +21,8 @@ pub(in crate::check) const DELETION_BYTES_MAX: u64 = 1 << 10;
 /// A member in its current incarnation.
 #[derive(Debug, Default)]
 struct Member {
+    is_up: bool,
+    leads: bool,
     was_refused: bool,
     /// The space after its last WAL write, in that segment.
     wal_free_bytes: u64,
@@ -53,9 +55,9 @@ impl DiskSpace {
     fn extend(&mut self, now: Nanos) {
         if self.members.iter().any(|member| member.is_full) {
             self.full_at = now;
-            self.members.iter_mut().for_each(|member| (member.has_report, member.reports_ended_at) = (true, None));
+            self.members.iter_mut().for_each(|it| (it.has_report, it.reports_ended_at) = (it.is_up, None));
         }
-        if self.members.iter().any(|member| member.has_report) {
+        if self.members.iter().any(|member| member.is_full || member.has_report && member.leads) {
             self.believed_at = Some(now);
         }
         if self.members.iter().any(|member| member.lacks_wal_space) {
@@ -65,12 +67,22 @@ impl DiskSpace {
 
     pub fn crashed(&mut self, now: Nanos, machine: MachineId) {
         self.extend(now);
-        // A report that is still in flight may reach its next incarnation.
-        self.members[machine] = Member { has_report: self.believed_at.is_some(), ..Member::default() };
+        self.members[machine] = Member::default();
+    }
+
+    pub fn opened(&mut self, now: Nanos, machine: MachineId) {
+        self.extend(now);
+        // A report that is still in flight may reach it.
+        let has_report = self.believed_at.is_some() && now <= self.full_at + self.message_life;
+        self.members[machine] = Member { is_up: true, has_report, ..Member::default() };
     }
 
     pub fn stepped(&mut self, now: Nanos, machine: MachineId, model: &MemberModel) -> Result<(), String> {
         let NodeStatus { is_disk_full, role, last, durable, .. } = model.status;
+        if self.members[machine].leads != (role == Role::Leader) {
+            self.extend(now);
+            self.members[machine].leads = role == Role::Leader;
+        }
         if !self.members[machine].was_refused {
             return if is_disk_full { Err("reports a full disk, which has refused it nothing".into()) } else { Ok(()) };
         }

@@ -13,8 +13,10 @@
 //! * `NOMEMORY` is listed, and requests that add data are rejected for it, only if a member may be low on memory. An
 //!   entry that is applied while it is active stores no value and grants no lease.
 //!
-//! In a simulation, `resources` also checks each refusal for a full disk or low memory at its member.
+//! In a simulation, `applied` takes the state of each alarm from the stores, and `resources` checks each refusal for a
+//! full disk or low memory at its member.
 
+mod applied;
 mod disk_space;
 mod quota;
 mod resources;
@@ -31,9 +33,11 @@ use pb::request_op::Request as Op;
 
 pub(super) use self::disk_space::DELETION_BYTES_MAX;
 use self::quota::QuotaUse;
+pub(super) use self::quota::{LEASE_BYTES, put_bytes};
 use self::resources::Resources;
 use super::cluster_model::{ClusterModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::model::Causes;
+use super::{CheckConfig, Checker, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -77,6 +81,9 @@ impl Demand {
 struct Changes {
     open: u64,
     last_end: Option<Nanos>,
+    /// In a simulation: which of them have been applied, and when the last one was.
+    causes: Causes,
+    applied_at: Option<Nanos>,
 }
 
 impl Changes {
@@ -98,6 +105,10 @@ struct Known {
 }
 
 impl Known {
+    fn changes(&mut self, activates: bool) -> &mut Changes {
+        if activates { &mut self.activations } else { &mut self.deactivations }
+    }
+
     /// Records that it was active at some time between `since` and `now`.
     fn was_on(&mut self, since: Nanos, now: Nanos) {
         if self.deactivations.quiet_since(since) {
@@ -146,6 +157,7 @@ impl Open {
 /// Checks alarms and the requests that they forbid.
 #[derive(Debug)]
 pub struct Alarms {
+    is_simulated: bool,
     /// Whether members may raise NOSPACE by themselves.
     has_quota: bool,
     /// `None` in a recorded history, and if no member may raise it.
@@ -170,6 +182,7 @@ impl Alarms {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Alarms {
         Alarms {
+            is_simulated: config.is_simulated(),
             has_quota: config.has_quota,
             quota_use: config.simulation.quota_bytes_min.map(QuotaUse::new),
             resources: (config.has_full_disks || config.has_low_memory).then(|| Resources::new(config)),
@@ -188,22 +201,27 @@ impl Alarms {
     fn known(&mut self, alarm: Alarm) -> &mut Known {
         let clears_itself = alarm.0 == NOMEMORY && self.has_low_memory;
         let raises_itself = clears_itself || alarm.0 == NOSPACE && self.has_quota;
+        let is_off = !raises_itself || self.is_followed(alarm);
         self.alarms.entry(alarm).or_insert_with(|| Known {
-            off_since: (!raises_itself).then_some(0),
-            activations: Changes { open: u64::from(raises_itself), last_end: None },
-            deactivations: Changes { open: u64::from(clears_itself), last_end: None },
+            off_since: is_off.then_some(0),
+            activations: Changes { open: u64::from(raises_itself), ..Changes::default() },
+            deactivations: Changes { open: u64::from(clears_itself), ..Changes::default() },
             ..Known::default()
         })
     }
 
     /// Checks the first step that applies an entry. Within a step of several entries, the alarm may have changed.
-    fn stepped(&mut self, notes: &[Note], view: &StoreView) -> Result<(), String> {
+    fn stepped(&mut self, now: Nanos, notes: &[Note], view: &StoreView, cluster: &ClusterModel) -> Result<(), String> {
         self.quota_use.iter_mut().for_each(|quota| quota.record_store(notes, view));
         let applied = view.applied();
         if applied <= self.newest.0 {
             return Ok(());
         }
-        let is_active = view.alarms().iter().any(|alarm| alarm.alarm == NOMEMORY);
+        if self.is_simulated {
+            self.follow(now, applied.0 - self.newest.0.0, view, cluster)?;
+            self.quota_use.iter_mut().for_each(|quota| quota.record_newest(view));
+        }
+        let is_active = self.has_low_memory && view.alarms().iter().any(|alarm| alarm.alarm == NOMEMORY);
         let (before, revision) = std::mem::replace(&mut self.newest, (applied, is_active.then(|| view.revision())));
         let Some(revision) = revision.filter(|_| applied == before.next()) else { return Ok(()) };
         let stores = view.revision() > revision
@@ -220,13 +238,11 @@ impl Alarms {
                 self.quota_use.iter_mut().for_each(|quota| quota.record_request(request));
                 let Some(open) = Open::new(now, request) else { return Ok(()) };
                 if let Some((alarm, activates)) = open.change() {
-                    let known = self.known(alarm);
-                    if activates {
-                        known.activations.open += 1;
-                        known.off_since = None;
-                    } else {
-                        known.deactivations.open += 1;
-                        known.on_since = None;
+                    let (is_followed, known) = (self.is_followed(alarm), self.known(alarm));
+                    known.changes(activates).open += 1;
+                    known.changes(activates).causes.invoked();
+                    (if activates { &mut known.off_since } else { &mut known.on_since }).take_if(|_| !is_followed);
+                    if !activates {
                         self.refused_since.remove(&alarm.0);
                     }
                 }
@@ -238,11 +254,8 @@ impl Alarms {
                 match outcome {
                     Outcome::Ok(response) => self.succeeded(now, op.0, &open, response),
                     Outcome::Failed(status) => self.failed(now, &open, *status),
-                    Outcome::Unknown => {
-                        // The change may still take effect at any time, so it stays open.
-                        self.excuses.count_if(open.change().is_some(), Excuse::AlarmChangeUnknown);
-                        Ok(())
-                    }
+                    // A change may still take effect, so it stays open.
+                    Outcome::Unknown => Ok(()),
                 }
             }
             _ => Ok(()),
@@ -251,6 +264,7 @@ impl Alarms {
 
     fn succeeded(&mut self, now: Nanos, op: u64, open: &Open, response: &Response) -> Result<(), String> {
         if let Some((alarm, activates)) = open.change() {
+            self.check_change(open.invoked, alarm, activates, true)?;
             self.changed(now, open.invoked, alarm, activates);
         } else if let (Some(request), Response::Alarm(response)) = (&open.alarm, response) {
             return self.listed(now, open.invoked, request.alarm, &response.alarms);
@@ -268,7 +282,7 @@ impl Alarms {
 
     fn changed(&mut self, now: Nanos, invoked: Nanos, alarm: Alarm, activates: bool) {
         let known = self.known(alarm);
-        let changes = if activates { &mut known.activations } else { &mut known.deactivations };
+        let changes = known.changes(activates);
         changes.open -= 1;
         changes.last_end = Some(now);
         if activates {
@@ -317,8 +331,8 @@ impl Alarms {
     fn failed(&mut self, now: Nanos, open: &Open, status: Status) -> Result<(), String> {
         if let Some((alarm, activates)) = open.change() {
             // The change had no effect, and is no longer open.
-            let known = self.known(alarm);
-            let changes = if activates { &mut known.activations } else { &mut known.deactivations };
+            self.check_change(open.invoked, alarm, activates, false)?;
+            let changes = self.known(alarm).changes(activates);
             changes.open -= 1;
             changes.last_end = Some(now);
         }
@@ -342,8 +356,9 @@ impl Alarms {
             if !is_for_memory && self.quota_use.as_ref().is_some_and(|quota| !quota.may_have_alarm()) {
                 return Err(format!("\"{status}\", but no store has come near its quota"));
             }
-            self.excuses.count(Excuse::NoSpace);
-            return Ok(());
+            if !self.is_simulated {
+                return Ok(());
+            }
         }
         let may_be_on = |known: &Known| known.off_since.is_none_or(|since| since > open.invoked);
         if may_be && self.alarms.iter().any(|(alarm, known)| alarm.0 == kind && may_be_on(known)) {
@@ -424,8 +439,8 @@ impl Checker for Alarms {
             (Some(_), _) => {
                 stores.and(Interest::WALS).and(Interest::CALLS).and(Interest::DISKS).and(Interest::STEP_ENDS)
             }
-            (None, Some(_)) => stores,
-            (None, None) => Interest::OPERATIONS,
+            (None, quota) if quota.is_some() || self.is_simulated => stores.and(Interest::WALS),
+            (None, _) => Interest::OPERATIONS,
         }
     }
 
@@ -441,7 +456,7 @@ impl Checker for Alarms {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let checked = match seen.what {
             Observation::History(event) => self.take(seen.at, event),
-            Observation::Stepped { notes, view, .. } => self.stepped(notes.all(), view),
+            Observation::Stepped { notes, view, .. } => self.stepped(seen.at, notes.all(), view, cluster),
             _ => Ok(()),
         };
         let of_resources = self.resources.as_mut().map_or(Ok(()), |it| it.check(seen, cluster, &mut self.excuses));

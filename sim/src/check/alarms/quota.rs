@@ -1,7 +1,7 @@
 //! Decides whether any member can have had a reason to raise its NOSPACE alarm (contract, section 1.5 NOSPACE).
 //!
-//! A member raises it when its store, with the cost of one request, reaches its quota. The bound here is generous: it
-//! adds the largest store so far and the costliest request so far, and compares that with the smallest quota.
+//! A member raises it when its store, with its leases and the cost of one request, reaches its quota. The bound here
+//! has the most leases and the costliest request so far. `responses` checks that no write beyond the quota succeeds.
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
@@ -10,13 +10,15 @@ use detcd_core::{Note, StoreView};
 /// What a put costs beside its key and value.
 const PUT_BYTES: i64 = 256;
 /// What a lease costs.
-const LEASE_BYTES: i64 = 64;
+pub(in crate::check) const LEASE_BYTES: i64 = 64;
 
 /// An upper bound on the size that any member has compared with its quota.
 #[derive(Debug, Default)]
 pub(super) struct QuotaUse {
     quota_bytes: i64,
     store_bytes_max: i64,
+    /// The size and the revision of the newest store.
+    newest: (i64, i64),
     leases_max: i64,
     cost_bytes_max: i64,
     value_bytes_max: i64,
@@ -55,15 +57,29 @@ impl QuotaUse {
 
     /// Returns whether a NOSPACE alarm can have been raised by now.
     pub fn may_have_alarm(&self) -> bool {
-        let cost_bytes = self.cost_bytes_max + self.kept_values_max * self.value_bytes_max;
-        self.is_raised_by_client
-            || self.store_bytes_max + self.leases_max * LEASE_BYTES + cost_bytes >= self.quota_bytes
+        self.is_raised_by_client || self.store_bytes_max + self.added_bytes_max() >= self.quota_bytes
+    }
+
+    pub fn record_newest(&mut self, view: &StoreView) {
+        self.newest = (view.logical_bytes().0, view.revision());
+    }
+
+    /// Returns whether a request can have reached this quota during the step from the newest store to `view`.
+    pub fn may_reach(&self, quota_bytes: i64, view: &StoreView) -> bool {
+        let (bytes, revision) = self.newest;
+        let written: i64 =
+            view.records_between(revision + 1, view.revision()).iter().map(|it| it.logical_bytes()).sum();
+        (0..=bytes + written + self.added_bytes_max()).contains(&quota_bytes)
+    }
+
+    fn added_bytes_max(&self) -> i64 {
+        self.leases_max * LEASE_BYTES + self.cost_bytes_max + self.kept_values_max * self.value_bytes_max
     }
 
     /// Returns the cost without kept values, and the number of those.
     fn cost_of_put(&mut self, put: &pb::PutRequest) -> (i64, i64) {
         self.value_bytes_max = self.value_bytes_max.max(signed(put.value.len()));
-        (PUT_BYTES + signed(put.key.len() + put.value.len()), put.ignore_value.into())
+        (put_bytes(put), put.ignore_value.into())
     }
 
     /// Like [`QuotaUse::cost_of_put`], for the puts of both branches.
@@ -75,6 +91,11 @@ impl QuotaUse {
         });
         costs.fold((0, 0), |sum, cost| (sum.0 + cost.0, sum.1 + cost.1))
     }
+}
+
+/// Returns the cost of a put, without a value that it keeps.
+pub(in crate::check) fn put_bytes(put: &pb::PutRequest) -> i64 {
+    PUT_BYTES + signed(put.key.len() + put.value.len())
 }
 
 fn signed(count: usize) -> i64 {

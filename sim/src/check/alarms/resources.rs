@@ -50,6 +50,7 @@ struct Member {
 
 #[derive(Debug)]
 pub(super) struct Resources {
+    has_low_memory: bool,
     members: PerMachine<Member>,
     /// Whether each member has been low on memory in any incarnation.
     has_been_low: PerMachine<bool>,
@@ -62,6 +63,7 @@ impl Resources {
     pub fn new(config: &CheckConfig) -> Resources {
         let machines = config.members.count();
         Resources {
+            has_low_memory: config.has_low_memory,
             members: PerMachine::new(machines, |_| Member::default()),
             has_been_low: PerMachine::new(machines, |_| false),
             disk_space: DiskSpace::new(machines, config.message_life),
@@ -83,12 +85,19 @@ impl Resources {
                 self.disk_space.crashed(seen.at, machine);
                 return Ok(());
             }
+            Observation::Opened { machine } => {
+                self.disk_space.opened(seen.at, machine);
+                return Ok(());
+            }
             _ => return Ok(()),
         };
         checked.map_err(|what| format!("{machine} {what}"))
     }
 
     fn stepped(&mut self, machine: MachineId, cluster: &ClusterModel, view: &StoreView) -> Result<(), String> {
+        if !self.has_low_memory {
+            return Ok(());
+        }
         let owners = view.alarms().into_iter().filter(|alarm| alarm.alarm == NOMEMORY).map(|it| NodeId(it.member_id));
         let owners: Vec<NodeId> = owners.collect();
         let was_low = |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(|owner| self.has_been_low[owner]);

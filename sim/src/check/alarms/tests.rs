@@ -5,7 +5,7 @@ use detcd_core::{DiskAction, MemoryUse};
 
 use super::*;
 use crate::check::observations::{self, answered, bytes, failed, invoke, put_answered, unknown};
-use crate::machine::M1;
+use crate::machine::{M1, M2};
 use crate::observe::IoEvent;
 
 fn judge(has_quota: bool, events: &[HistoryEvent]) -> Result<(), String> {
@@ -205,5 +205,38 @@ fn a_member_refuses_puts_exactly_while_it_may_be_low_on_memory() {
                 });
             assert_eq!(verdict.is_ok(), is_allowed, "{percents:?}, {error:?}");
         }
+    }
+}
+
+#[test]
+fn a_member_that_stays_down_believes_no_report_of_a_full_disk() {
+    let verdict =
+        observations::judge(Alarms::new(&CheckConfig { has_full_disks: true, ..CheckConfig::new(2) }), |run| {
+            run.open(M1).io(M1, IoEvent::DiskDone { op: DiskOp(1), is_refused: true }).status(M1).is_disk_full = true;
+            run.lead(M1, 1).crash(M1).at_ms(1).open(M2).lead(M2, 2);
+            run.call(M2, &Request::Put(Default::default())).answer(M2, Some(Status::DiskFull));
+        });
+    assert!(verdict.expect_err("m2 has started later").detail.contains("no disk was full"));
+}
+
+#[test]
+fn in_a_simulation_the_store_settles_an_unknown_change() {
+    for (is_applied, outcome, is_right) in [
+        (true, failed(2, NO_SPACE), true),
+        (true, put_answered(2, 5), false),
+        (false, failed(2, NO_SPACE), false),
+        (false, put_answered(2, 5), true),
+    ] {
+        let mut config = CheckConfig::new(1);
+        config.simulation.request_bytes_max = Some(1 << 20);
+        let verdict = observations::judge(Alarms::new(&config), |run| {
+            let mut replica = observations::Replica::new();
+            let alarm = pb::AlarmRequest { action: AlarmAction::Activate.into(), member_id: 7, alarm: NOSPACE };
+            let entry = pb::InternalRaftRequest { alarm: is_applied.then_some(alarm), ..Default::default() };
+            _ = replica.apply(entry);
+            run.history(&on(1)).history(&unknown(1)).view(M1, replica.view()).notes(M1, &[]);
+            run.at_ms(1).history(&put(2)).history(&outcome);
+        });
+        assert_eq!(verdict.is_ok(), is_right, "{is_applied} {outcome:?}");
     }
 }

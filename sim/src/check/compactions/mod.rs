@@ -14,22 +14,28 @@
 //! * A member proposes at most once per check. In revision mode it checks at its configured interval. In periodic mode
 //!   it checks ten times per compaction interval, and that interval is at most an hour.
 //! * A future revision is never compacted (contract, section 1.1 `Compact`).
+//! * A leader that has something to compact proposes that within a bounded number of checks, whatever the faults.
+//! * No store is compacted further than the entries that were checked.
 //!
-//! The only tolerance is for clocks: a period may be as short as the fastest legal clock makes it.
+//! Times are those of the member's own clock. If that is not seen, as for an earlier release, a period may be as short
+//! as the fastest legal clock makes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use detcd_core::api::Request;
 use detcd_core::config::AutoCompaction;
+use detcd_core::proto::etcdserverpb::AlarmType;
+use detcd_core::time::nanos;
 use detcd_core::types::{NodeId, Revision};
-use detcd_core::{Note, Role};
+use detcd_core::{Effect, Note, Phase, Role, StoreView};
 
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::{CheckConfig, Checker, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
-use crate::observe::{Observation, Observed};
+use crate::observe::{KernelEvent, Observation, Observed, StepOutput};
 
 /// The checker's name.
 pub const NAME: &str = "compactions";
@@ -39,6 +45,9 @@ const PERIOD_MAX: Duration = Duration::from_secs(3600);
 
 /// It checks this many times in each period.
 const LOOKS_PER_PERIOD: u32 = 10;
+
+/// It checks at most this often.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Clocks round down to whole nanoseconds at each change of their rate.
 const ROUNDING: Nanos = 1_000;
@@ -70,11 +79,67 @@ struct Member {
     reached: VecDeque<(Revision, Nanos)>,
     /// When it proposed last.
     proposed: Option<Nanos>,
+    /// Its clock in the current step, once that has been seen. All of its times are then by that clock.
+    now: Option<Nanos>,
+    /// Its last proposal until it has applied it, and the time from which it may take it for lost.
+    in_flight: Option<(u64, Nanos)>,
+    /// While it owes a proposal: its compacted revision, the end of the current check, and the number of earlier ones.
+    owes: Option<(Revision, Nanos, u128)>,
 }
 
 impl Member {
     fn new(mode: AutoCompaction) -> Member {
-        Member { mode, leads: false, newest: 0, reached: VecDeque::new(), proposed: None }
+        Member {
+            mode,
+            leads: false,
+            newest: 0,
+            reached: VecDeque::new(),
+            proposed: None,
+            now: None,
+            in_flight: None,
+            owes: None,
+        }
+    }
+
+    fn record_clock(&mut self, now: Nanos) {
+        if self.now.replace(now).is_none() {
+            self.reached.iter_mut().for_each(|(_, at)| *at = now);
+        }
+    }
+
+    /// Returns the time of its current step and the error of that time, given the true ones.
+    fn time(&self, at: Nanos, clock: ClockError) -> (Nanos, ClockError) {
+        self.now.map_or((at, clock), |now| (now, ClockError { skew_ppm_max: 0, steps: 0 }))
+    }
+
+    /// Checks after a step that it does not owe a proposal for too long.
+    fn check_due(&mut self, model: &MemberModel, view: &StoreView) -> Result<(), String> {
+        let (kept, between, checks) = match self.mode {
+            AutoCompaction::Off => return Ok(()),
+            AutoCompaction::Revisions { kept, every } => (kept, every.max(CHECK_INTERVAL_MIN), 1),
+            AutoCompaction::Periodic(period) => {
+                // The revision has to age for a period, and a check that found nothing delays the next by an interval.
+                let between = (period.min(PERIOD_MAX) / LOOKS_PER_PERIOD).max(CHECK_INTERVAL_MIN);
+                (0, between, (period + period.min(PERIOD_MAX)).as_nanos() / between.as_nanos() + 4)
+            }
+        };
+        let (Some(now), compacted, status) = (self.now, view.compacted(), &model.status) else { return Ok(()) };
+        let is_active = self.leads && status.phase == Phase::Serving && model.applied_term == status.term;
+        let owes = is_active
+            && !model.is_removed
+            && view.revision() - kept > compacted.max(0)
+            && self.in_flight.is_none_or(|(_, until)| until <= now)
+            && view.alarms().iter().all(|alarm| alarm.alarm() != AlarmType::Corrupt);
+        // Missed checks are not made up for, so a pause counts as one.
+        let next = now.saturating_add(nanos(between));
+        self.owes = owes.then(|| match self.owes.filter(|(of, ..)| *of == compacted) {
+            Some((_, end, done)) if now >= end => (compacted, next, done + 1),
+            other => other.unwrap_or((compacted, next, 0)),
+        });
+        match self.owes {
+            Some((.., done)) if done >= checks => Err(format!("proposes no auto-compaction in {done} checks")),
+            _ => Ok(()),
+        }
     }
 
     /// Records the revision of its store.
@@ -83,6 +148,7 @@ impl Member {
             return;
         }
         self.newest = revision;
+        let (at, clock) = self.time(at, clock);
         let AutoCompaction::Periodic(period) = self.mode else { return };
         self.reached.push_back((revision, at));
         let old = at.saturating_sub(clock.least(period));
@@ -98,13 +164,8 @@ impl Member {
     }
 
     /// Checks an auto-compaction that it proposes.
-    fn proposes(
-        &mut self,
-        at: Nanos,
-        revision: Revision,
-        clock: ClockError,
-        excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    fn proposes(&mut self, at: Nanos, revision: Revision, clock: ClockError) -> Result<(), String> {
+        let (at, clock) = self.time(at, clock);
         if !self.leads {
             return Err("although it does not lead".into());
         }
@@ -124,7 +185,6 @@ impl Member {
                     let (age_ms, period_ms) = ((at - reached) / 1_000_000, period.as_millis());
                     return Err(format!("which it reached {age_ms} ms before, although it keeps {period_ms} ms"));
                 }
-                excuses.count_if(Duration::from_nanos(at - reached) < period, Excuse::CompactionClockError);
                 period.min(PERIOD_MAX) / LOOKS_PER_PERIOD
             }
         };
@@ -143,15 +203,17 @@ impl Member {
 pub struct Compactions {
     /// `None` if the members' modes are unknown.
     members: Option<PerMachine<Member>>,
+    own_model: OwnModel,
     cluster: Members,
     clock: ClockError,
     /// The revisions of the clients' requests that have not failed, and are not compacted yet.
     asked: BTreeMap<OpId, Revision>,
+    /// The applied compactions of clients, each with its possible requests, until one of them ends without an error.
+    unanswered: BTreeMap<Revision, Vec<OpId>>,
     /// The revisions of the auto-compactions that are not applied yet, by proposer and request ID.
     proposed: BTreeMap<(NodeId, u64), Revision>,
     head: Revision,
     compacted: Revision,
-    excuses: Excuses,
 }
 
 impl Compactions {
@@ -160,13 +222,14 @@ impl Compactions {
         let members_of = |modes: &PerMachine<AutoCompaction>| modes.iter().copied().map(Member::new).collect();
         Compactions {
             members: config.auto_compactions.as_ref().map(members_of),
+            own_model: OwnModel::new(&config.members),
             cluster: config.members.clone(),
             clock: ClockError { skew_ppm_max: config.clock_skew_ppm_max, steps: config.clock_steps },
             asked: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             proposed: BTreeMap::new(),
             head: 1,
             compacted: 0,
-            excuses: Excuses::default(),
         }
     }
 
@@ -176,7 +239,17 @@ impl Compactions {
             HistoryEvent::Invoke { op, request: Request::Compact(compact), .. } if self.members.is_some() => {
                 self.asked.insert(*op, compact.revision);
             }
-            HistoryEvent::Return { op, outcome: Outcome::Failed(_) } => drop(self.asked.remove(op)),
+            HistoryEvent::Return { op, outcome: Outcome::Failed(status) } => {
+                self.asked.remove(op);
+                self.unanswered.values_mut().for_each(|ops| ops.retain(|other| other != op));
+                if let Some((revision, _)) = self.unanswered.iter().find(|(_, ops)| ops.is_empty()) {
+                    return Err(format!(
+                        "operation {} compacted revision {revision}, but failed with \"{status}\"",
+                        op.0
+                    ));
+                }
+            }
+            HistoryEvent::Return { op, .. } => self.unanswered.retain(|_, ops| !ops.contains(op)),
             HistoryEvent::Revision { revision, .. } => self.head = *revision,
             HistoryEvent::Compaction { revision } if *revision > self.head => {
                 return Err(format!("revision {revision} was compacted, but the newest is {}", self.head));
@@ -187,14 +260,19 @@ impl Compactions {
     }
 
     /// Checks the notes of a step.
-    fn step(&mut self, at: Nanos, machine: MachineId, notes: &[Note]) -> Result<(), String> {
+    fn step(&mut self, at: Nanos, machine: MachineId, model: &MemberModel, notes: &[Note]) -> Result<(), String> {
         let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) else { return Ok(()) };
         for note in notes {
+            if let Note::Compacted { proposer, request, .. } = *note {
+                member.in_flight.take_if(|(own, _)| (model.id, *own) == (proposer, request));
+            }
             match *note {
-                Note::Role { role, .. } => member.leads = role == Role::Leader,
+                Note::Role { role, .. } => (member.leads, member.owes) = (role == Role::Leader, None),
                 Note::CompactionProposed { revision, request } => {
                     let say = |why| format!("{machine} proposed by itself to compact revision {revision}, {why}");
-                    member.proposes(at, revision, self.clock, &mut self.excuses).map_err(say)?;
+                    member.proposes(at, revision, self.clock).map_err(say)?;
+                    let timeout = model.config.as_ref().map_or(0, |config| nanos(config.request_timeout()));
+                    (member.in_flight, member.owes) = (member.now.map(|now| (request, now + timeout)), None);
                     self.proposed.insert((self.cluster.on(machine), request), revision);
                 }
                 Note::Compacted { revision, proposer, request } if revision > self.compacted => {
@@ -204,6 +282,10 @@ impl Compactions {
                         format!("revision {revision} was compacted by request {request:x} of {proposer}, {why}")
                     })?;
                     self.compacted = revision;
+                    if own.is_none() {
+                        let causes = self.asked.iter().filter(|(_, asked)| **asked == revision).map(|(op, _)| *op);
+                        self.unanswered.insert(revision, causes.collect());
+                    }
                     self.asked.retain(|_, asked| *asked > revision);
                     self.proposed.retain(|_, proposed| *proposed > revision);
                 }
@@ -220,16 +302,29 @@ impl Compactions {
         }
     }
 
-    fn judge(&mut self, seen: &Observed<'_>) -> Result<(), String> {
+    fn judge(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), String> {
         match seen.what {
             Observation::History(event) => self.take(event)?,
             Observation::Opened { machine } | Observation::Crashed { machine } => self.forget(machine),
             Observation::Stepped { machine, notes, view, .. } => {
-                self.step(seen.at, machine, notes.with_rare())?;
+                self.step(seen.at, machine, &cluster[machine], notes.with_rare())?;
+                if self.members.is_some() && view.compacted() > self.compacted {
+                    return Err(format!("{machine} is compacted at {}, which no entry explains", view.compacted()));
+                }
                 // A step proposes before it applies entries, so the new revision is recorded afterwards.
                 if let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) {
                     member.reaches(seen.at, view.revision(), self.clock);
                 }
+            }
+            Observation::Kernel(KernelEvent::Input(input)) if let Some(members) = &mut self.members => {
+                members[input.machine].record_clock(input.now.as_nanos());
+            }
+            Observation::Kernel(KernelEvent::Output(&StepOutput { machine, view, out, .. }))
+                if let Some(members) = &mut self.members
+                    && members[machine].leads
+                    && !matches!(out.effects.last(), Some(Effect::Halt(_))) =>
+            {
+                members[machine].check_due(&cluster[machine], view).map_err(|what| format!("{machine} {what}"))?;
             }
             _ => {}
         }
@@ -254,15 +349,18 @@ impl Checker for Compactions {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::CLIENTS_BUT_KV)
-    }
-
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
+        let always = Interest::CHANGES.and(Interest::CLIENTS_BUT_KV).and(Interest::WALS);
+        let has_mode = self.members.iter().flat_map(PerMachine::iter).any(|it| it.mode != AutoCompaction::Off);
+        if has_mode { always.and(Interest::KERNEL_STEPS) } else { always }
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        self.judge(seen).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        let cluster = self.own_model.update(seen);
+        self.check(seen, &cluster)
+    }
+
+    fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
+        self.judge(seen, cluster).map_err(|detail| Violation::safety(NAME, seen.at, detail))
     }
 }
 

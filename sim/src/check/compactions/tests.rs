@@ -252,3 +252,27 @@ fn only_the_future_is_wrong_if_nobody_knows_the_members() {
     assert_eq!(checked(&mut run, 20), Ok(()));
     assert!(checked(&mut run, 21).expect_err("it does not exist").detail.contains("the newest is 20"));
 }
+
+#[test]
+fn an_applied_compaction_does_not_fail() {
+    let mut run = Run::twenty(&[OFF; 3], M1);
+    run.script.history(&ask(1, 5)).notes(M1, &[compacted(M1, 9, 5)]).history(&failed(1, Status::NoSpace));
+    assert!(run.script.verdict().expect_err("it was applied").detail.contains("but failed"));
+}
+
+#[test]
+fn a_leader_proposes_at_its_next_check_by_its_own_clock() {
+    use detcd_core::{Input, Instant, Outputs};
+    for (ms, notes, is_right) in [(999, vec![], true), (1_000, vec![], false), (1_000, vec![proposed(9, 13)], true)] {
+        let mut run = Run::twenty(&[revisions(7); 3], M1);
+        let applied = Note::Applied { index: detcd_core::types::LogIndex(1), term: Term(1), state: Default::default() };
+        let (view, out, machine) = (&run.stores[20], &Outputs::default(), M1);
+        run.script.recover(M1, &[1]);
+        for (now, notes) in [(Instant::default(), vec![applied]), (Instant::from_millis(ms), notes)] {
+            let input = crate::observe::StepInput { machine, now, input: &Input::Wakeup, frame: None, view };
+            let output = StepOutput { machine, now, wakeup: now, out, view, has_watchers: false };
+            run.script.kernel(KernelEvent::Input(&input)).notes(M1, &notes).kernel(KernelEvent::Output(&output));
+        }
+        assert_eq!(run.script.verdict().is_ok(), is_right, "{ms}");
+    }
+}

@@ -8,32 +8,56 @@
 //! * A lease that has more than the checkpoint interval left is checkpointed after that interval and not before, with
 //!   its remaining time rounded up. A checkpoint is cleared only if one is applied or in flight.
 //! * The leader asks to be woken for each of these proposals.
+//! * A time-to-live response has the granted TTL and the whole seconds that some leader had left during the call.
 //!
 //! Lateness is not judged while a rate limit may apply: with many leases, or after a proposal had to be postponed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use detcd_core::api::Response;
 use detcd_core::types::{LeaseId, Term};
-use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role, StoreView};
+use detcd_core::{Effect, Instant, Mark, NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
 
 use crate::check::{Excuse, Excuses};
+use crate::history::{Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, StepEnd};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed, StepOutput};
 
 const RETRY: Duration = Duration::from_nanos(super::RETRY);
 /// The window of the rate limits.
 const SECOND: Duration = Duration::from_secs(1);
 /// So many leases cannot reach a rate limit, unless proposals are postponed or the interval is under a second.
 const FEW_LEASES: usize = 200;
+/// Stands for the TTL of a lease that ends in the step that grants it.
+const UNKNOWN_TTL: i64 = i64::MAX;
 
 /// The lease deadlines of each member that leads.
 #[derive(Debug)]
-pub(super) struct Deadlines(PerMachine<Option<Member>>);
+pub(super) struct Deadlines {
+    members: PerMachine<Option<Member>>,
+    /// Whether each member shows its clock. One of an earlier release does not.
+    shows_clock: PerMachine<bool>,
+    has_unseen_clock: bool,
+    shared: Shared,
+}
+
+/// What spans the leaderships.
+#[derive(Debug, Default)]
+struct Shared {
+    /// When the TTL began of which each proposed checkpoint has the rest.
+    checkpoints: BTreeMap<(LeaseId, i64), Nanos>,
+    /// The pending time-to-live operations, each with the granted and remaining TTLs that leaders have had since.
+    asks: BTreeMap<OpId, (LeaseId, BTreeSet<(i64, i64)>)>,
+}
 
 #[derive(Debug)]
 struct Member {
     config: NodeConfig,
+    phase: Phase,
+    leads: bool,
+    /// Whether it has learned of its removal.
+    is_leaving: bool,
     /// The term that it leads, until it has applied an entry of that term.
     elected_in: Option<Term>,
     leadership: Option<Leadership>,
@@ -53,6 +77,8 @@ struct Leadership {
 #[derive(Debug)]
 struct Lease {
     ttl_s: i64,
+    /// The true time at which its whole TTL last began, under this leader or before its checkpoint.
+    counted_from: Nanos,
     deadline: Instant,
     /// When its expiry must be proposed next.
     expiry_due: Instant,
@@ -64,65 +90,128 @@ struct Lease {
 
 impl Deadlines {
     pub(super) fn new(machines: usize) -> Deadlines {
-        Deadlines(PerMachine::new(machines, |_| None))
+        let (members, shows_clock) = (PerMachine::new(machines, |_| None), PerMachine::new(machines, |_| false));
+        Deadlines { members, shows_clock, has_unseen_clock: false, shared: Shared::default() }
     }
 
-    pub(super) fn observe(
-        &mut self,
-        machine: MachineId,
-        event: IoEvent<'_>,
-        excuses: &mut Excuses,
-    ) -> Result<(), String> {
-        match event {
-            IoEvent::Recovered(config) => {
-                let (config, excused_until) = (config.clone(), Instant::default());
-                self.0[machine] = Some(Member { config, elected_in: None, leadership: None, excused_until });
-                Ok(())
-            }
-            IoEvent::StepEnded(end) => match &mut self.0[machine] {
-                Some(member) if end.status.role == Role::Leader || member.leadership.is_some() => {
-                    member.finished(end, excuses).map_err(|what| format!("{machine} {what}"))
-                }
-                _ => Ok(()),
-            },
-            _ => Ok(()),
+    pub(super) fn stepped(&mut self, machine: MachineId, status: &NodeStatus) {
+        if let Some(member) = &mut self.members[machine] {
+            (member.phase, member.leads) = (status.phase, status.role == Role::Leader);
         }
+    }
+
+    /// Returns when the TTL began that a leader counts for `lease`, or `Nanos::MAX` if its clock is not seen.
+    pub(super) fn counted_from(&self, machine: MachineId, lease: LeaseId) -> Nanos {
+        let leadership = self.members[machine].as_ref().and_then(|member| member.leadership.as_ref());
+        leadership.and_then(|it| it.leases.get(&lease)).map_or(Nanos::MAX, |lease| lease.counted_from)
+    }
+
+    pub(super) fn ask(&mut self, op: OpId, lease: LeaseId) {
+        self.shared.asks.insert(op, (lease, BTreeSet::new()));
+    }
+
+    pub(super) fn answered(&mut self, op: OpId, outcome: &Outcome) -> Result<(), String> {
+        let Some((lease, had)) = self.shared.asks.remove(&op) else { return Ok(()) };
+        let Outcome::Ok(Response::LeaseTimeToLive(response)) = outcome else { return Ok(()) };
+        let (granted_s, ttl_s) = (response.granted_ttl, response.ttl);
+        let is_seen = !self.has_unseen_clock && self.shows_clock.iter().any(|it| *it);
+        let fits = |had: &(i64, i64)| *had == (granted_s, ttl_s) || had.0 == UNKNOWN_TTL;
+        if !is_seen || (granted_s, ttl_s) == (0, -1) || had.iter().any(fits) {
+            return Ok(());
+        }
+        Err(format!(
+            "operation {} was told that lease {lease} has {ttl_s} of {granted_s} s left, as on no leader",
+            op.0
+        ))
+    }
+
+    pub(super) fn observe(&mut self, seen: &Observed<'_>, excuses: &mut Excuses) -> Result<(), String> {
+        match seen.what {
+            Observation::Io { machine, event: IoEvent::Recovered(config) } => {
+                self.has_unseen_clock |= !self.shows_clock[machine];
+                self.members[machine] = Some(Member::new(config));
+            }
+            Observation::Crashed { machine } => (self.members[machine], self.shows_clock[machine]) = (None, false),
+            Observation::Kernel(KernelEvent::Output(step @ &StepOutput { machine, .. })) => {
+                self.shows_clock[machine] = true;
+                if let Some(member) = self.members[machine].as_mut().filter(|it| it.leads || it.leadership.is_some()) {
+                    let checked = member.finished(seen.at, step, &mut self.shared, excuses);
+                    return checked.map_err(|what| format!("{machine} {what}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 }
 
 impl Member {
-    fn finished(&mut self, end: &StepEnd<'_>, excuses: &mut Excuses) -> Result<(), String> {
-        for note in end.notes {
+    fn new(config: &NodeConfig) -> Member {
+        Member {
+            config: config.clone(),
+            phase: Phase::Serving,
+            leads: false,
+            is_leaving: false,
+            elected_in: None,
+            leadership: None,
+            excused_until: Instant::default(),
+        }
+    }
+
+    fn finished(
+        &mut self,
+        at: Nanos,
+        &StepOutput { now, wakeup, out, view, .. }: &StepOutput<'_>,
+        shared: &mut Shared,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
+        self.record_asks(now, shared);
+        for note in &out.notes {
             match *note {
                 Note::Role { role, term, .. } => {
                     (self.elected_in, self.leadership) = ((role == Role::Leader).then_some(term), None);
                 }
-                Note::Applied { term, .. } if self.elected_in == Some(term) => self.lead(end.now, end.view),
-                Note::Applied { .. } | Note::Appended { .. } | Note::Durable { .. } => {}
-                Note::LeaseExpired { lease, .. } if end.status.phase == Phase::Stopping => {
+                Note::Applied { term, .. } if self.elected_in == Some(term) => self.lead((at, now), view, shared),
+                Note::Applied { .. } | Note::Appended { .. } | Note::Durable { .. } => continue,
+                Note::LeaseExpired { lease, .. } if self.phase == Phase::Stopping => {
                     return Err(format!("proposed the expiry of lease {lease} during its shutdown"));
                 }
-                Note::Mark(mark) if mark == Mark::RemovedMemberStays.text() => self.leadership = None,
-                _ => self.note(note, end.now, end.view)?,
+                Note::Mark(mark) if mark == Mark::RemovedMemberStays.text() => self.is_leaving = true,
+                _ => self.note(note, (at, now), view, shared)?,
             }
+            self.record_asks(now, shared);
         }
         let Some(leadership) = &mut self.leadership else { return Ok(()) };
         if leadership.leases.len() > FEW_LEASES {
-            self.excused_until = Instant::NEVER;
+            self.excused_until = self.excused_until.max(now + SECOND);
         }
-        excuses.count_if(end.now < self.excused_until, Excuse::LeaseLateness);
-        if end.status.phase != Phase::Serving || end.now < self.excused_until {
+        let is_excused = now < self.excused_until || self.is_leaving;
+        excuses.count_if(is_excused, Excuse::LeaseLateness);
+        if self.phase != Phase::Serving || is_excused || matches!(out.effects.last(), Some(Effect::Halt(_))) {
             return Ok(());
         }
-        leadership.check_due(end.now, end.wakeup)
+        leadership.check_due(now, wakeup)
     }
 
-    fn lead(&mut self, now: Instant, view: &StoreView) {
+    fn record_asks(&self, now: Instant, shared: &mut Shared) {
+        let Some(leadership) = &self.leadership else { return };
+        let whole = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        for (id, had) in shared.asks.values_mut() {
+            let lease = leadership.leases.get(id);
+            had.extend(lease.map(|it| (it.ttl_s, whole(it.deadline.since(now)) - whole(now.since(it.deadline)))));
+        }
+    }
+
+    fn lead(&mut self, (at, now): (Nanos, Instant), view: &StoreView, shared: &Shared) {
         let mut leadership = Leadership::default();
         for (id, time) in view.leases_after(None) {
             let has_checkpoint = time.remaining_s > 0;
-            let left = seconds(if has_checkpoint { time.remaining_s } else { time.ttl_s });
-            let mut lease = Lease::new(time.ttl_s, now, now + left + self.config.election_timeout, has_checkpoint);
+            let (left_s, from) = match shared.checkpoints.get(&(id, time.remaining_s)) {
+                _ if !has_checkpoint => (time.ttl_s, at),
+                from => (time.remaining_s, from.copied().unwrap_or(Nanos::MAX)),
+            };
+            let deadline = now + seconds(left_s) + self.config.election_timeout;
+            let mut lease = Lease::new(time.ttl_s, (from, now), deadline, has_checkpoint);
             lease.schedule(now, self.checkpoint_interval(now));
             leadership.leases.insert(id, lease);
         }
@@ -134,17 +223,24 @@ impl Member {
         Some(self.config.lease_checkpoint_interval).filter(|interval| *interval >= SECOND && now >= self.excused_until)
     }
 
-    fn note(&mut self, note: &Note, now: Instant, view: &StoreView) -> Result<(), String> {
+    fn note(
+        &mut self,
+        note: &Note,
+        (at, now): (Nanos, Instant),
+        view: &StoreView,
+        shared: &mut Shared,
+    ) -> Result<(), String> {
         let interval = self.checkpoint_interval(now);
         let Some(Leadership { leases, in_flight, next_due }) = &mut self.leadership else { return Ok(()) };
         let id = match *note {
             Note::LeaseGranted { lease: id, .. } => {
-                let ttl_s = view.lease_ttl_s(id).unwrap_or(i64::MAX);
-                leases.insert(id, Lease::new(ttl_s, now, now + seconds(ttl_s), false));
+                let ttl_s = view.lease_ttl_s(id).unwrap_or(UNKNOWN_TTL);
+                leases.insert(id, Lease::new(ttl_s, (at, now), now + seconds(ttl_s), false));
                 id
             }
             Note::LeaseGone { lease: id, .. } => {
                 leases.remove(&id);
+                shared.checkpoints.extract_if((id, 0)..=(id, i64::MAX), |_, _| true).for_each(drop);
                 return Ok(());
             }
             Note::LeaseProposalPostponed => {
@@ -156,8 +252,9 @@ impl Member {
                 let count = in_flight.entry(id).or_default();
                 *count += 1;
                 if let Some(lease) = leases.get_mut(&id) {
-                    let is_valid = lease.proposed(remaining_s, *count > 1, now, self.config.lease_checkpoint_interval);
-                    if !is_valid {
+                    let from = shared.checkpoints.entry((id, remaining_s)).or_default();
+                    *from = lease.counted_from.max(*from);
+                    if !lease.proposed(remaining_s, *count > 1, now, self.config.lease_checkpoint_interval) {
                         return Err(format!(
                             "proposed a needless or wrong checkpoint of {remaining_s} s for lease {id}"
                         ));
@@ -176,7 +273,7 @@ impl Member {
                 if now >= lease.deadline {
                     return Err(format!("renewed lease {id} after its deadline"));
                 }
-                *lease = Lease::new(lease.ttl_s, now, now + seconds(lease.ttl_s), lease.has_checkpoint);
+                *lease = Lease::new(lease.ttl_s, (at, now), now + seconds(lease.ttl_s), lease.has_checkpoint);
                 id
             }
             Note::LeaseExpired { lease: id, .. } => {
@@ -222,8 +319,16 @@ impl Leadership {
 }
 
 impl Lease {
-    fn new(ttl_s: i64, now: Instant, deadline: Instant, has_checkpoint: bool) -> Lease {
-        Lease { ttl_s, deadline, expiry_due: deadline, has_checkpoint, recorded_at: now, checkpoint_due: None }
+    fn new(ttl_s: i64, (counted_from, now): (Nanos, Instant), deadline: Instant, has_checkpoint: bool) -> Lease {
+        Lease {
+            ttl_s,
+            counted_from,
+            deadline,
+            expiry_due: deadline,
+            has_checkpoint,
+            recorded_at: now,
+            checkpoint_due: None,
+        }
     }
 
     /// Requires a checkpoint after `interval`, if more than that is left.
@@ -259,9 +364,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_time_to_live_response_has_what_a_leader_had_left() {
+        for (ttl, granted_ttl, is_right) in [(7, 10, true), (8, 10, false), (7, 9, false), (-1, 0, true)] {
+            let mut deadlines = Deadlines::new(1);
+            deadlines.shows_clock[crate::machine::M1] = true;
+            deadlines.shared.asks.insert(OpId(1), (LeaseId(1), [(10, 7)].into()));
+            let response =
+                detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse { ttl, granted_ttl, ..Default::default() };
+            assert_eq!(
+                deadlines.answered(OpId(1), &Outcome::Ok(Response::LeaseTimeToLive(response))).is_ok(),
+                is_right
+            );
+        }
+    }
+
+    #[test]
     fn a_leader_must_be_woken_for_a_checkpoint_and_propose_it() {
         let verdict = |now_ms: u64, wakeup_ms: u64| {
-            let mut lease = Lease::new(10, Instant::default(), Instant::from_millis(10_000), false);
+            let mut lease = Lease::new(10, (0, Instant::default()), Instant::from_millis(10_000), false);
             lease.schedule(Instant::default(), Some(2 * SECOND));
             let mut leadership = Leadership { leases: BTreeMap::from([(LeaseId(1), lease)]), ..Leadership::default() };
             leadership.check_due(Instant::from_millis(now_ms), Instant::from_millis(wakeup_ms))

@@ -9,7 +9,8 @@
 //!   grow, so the oldest key stays the oldest, and no contender overtakes another.
 //! * **Exclusion.** After a worker has acquired a lock, no other worker acquires it until the owner's lease may have
 //!   expired or the owner has requested its release. Expiry is measured by the fastest legal clock from the invocation
-//!   of the last acknowledged renewal, as in [`super::leases`]. A release is a deletion of the owner's key, or of a key
+//!   of the last acknowledged renewal. A simulation uses the true end instead, which [`super::leases`] judges.
+//!   A release is a deletion of the owner's key, or of a key
 //!   with its create revision. Two keys that one revision creates under one prefix would both be the oldest. etcd
 //!   guarantees no more than this: an owner that is paused for longer than its TTL continues as if it held the lock
 //!   while another worker does. So a worker that learns of its ownership late, when its lease may have expired, does
@@ -85,7 +86,9 @@ struct Owner {
 /// What is known of a lease.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lease {
-    /// It cannot have ended before this by any legal clock.
+    /// It cannot expire before this by any legal clock.
+    promised: Nanos,
+    /// It cannot have ended before this: `promised`, or its true end in a simulation.
     earliest: Nanos,
     gone: Option<Nanos>,
 }
@@ -100,6 +103,7 @@ struct PendingRenewal {
 /// Checks mutual exclusion, order and fencing of locks.
 #[derive(Debug)]
 pub struct Locks {
+    is_simulated: bool,
     skew_ppm: u64,
     clock_steps: Nanos,
     /// The longest time until an observer learns of a change in a converged cluster.
@@ -128,6 +132,7 @@ impl Locks {
     /// Creates the checker for a cluster that starts empty.
     pub fn new(config: &CheckConfig) -> Locks {
         Locks {
+            is_simulated: config.is_simulated(),
             skew_ppm: config.clock_skew_ppm_max,
             clock_steps: config.clock_steps,
             settle: config.settle,
@@ -214,7 +219,11 @@ impl Locks {
             return;
         }
         self.gone_index = *index;
-        self.leases.entry(lease.0).or_default().gone = Some(at);
+        let known = self.leases.entry(lease.0).or_default();
+        known.gone = Some(at);
+        if self.is_simulated {
+            known.earliest = at;
+        }
         self.ended_leases.push_back(lease.0);
         if self.ended_leases.len() > ENDED_MAX
             && let Some(old) = self.ended_leases.pop_front()
@@ -292,7 +301,8 @@ impl Locks {
         };
         let earliest = asked.at.saturating_add(self.shortest(ttl_s));
         let lease = self.leases.entry(lease).or_default();
-        lease.earliest = lease.earliest.max(earliest);
+        lease.promised = lease.promised.max(earliest);
+        lease.earliest = if self.is_simulated { lease.gone.unwrap_or(Nanos::MAX) } else { lease.promised };
     }
 
     fn revision(&mut self, at: Nanos, revision: Revision, events: &[Event]) -> Result<(), String> {
@@ -317,8 +327,9 @@ impl Locks {
                 }
                 EventType::Delete => {
                     if self.cleanups.remove(&kv.key) {
+                        // The end of a lease is reported after its revision.
                         lock.check_deletion(revision, &kv.key, |lease| {
-                            leases.get(&lease).is_some_and(|it| at < it.earliest)
+                            leases.get(&lease).is_some_and(|it| at < it.promised)
                         })?;
                     }
                     lock.ends(at, &kv.key);
@@ -353,16 +364,15 @@ impl Locks {
         let may_own = |owner: &Owner| leases.get(&owner.lease).is_some_and(|lease| at < lease.earliest);
         lock.owners.retain(|other| may_own(other) || lock.keys.contains_key(&other.created));
         let is_other = |other: &&Owner| (&other.key, other.created) != (&owner.key, owner.created);
-        self.excuses.count_if(
-            lock.owners.iter().any(|other| is_other(&other) && !may_own(other)) || !may_own(&owner),
-            Excuse::OwnerMayHaveExpired,
-        );
         let mut others = lock.owners.iter().filter(|other| is_other(other) && may_own(other));
         if let Some(other) = others.find(|other| other.created < created || at < lease.earliest) {
-            let ms = (leases[&other.lease].earliest - at) / NANOS_PER_MS;
+            let how_long = match leases[&other.lease].earliest {
+                Nanos::MAX => "its lease exists".to_string(),
+                end => format!("can for {} ms more", (end - at) / NANOS_PER_MS),
+            };
             let (client, other) = (other.worker.0, other.created);
             let since = format!("client {client} has owned it by revision {other}");
-            return Err(format!("{claim} by revision {created}, while {since}, and can for {ms} ms more"));
+            return Err(format!("{claim} by revision {created}, while {since}, and {how_long}"));
         }
         lock.owners.retain(|other| other.key != owner.key);
         lock.owners.push(owner);

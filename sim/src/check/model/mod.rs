@@ -4,6 +4,7 @@
 //!
 //! Sources: etcd contract, sections 1.1 (KV) and 1.2 (fields of events).
 
+mod causes;
 mod execute;
 mod keys;
 mod validate;
@@ -16,6 +17,7 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 
 use crate::index_key::IndexKey;
+pub(crate) use causes::Causes;
 pub use execute::has_effect;
 pub(crate) use execute::{Refused, execute};
 pub use keys::KeyRange;
@@ -230,17 +232,17 @@ impl Store {
         }
     }
 
-    /// Whether `events` on top of the head would be the end of a lease: its keys, all of them, deleted in byte order
+    /// The lease whose end `events` would be on top of the head: its keys, all of them, deleted in byte order
     /// (contract, section 1.3 Revoke).
-    pub(crate) fn ends_a_lease(&self, events: &[Event]) -> bool {
+    pub(crate) fn lease_ended_by(&self, events: &[Event]) -> Option<i64> {
         let deleted = |event: &Event| match (&event.kv, event.r#type()) {
             (Some(kv), EventType::Delete) => Some(kv.key.clone()),
             _ => None,
         };
-        let Some(first) = events.first().and_then(deleted) else { return false };
+        let first = events.first().and_then(deleted)?;
         let lease = self.at(&first, self.head).map_or(0, |kv| kv.lease);
-        let Some(keys) = self.attached(lease) else { return false };
-        keys.len() == events.len() && events.iter().zip(keys).all(|(event, key)| deleted(event).as_ref() == Some(key))
+        let keys = self.attached(lease).filter(|keys| keys.len() == events.len())?;
+        events.iter().zip(keys).all(|(event, key)| deleted(event).as_ref() == Some(key)).then_some(lease)
     }
 }
 

@@ -4,10 +4,11 @@
 //! The first member to apply an auth change reports its log index, and the reference model computes its effect. This
 //! divides the run into epochs, each with its own users, roles and tokens. An operation may have been authorized in any
 //! epoch between its invocation and its return. If a member answers it from local state, the range starts at that
-//! member's applied index. The revision in a response narrows the range further.
+//! member's applied index. The revision in a response narrows the range further, and so do the entries that the member
+//! applies in the step that answers the request.
 //!
-//! * A successful response, or an error that reveals something about the store, requires an epoch in which the caller
-//!   had permission.
+//! * A response requires an epoch in which the caller had permission. The exceptions are the errors that an invalid
+//!   request and an unavailable member cause for any caller, which `serializability` and `errors` judge.
 //! * An auth error requires an epoch in which the caller had to be rejected with exactly that error.
 //! * A watcher is checked in the same way when it is created, and only receives events for keys that its caller could
 //!   read then. It receives nothing written after a change that revoked its permission before it was requested.
@@ -17,6 +18,7 @@
 //! * No token expires within its TTL of a client's last use, or of the last entry that reports a use. No entry reports
 //!   a use that no client made. `token_uses.rs` says which uses a fault may lose.
 
+mod changes;
 mod model;
 #[cfg(test)]
 mod tests;
@@ -29,18 +31,20 @@ use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{AuthChange, InternalRaftRequest, WatchResponse};
 use detcd_core::proto::mvccpb::KeyValue;
-use detcd_core::types::{LogIndex, Revision};
+use detcd_core::types::{CallId, LogIndex, Revision};
 use detcd_core::{Note, StoreView};
 use prost::Message;
 
+use self::changes::Changes;
 use self::model::{Model, Need, READ, needs};
 use self::token_uses::TokenUses;
 use super::cluster_model::{ClusterModel, OwnModel};
-use super::model::{has_effect, show};
+use super::model::{defects, has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
-use crate::observe::{CallerRequest, Observation, Observed};
+use crate::machine::{MachineId, PerMachine};
+use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "permissions";
@@ -66,6 +70,15 @@ struct Open {
     begun: (usize, Revision),
     /// The caller, and the oldest epoch of any member that the request arrived at.
     arrived: Option<(Caller, usize)>,
+    /// The first and the last epoch of any member during a step that answered it.
+    answered: Option<(usize, usize)>,
+}
+
+impl Open {
+    fn record_answer(&mut self, first: usize, last: usize) {
+        let (least, most) = self.answered.unwrap_or((first, last));
+        self.answered = Some((least.min(first), most.max(last)));
+    }
 }
 
 struct Watcher {
@@ -89,6 +102,12 @@ pub struct Permissions {
     hanging: BTreeMap<Bytes, (i64, usize)>,
     open: BTreeMap<OpId, Open>,
     watchers: BTreeMap<WatcherId, Watcher>,
+    /// The operation whose call arrives next, and those of the pending calls.
+    arriving: Option<OpId>,
+    calls: PerMachine<BTreeMap<CallId, OpId>>,
+    /// The applied index of each member before and after its last step.
+    applied: PerMachine<(LogIndex, LogIndex)>,
+    changes: Changes,
     token_uses: TokenUses,
     own_model: OwnModel,
 }
@@ -104,6 +123,10 @@ impl Permissions {
             hanging: BTreeMap::new(),
             open: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            arriving: None,
+            calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            applied: PerMachine::new(config.members.count(), |_| Default::default()),
+            changes: Changes::default(),
             token_uses: TokenUses::new(config),
             own_model: OwnModel::new(&config.members),
         })
@@ -196,6 +219,14 @@ impl Permissions {
             ));
         }
         let Ok(Some(next)) = next else { return Ok(()) };
+        if let Some(change) = entry.auth.as_ref().filter(|it| !matches!(it, AuthChange::Tokens(_))) {
+            if self.config.is_simulated() && !self.changes.apply(change, &header.username) {
+                let what = crate::terse::terse(change);
+                return Err(format!("entry {index} ({what}) of {} has no request", who(&caller)));
+            }
+            let new = next.tokens.iter().filter(|(_, (_, since, _))| *since == index);
+            new.for_each(|(token, (user, ..))| self.changes.record_token(token, user));
+        }
         if let Some(AuthChange::Tokens(upkeep)) = &entry.auth {
             if let Some(hash) = upkeep.used.iter().find(|hash| !self.token_uses.may_be_reported(hash)) {
                 return Err(format!("entry {index} reports a use of token {} that no client made", show(hash)));
@@ -228,23 +259,17 @@ impl Permissions {
 
     /// Checks the outcome of an operation. Returns the excuse that applied to it, if any.
     fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<Option<Excuse>, String> {
-        let Open { request, begun, arrived: Some((caller, oldest)) } = open else { return Ok(None) };
+        let Open { request, begun, arrived: Some((caller, oldest)), answered } = open else { return Ok(None) };
         let (actual, response) = match outcome {
             Outcome::Ok(response) => (None, Some(response)),
             Outcome::Failed(status) if status.refuses_caller() => (Some(*status), None),
-            Outcome::Failed(
-                Status::Compacted
-                | Status::FutureRevision
-                | Status::LeaseNotFound
-                | Status::LeaseExists
-                | Status::KeyNotFound
-                | Status::UserNotFound
-                | Status::RoleNotFound,
-            ) => (None, None),
-            Outcome::Failed(_) => return Ok(Some(Excuse::ErrorNeedsNoPermission)),
+            Outcome::Failed(status) if is_for_any_caller(request, *status, self.config.txn_ops_max) => return Ok(None),
+            Outcome::Failed(_) => (None, None),
             Outcome::Unknown => return Ok(None),
         };
-        let (first, from) = if is_answered_alone(request) { (*oldest, self.epochs[*oldest].revision) } else { *begun };
+        // A member authorizes a request before it checks its own limits, by a state that may be old.
+        let is_local = is_answered_alone(request) || matches!(outcome, Outcome::Failed(it) if is_of_admission(*it));
+        let (first, from) = if is_local { (*oldest, self.epochs[*oldest].revision) } else { *begun };
         let revisions = response.and_then(place_of).unwrap_or(from..=self.newest.1);
         let callers = if is_judged_elsewhere(request) { self.found_as(caller, *oldest) } else { vec![caller.clone()] };
         let needed = needs(request);
@@ -255,7 +280,11 @@ impl Permissions {
                 .err()
         };
         let shows = |epoch: usize| response.is_none_or(|response| self.epochs[epoch].model.shows(request, response));
-        let epochs = self.epochs_with(first, &revisions);
+        let mut epochs = self.epochs_with(first, &revisions);
+        let is_decided = response.is_some() || actual.is_some();
+        if let Some((first, last)) = answered.filter(|_| is_decided && is_authorized_last(request)) {
+            epochs = epochs.start.max(first)..epochs.end.min(last + 1);
+        }
         // "user name not found" is either the result of the request, or the rejection of an unknown caller.
         let fits =
             |wanted: Option<Status>| wanted == actual || wanted.is_some_and(|why| *outcome == Outcome::Failed(why));
@@ -324,7 +353,7 @@ impl Permissions {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
                 let begun = (self.epochs.len() - 1, self.newest.1);
-                self.open.insert(*op, Open { request: request.clone(), begun, arrived: None });
+                self.open.insert(*op, Open { request: request.clone(), begun, arrived: None, answered: None });
             }
             HistoryEvent::Return { op, outcome } => {
                 if let Some(open) = self.open.remove(op)
@@ -351,11 +380,37 @@ impl Permissions {
         Ok(())
     }
 
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+        match event {
+            IoEvent::Called { call, caller, request } => {
+                self.calls[machine].extend(self.arriving.take().map(|op| (call, op)));
+                self.changes.called((machine, call), caller, request);
+            }
+            IoEvent::Answered { call, error } => {
+                let (first, last) = self.applied[machine];
+                let (first, last) = (self.epoch_at(first), self.epoch_at(last));
+                if let Some(open) = self.calls[machine].remove(&call).and_then(|op| self.open.get_mut(&op)) {
+                    open.record_answer(first, last);
+                }
+                return self.changes.answered((machine, call), error);
+            }
+            IoEvent::Canceled(call) => _ = self.calls[machine].remove(&call),
+            IoEvent::Down { .. } => self.calls[machine].clear(),
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn asks(&mut self, caller: &Caller, what: CallerRequest) {
         match what {
             CallerRequest::Call { op, applied } => {
                 let epoch = self.epoch_at(applied);
+                self.arriving = Some(op);
                 if let Some(open) = self.open.get_mut(&op) {
+                    // The driver may serve it at once, without a step.
+                    if matches!(&open.request, Request::Range(range) if range.serializable) {
+                        open.record_answer(epoch, epoch);
+                    }
                     let (_, oldest) = open.arrived.get_or_insert((caller.clone(), epoch));
                     *oldest = epoch.min(*oldest);
                 }
@@ -365,6 +420,34 @@ impl Permissions {
             }
         }
     }
+}
+
+/// Returns whether a member fails `request` with `status` before it looks at the caller.
+fn is_for_any_caller(request: &Request, status: Status, txn_ops_max: usize) -> bool {
+    use Status::{DowngradeNotPossible, InvalidDowngradeTarget, UnknownMethod, WrongDowngradeFormat};
+    use Status::{MemberBadUrls, NotForLearner, RequestTooLarge, TooManyRequests};
+    matches!(status, TooManyRequests | NotForLearner | MemberBadUrls | RequestTooLarge)
+        || matches!(status, DowngradeNotPossible | InvalidDowngradeTarget | UnknownMethod | WrongDowngradeFormat)
+        || !crate::history::says_nothing_was_done(status)
+        || defects(request, txn_ops_max).contains(&status)
+}
+
+/// Returns whether the member that receives a request may fail it with `status` before it is in the log.
+fn is_of_admission(status: Status) -> bool {
+    use Status::{Compacted, FutureRevision, KeyNotFound, LeaseExists, LeaseNotFound, RoleNotFound, UserNotFound};
+    !status.refuses_caller()
+        && !matches!(
+            status,
+            Compacted | FutureRevision | LeaseNotFound | LeaseExists | KeyNotFound | UserNotFound | RoleNotFound
+        )
+}
+
+/// Returns whether `request` is authorized in the step that answers it, and not earlier or by the leader.
+fn is_authorized_last(request: &Request) -> bool {
+    use Request::{Compact, Downgrade, HashKv, LeaseKeepAlive, LeaseTimeToLive, MoveLeader};
+    use Request::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
+    !matches!(request, Compact(_) | Downgrade(_) | HashKv(_) | LeaseKeepAlive(_) | LeaseTimeToLive(_) | MoveLeader(_))
+        && !matches!(request, MemberAdd(_) | MemberPromote(_) | MemberRemove(_) | MemberUpdate(_))
 }
 
 fn is_answered_alone(request: &Request) -> bool {
@@ -436,7 +519,12 @@ impl Checker for Permissions {
         });
         let judged = match seen.what {
             Observation::History(event) => self.take(event),
-            Observation::Stepped { machine, notes, view, .. } if !notes.with_rare().is_empty() => {
+            Observation::Io { machine, event } => self.io(machine, event),
+            Observation::Stepped { machine, notes, view, .. } => {
+                (self.applied[machine], self.arriving) = ((self.applied[machine].1, view.applied()), None);
+                if notes.with_rare().is_empty() {
+                    return Ok(());
+                }
                 self.stepped(seen.at, notes.with_rare(), view).map_err(|what| format!("{machine}: {what}"))
             }
             Observation::Asks { caller, what } => {

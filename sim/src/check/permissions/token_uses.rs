@@ -146,8 +146,7 @@ impl TokenUses {
             }
             Observation::Crashed { machine } => {
                 let member = std::mem::take(&mut self.members[machine]);
-                let lost = self.answered.iter().filter(|(_, used)| used.machine == machine && used.is_accepted);
-                self.excuses.add(Excuse::TokenUseBeforeCrash, lost.count() as u64);
+                // A use is lost if its member crashes first (contract, section 1.6). One that it has reported counts.
                 self.answered.retain(|(_, used)| used.machine != machine);
                 if member.last_step.is_some_and(|(status, _)| status.role == Role::Leader) {
                     self.disturb_all(seen.at);

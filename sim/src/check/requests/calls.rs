@@ -1,6 +1,7 @@
 //! The rules of `requests` for deadlines, timeout errors and readiness (contract, sections 1, 2 and 4).
 //!
-//! * A call is answered once, by its deadline, and does not time out before it.
+//! * A call is answered once, by its deadline, and does not time out before it. A physical compaction is answered once
+//!   its records are removed instead, and HashKV may wait while the member's driver computes a hash.
 //! * A timeout names a leader change or a lost connection if, and only if, the member has seen one.
 //! * A restarted member serves no read or watch before it has caught up. It is ready as soon as it has, and is bound.
 //! * A ready member answers a local request in the step in which it arrives.
@@ -10,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use detcd_core::api::{Caller, Request, Status, quota, validate};
-use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness};
+use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
+use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness, StoreView};
 
 use super::{Cause, Step};
 use crate::check::{Excuse, Excuses};
@@ -45,8 +46,10 @@ pub(super) struct Call {
     is_keep_alive: bool,
     arrival: Instant,
     deadline: Instant,
-    /// Whether it may outlast its deadline, because it waits for a compaction or its hash.
-    is_unlimited: bool,
+    /// The revision of a physical compaction.
+    sweeps: Option<Revision>,
+    is_hash: bool,
+    is_transfer: bool,
     /// The readiness from which it may be served.
     needs: Readiness,
 }
@@ -96,10 +99,9 @@ impl Call {
             is_keep_alive: matches!(request, Request::LeaseKeepAlive(_)),
             arrival: now,
             deadline: deadline.min(now + REQUEST_TIMEOUT_BASE + 2 * config.election_timeout),
-            is_unlimited: match request {
-                Request::Compact(compaction) => compaction.physical,
-                other => matches!(other, Request::HashKv(_)),
-            },
+            sweeps: if let Request::Compact(it) = request { it.physical.then_some(it.revision) } else { None },
+            is_hash: matches!(request, Request::HashKv(_)),
+            is_transfer: matches!(request, Request::MoveLeader(_)),
             needs,
         }
     }
@@ -134,6 +136,8 @@ pub(super) struct Calls {
     directory: u64,
     /// Whether a peer has shown a cluster incarnation ID, and the member has none. Its log may then predate a wipe.
     pub awaits_incarnation: bool,
+    /// The number of hashes that the driver is computing.
+    pub hashes: usize,
 }
 
 impl Calls {
@@ -152,9 +156,7 @@ impl Calls {
         if call.path == Path::Local {
             self.local.insert(id);
         }
-        if !call.is_unlimited {
-            self.deadlines.insert((call.deadline, id));
-        }
+        self.deadlines.insert((call.deadline, id));
         self.pending.insert(id, call);
     }
 
@@ -169,20 +171,33 @@ impl Calls {
         self.pending.is_empty()
     }
 
-    pub fn check(&mut self, step: &Step<'_>, excuses: &mut Excuses) -> Result<(), String> {
+    pub fn has_transfer(&self) -> bool {
+        self.pending.values().any(|call| call.is_transfer)
+    }
+
+    /// Returns whether a call waits for work that has no deadline.
+    fn may_outlast(&self, call: &Call, view: &StoreView) -> bool {
+        call.is_hash && self.hashes > 0 || call.sweeps.is_some_and(|it| it <= view.compacted() && view.is_sweeping())
+    }
+
+    pub fn check(&mut self, step: &Step<'_>, view: &StoreView, excuses: &mut Excuses) -> Result<(), String> {
         self.record_leaders(step);
+        self.hashes += step.out.effects.iter().filter(|effect| matches!(effect, Effect::Hash(_))).count();
         if let Cause::Cancel(id) = step.cause {
             self.finish(id);
         }
         for (id, error) in step.answers() {
             let call = self.finish(id).ok_or("answers a call that is not pending")?;
             self.check_answer(step, (id, &call), error, excuses)?;
-            excuses.count_if(call.is_unlimited && step.now > call.deadline, Excuse::RequestWithoutDeadline);
+            if error.is_none() && call.sweeps == Some(view.compacted()) && view.is_sweeping() {
+                return Err("acknowledges a physical compaction before its records are removed".into());
+            }
         }
         if step.is_transition {
             excuses.add(Excuse::RequestDuringTransition, self.pending.len() as u64);
         }
-        if let Some((deadline, id)) = self.deadlines.first() {
+        let mut near = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= step.now.max(step.wakeup));
+        if let Some((deadline, id)) = near.find(|(_, id)| !self.may_outlast(&self.pending[id], view)) {
             if *deadline <= step.now {
                 return Err(format!("leaves {} pending after its deadline", self.pending[id].describe()));
             }
@@ -230,7 +245,6 @@ impl Calls {
         if is_timeout(error) && step.now < call.deadline {
             return fails("before its deadline");
         }
-        excuses.count_if(is_timeout(error), Excuse::TimeoutAtDeadline);
         // In a transition it is not known whether the timeout came before or after the change.
         if is_timeout(error) && !step.is_transition {
             let expected = self.expected_timeout(step, call);

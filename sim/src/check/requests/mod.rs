@@ -5,13 +5,14 @@
 //! rule needs an allowance for pauses, clock faults, slow disks or lost messages, and a lost wakeup is reported even
 //! though the next Raft tick would hide it.
 
+mod appends;
 mod calls;
 mod forwards;
 mod reads;
 mod timers;
 
 use bytes::Bytes;
-use detcd_core::api::{Caller, Status};
+use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::detcdpeer::{self as pb, forward_reply, forward_request, frame::Body};
 use detcd_core::types::{CallId, LogIndex, NodeId};
 use detcd_core::{Effect, Input, Instant, NodeConfig, NodeStatus, Note, Outputs, Phase, Readiness, Role, StreamOp};
@@ -22,7 +23,8 @@ use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuses, Interest, Violation};
 use crate::history::Nanos;
 use crate::machine::PerMachine;
-use crate::observe::{KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
+use appends::Appends;
 use calls::{Call, Calls, Path};
 use forwards::Forwards;
 use reads::Reads;
@@ -145,6 +147,9 @@ struct Incarnation {
     token: Option<Bytes>,
     was_offered_snapshot: bool,
     stop: Option<(Instant, LogIndex)>,
+    /// Whether a client has asked to remove it. A leader then hands over its leadership.
+    may_be_removed: bool,
+    appends: Appends,
     calls: Calls,
     reads: Reads,
     forwards: Forwards,
@@ -166,6 +171,7 @@ impl Incarnation {
         let Some(config) = member.config.as_ref().filter(|_| status.phase.takes_part()) else { return };
         match input {
             Input::CallBy { caller, call, deadline, request } => {
+                self.appends.may_transfer |= matches!(request, Request::MoveLeader(_));
                 let verdict = view.permits(caller, request);
                 let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
                 self.cause = Cause::Call(*call, pending.path);
@@ -178,6 +184,9 @@ impl Incarnation {
                 }
                 self.calls.begin(*call, pending);
             }
+            Input::HandOn => self.appends.may_transfer = true,
+            Input::Hashed { .. } => self.calls.hashes = self.calls.hashes.saturating_sub(1),
+            Input::Stream { op: StreamOp::Request(_) | StreamOp::RequestBy(..), .. } => self.timers.watch_requests += 1,
             Input::Wakeup => self.cause = Cause::Wakeup,
             Input::Cancel { call } => self.cause = Cause::Cancel(*call),
             Input::Link { peer, up } => self.calls.record_link(*peer, *up, now),
@@ -237,8 +246,9 @@ impl Incarnation {
         }
         let unserved = |what: &str| Violation::safety(NAME, at, format!("{machine} {what}"));
         self.calls.awaits_incarnation &= output.view.founding() == 0;
-        self.calls.check(&step, excuses).map_err(|what| unserved(&what))?;
+        self.calls.check(&step, output.view, excuses).map_err(|what| unserved(&what))?;
         self.reads.check(&step).map_err(unserved)?;
+        self.appends.check(&step, || self.may_be_removed || self.calls.has_transfer()).map_err(unserved)?;
         self.forwards.check(&step).map_err(unserved)?;
         let timed = self.timers.check(&step, output, self.calls.is_empty(), excuses);
         timed.map_err(|what| Violation::liveness(TIMERS, at, format!("{machine} {what}")))
@@ -291,7 +301,7 @@ impl Checker for Requests {
     }
 
     fn interest(&self) -> Interest {
-        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS)
+        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS).and(Interest::CALLS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -311,7 +321,15 @@ impl Checker for Requests {
             Observation::Kernel(KernelEvent::Output(output)) => {
                 return self.members[output.machine].check_output(seen.at, cluster, output, &mut self.excuses);
             }
-            Observation::Crashed { machine } => self.members[machine] = Incarnation::default(),
+            Observation::Io { event: IoEvent::Called { request: Request::MemberRemove(remove), .. }, .. } => {
+                if let Some(machine) = cluster.ids.machine_of(NodeId(remove.id)) {
+                    self.members[machine].may_be_removed = true;
+                }
+            }
+            Observation::Crashed { machine } => {
+                let may_be_removed = self.members[machine].may_be_removed;
+                self.members[machine] = Incarnation { may_be_removed, ..Incarnation::default() };
+            }
             _ => {}
         }
         Ok(())

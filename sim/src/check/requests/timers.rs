@@ -42,6 +42,8 @@ pub(super) struct Timers {
     /// The last election timeout in heartbeat intervals, and how often in a row it has occurred.
     timeouts: (u64, u32),
     idle_wakeups: u32,
+    /// The number of requests on watch streams, which bounds that of the watchers.
+    pub watch_requests: usize,
     /// Whether any request has carried a simple token.
     pub has_seen_token: bool,
     /// The tokens that the member has accepted, each with its applied index at the last use.
@@ -86,12 +88,14 @@ impl Timers {
         if !step.is_leader() && step.sent().any(|(_, kind, _)| kind == "pre-vote") {
             self.check_campaign(step)?;
         }
-        // A watcher can take many steps to pass over events that it does not want.
-        let is_idle = step.wakeup <= step.now && step.out.notes.is_empty() && !output.has_watchers;
+        let is_idle = step.wakeup <= step.now && step.out.notes.is_empty();
         // While a wakeup is late, any number of stale messages may arrive, and the work for it stays pending.
         let is_wasted = matches!(step.cause, Cause::Wakeup) && step.out.effects.is_empty();
         self.idle_wakeups = if is_idle { self.idle_wakeups + u32::from(is_wasted) } else { 0 };
-        if self.idle_wakeups >= IDLE_WAKEUPS_MAX {
+        // A watcher can take a step for each event that it does not want.
+        let events = || output.view.records_between(output.view.compacted().max(1), output.view.revision()).len();
+        let is_spent = || !output.has_watchers || self.idle_wakeups as usize > self.watch_requests * (events() + 1);
+        if self.idle_wakeups > 0 && self.idle_wakeups.is_multiple_of(IDLE_WAKEUPS_MAX) && is_spent() {
             return Err("is in a busy loop");
         }
         step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls, excuses))

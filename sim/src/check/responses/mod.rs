@@ -5,22 +5,27 @@
 //! * A header has the cluster's ID, and the member's ID and term (contract, section 1, "Response headers").
 //! * A grant has the requested ID or a positive one, and the requested TTL or the minimum. A keepalive has a revision
 //!   from between its arrival and its response (section 1.3).
-//! * A watch stream ends only for a cause.
+//! * A watch stream ends only for a cause, and a member says that it has stopped only once it was asked to, was
+//!   removed, or halts, and before it has recovered.
 //!
-//! `reads` and `maintenance` have the rules for those calls. The checker does nothing outside the core level.
+//! `reads`, `limits` and `maintenance` have further rules. The checker does nothing outside the core level.
 
+mod limits;
 mod maintenance;
 mod reads;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use detcd_core::api::{Request, Response, Status};
-use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{CallId, NodeId, Revision, Term};
-use detcd_core::{Effect, Input, NodeConfig, Note, Phase, Readiness};
+use detcd_core::api::{Caller, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_core::types::{CallId, NodeId, Revision, StreamId, Term};
+use detcd_core::{Effect, Input, NodeConfig, NodeStatus, Note, Phase, Readiness, StreamOp};
 
+use self::limits::Limited;
+pub(super) use self::limits::entry_of;
 use self::maintenance::Transfer;
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
@@ -28,6 +33,9 @@ use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
 
 const NAME: &str = "responses";
+
+/// A member verifies the permissions of a stream with this many new watchers as if it watched all keys.
+const MANY_WATCHERS: usize = 64;
 
 /// What the rules need to know about a pending call. Other calls need nothing.
 #[derive(Debug)]
@@ -40,66 +48,133 @@ enum Call {
     Compact(Term),
 }
 
+/// A member in its current incarnation.
+#[derive(Debug, Default)]
+struct Member {
+    calls: BTreeMap<CallId, Call>,
+    limited: BTreeMap<CallId, Limited>,
+    /// The first watchers of each stream, as ranges with their callers.
+    watchers: BTreeMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
+    is_asked_to_stop: bool,
+}
+
 /// Checks responses against the state of their members.
 #[derive(Debug)]
 pub(super) struct Responses {
     own_model: OwnModel,
-    calls: PerMachine<BTreeMap<CallId, Call>>,
+    members: PerMachine<Member>,
     excuses: Excuses,
 }
 
 impl Responses {
     pub fn new(config: &CheckConfig) -> Responses {
-        let calls = PerMachine::new(config.members.count(), |_| BTreeMap::new());
-        Responses { own_model: OwnModel::new(&config.members), calls, excuses: Excuses::default() }
+        let members = PerMachine::new(config.members.count(), |_| Member::default());
+        Responses { own_model: OwnModel::new(&config.members), members, excuses: Excuses::default() }
+    }
+}
+
+impl Member {
+    fn record_input(&mut self, model: &MemberModel, &StepInput { input, view, .. }: &StepInput<'_>) {
+        match input {
+            Input::CallBy { call, caller, request, .. } => {
+                let pending = match request {
+                    Request::LeaseGrant(grant) => Some(Call::Grant(*grant)),
+                    Request::LeaseKeepAlive(_) => Some(Call::KeepAlive(view.revision())),
+                    Request::MoveLeader(request) => Some(Call::MoveLeader(Transfer::to(NodeId(request.target_id)))),
+                    Request::Compact(_) => Some(Call::Compact(model.status.term)),
+                    _ => None,
+                };
+                self.calls.extend(pending.map(|it| (*call, it)));
+                let limited = model.config.as_ref().and_then(|config| Limited::of(config, view, caller, request));
+                self.limited.extend(limited.map(|it| (*call, it)));
+            }
+            Input::Cancel { call } => _ = (self.calls.remove(call), self.limited.remove(call)),
+            Input::Stop => self.is_asked_to_stop = true,
+            Input::Stream { stream, op: StreamOp::Close } => _ = self.watchers.remove(stream),
+            Input::Stream { stream, op: StreamOp::Request(it) } => self.record_watcher(*stream, &Caller::Nobody, it),
+            Input::Stream { stream, op: StreamOp::RequestBy(caller, it) } => self.record_watcher(*stream, caller, it),
+            _ => {}
+        }
     }
 
-    fn record_input(&mut self, term: Term, &StepInput { machine, input, view, .. }: &StepInput<'_>) {
-        let (call, pending) = match input {
-            Input::CallBy { call, request: Request::LeaseGrant(grant), .. } => (call, Call::Grant(*grant)),
-            Input::CallBy { call, request: Request::LeaseKeepAlive(_), .. } => (call, Call::KeepAlive(view.revision())),
-            Input::CallBy { call, request: Request::MoveLeader(request), .. } => {
-                (call, Call::MoveLeader(Transfer::to(NodeId(request.target_id))))
-            }
-            Input::CallBy { call, request: Request::Compact(_), .. } => (call, Call::Compact(term)),
-            Input::Cancel { call } => {
-                self.calls[machine].remove(call);
-                return;
-            }
-            _ => return,
-        };
-        self.calls[machine].insert(*call, pending);
+    fn record_watcher(&mut self, stream: StreamId, caller: &Caller, request: &pb::WatchRequest) {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return };
+        let key = if create.key.is_empty() { "\0".into() } else { create.key.clone() };
+        let watchers = self.watchers.entry(stream).or_default();
+        if watchers.len() < MANY_WATCHERS {
+            let range = pb::RangeRequest { key, range_end: create.range_end.clone(), ..Default::default() };
+            watchers.push((caller.clone(), range));
+        }
     }
 
-    fn check_output(&mut self, member: &MemberModel, output: &StepOutput<'_>) -> Result<(), String> {
-        let calls = &mut self.calls[output.machine];
-        for call in calls.values_mut() {
+    fn check_output(
+        &mut self,
+        model: &MemberModel,
+        output: &StepOutput<'_>,
+        excuses: &mut Excuses,
+    ) -> Result<(), String> {
+        let Some(config) = model.config.as_ref().filter(|_| model.has_recovered) else { return Ok(()) };
+        let (member, StepOutput { out, view, .. }) = (&*with_last_status(model, output), output);
+        for call in self.calls.values_mut() {
             if let Call::MoveLeader(transfer) = call {
                 transfer.record_step(member);
             }
         }
-        let Some(config) = &member.config else { return Ok(()) };
-        if !member.status.phase.takes_part() {
-            self.excuses.count_if(member.status_before.phase.takes_part(), Excuse::LastStep);
-            return Ok(());
+        let shrinks =
+            |note: &Note| matches!(note, Note::Compacted { .. } | Note::LeaseGone { .. } | Note::Installed { .. });
+        if !self.limited.is_empty() && out.notes.iter().any(shrinks) {
+            self.limited.values_mut().for_each(|call| call.reaches_quota = false);
         }
-        output.out.effects.iter().try_for_each(|effect| match effect {
+        let may_stop = self.is_asked_to_stop || member.is_removed || is_last(output);
+        out.effects.iter().try_for_each(|effect| match effect {
+            Effect::Reply { result: Err(Status::Stopped), .. } | Effect::EndStream { status: Status::Stopped, .. }
+                if !may_stop =>
+            {
+                Err("says that it has stopped, which nothing explains".into())
+            }
             Effect::Reply { call, result } => {
-                let call = calls.remove(call);
+                self.limited.remove(call).unwrap_or_default().check(config, view, result.as_ref().err().copied())?;
+                let call = self.calls.remove(call);
                 let since = if let Some(Call::Compact(term)) = call { term } else { member.status_before.term };
                 call.map_or(Ok(()), |call| call.check(member, config, output, result))?;
                 let Ok(response) = result else { return Ok(()) };
                 check_header(member, config, since, response)?;
                 match response {
-                    Response::Status(status) => maintenance::check_status(member, config, output.view, status),
+                    Response::Status(status) => maintenance::check_status(member, config, view, status),
                     _ => Ok(()),
                 }
             }
-            Effect::Read { header, .. } => check_origin(member, config, member.status_before.term, header),
-            Effect::EndStream { status, .. } => check_stream_end(member, output, *status, &mut self.excuses),
+            Effect::Read { call, header, .. } => {
+                self.limited.remove(call).map_or(Ok(()), |call| call.check(config, view, None))?;
+                check_origin(member, config, member.status_before.term, header)
+            }
+            Effect::EndStream { stream, status } => {
+                excuses.count_if(*status == Status::Timeout, Excuse::StreamEnds);
+                check_stream_end(member, output, *status, &self.watchers.remove(stream).unwrap_or_default())
+            }
             _ => Ok(()),
         })
     }
+}
+
+/// Returns whether the member stops or halts in this step.
+fn is_last(output: &StepOutput<'_>) -> bool {
+    matches!(output.out.effects.last(), Some(Effect::Stopped | Effect::Halt(_)))
+}
+
+/// A member reports no status after its last step. That status follows from the previous one, the notes and the store.
+fn with_last_status<'a>(member: &'a MemberModel, output: &StepOutput<'_>) -> Cow<'a, MemberModel> {
+    if !is_last(output) {
+        return Cow::Borrowed(member);
+    }
+    let (mut last, before, applied) = (member.clone(), member.status_before, output.view.applied());
+    last.status = NodeStatus { phase: Phase::Halted, applied, commit: before.commit.max(applied), ..before };
+    for note in &output.out.notes {
+        if let Note::Role { role, term, leader } = *note {
+            last.status = NodeStatus { role, term, leader, ..last.status };
+        }
+    }
+    Cow::Owned(last)
 }
 
 impl Call {
@@ -168,20 +243,27 @@ fn check_stream_end(
     member: &MemberModel,
     output: &StepOutput<'_>,
     status: Status,
-    excuses: &mut Excuses,
+    watchers: &[(Caller, pb::RangeRequest)],
 ) -> Result<(), String> {
-    let may_revoke = |note: &Note| matches!(note, Note::Judged { .. } | Note::Installed { .. });
+    let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
+        output.view.permits(caller, &Request::Range(range.clone())).is_err()
+    };
+    let may_revoke = |note: &&Note| matches!(note, Note::Judged { refusal: None, .. } | Note::Installed { .. });
     let has_cause = match status {
-        Status::Stopped => !matches!(member.status.phase, Phase::Serving | Phase::Repairing) || member.is_removed,
+        Status::Stopped => true,
         Status::NotForLearner => {
             member.is_learner().is_none() || member.lists_of_step().iter().any(|it| it.learners.contains(&member.id))
         }
         // Requests wait until the member has caught up, and only so many may.
         Status::TooManyRequests => member.status_before.readiness == Readiness::CatchingUp,
-        Status::Timeout => output.out.notes.iter().any(may_revoke),
+        Status::Timeout => match output.out.notes.iter().filter(may_revoke).count() {
+            0 => false,
+            1 => watchers.len() == MANY_WATCHERS || watchers.iter().any(is_denied),
+            // A later change may have restored the permission.
+            _ => !watchers.is_empty(),
+        },
         _ => false,
     };
-    excuses.count_if(status == Status::Timeout, Excuse::StreamEnds);
     if has_cause { Ok(()) } else { Err(format!("ends a watch stream with \"{status}\", which nothing explains")) }
 }
 
@@ -205,16 +287,17 @@ impl Checker for Responses {
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         let (machine, checked) = match seen.what {
-            Observation::Kernel(KernelEvent::Output(output)) => {
-                (output.machine, self.check_output(&cluster[output.machine], output))
-            }
+            Observation::Kernel(KernelEvent::Output(output)) => (
+                output.machine,
+                self.members[output.machine].check_output(&cluster[output.machine], output, &mut self.excuses),
+            ),
             Observation::Kernel(KernelEvent::Read(read)) => (read.machine, reads::check(cluster, read)),
             Observation::Kernel(KernelEvent::Input(input)) => {
-                self.record_input(cluster[input.machine].status.term, input);
+                self.members[input.machine].record_input(&cluster[input.machine], input);
                 return Ok(());
             }
             Observation::Crashed { machine } => {
-                self.calls[machine].clear();
+                self.members[machine] = Member::default();
                 return Ok(());
             }
             _ => return Ok(()),

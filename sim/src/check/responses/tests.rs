@@ -1,4 +1,4 @@
-use detcd_core::api::{Caller, ReadRequest};
+use detcd_core::api::ReadRequest;
 use detcd_core::{Instant, Outputs, Role, StoreView};
 
 use super::*;
@@ -72,5 +72,16 @@ fn a_stale_read_is_judged_by_the_store_that_it_has_read() {
             let read = ExecutedRead { machine: M1, request: &request, view: &replica.view(), header, result };
             assert_eq!(leader().kernel(KernelEvent::Read(&read)).verdict().is_ok(), number == right, "{revision}");
         }
+    }
+}
+
+#[test]
+fn the_step_in_which_a_member_halts_is_judged_too() {
+    for (raft_term, is_right) in [(2, true), (3, false)] {
+        let header = Some(pb::ResponseHeader { cluster_id: 1, member_id: 1, revision: 1, raft_term });
+        let result = Ok(Response::Put(pb::PutResponse { header, prev_kv: None }));
+        let mut run = leader();
+        *run.status(M1) = NodeStatus::of_phase(Phase::Halted);
+        assert_eq!(step(&mut run, &[], vec![Effect::Reply { call: CallId(1), result }, Effect::Stopped]), is_right);
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::api::{Request, Response};
+use detcd_core::types::LogIndex;
 
 use super::operation::named;
 use crate::history::OpId;
@@ -28,9 +29,26 @@ pub(super) struct LeaseHistories {
     open: BTreeMap<OpId, u64>,
     /// Grants that leave the choice of the id to the server, while open or of unknown outcome: any id may be theirs.
     anonymous: BTreeSet<OpId>,
+    /// In a simulation, the position until which a lease with each ID has existed. It replaces the other knowledge.
+    pub(super) applied: Option<BTreeMap<i64, u64>>,
+    /// The index of the newest grant or end.
+    index: LogIndex,
 }
 
 impl LeaseHistories {
+    /// Records that the entry at `index` lets a lease exist up to the position `until`.
+    pub(super) fn changed(&mut self, lease: i64, index: LogIndex, until: u64) {
+        if index > self.index {
+            self.index = index;
+            self.applied.get_or_insert_default().insert(lease, until);
+        }
+    }
+
+    /// Returns whether the lease has existed at the position `since` or later, if the applied leases are known.
+    fn has_existed(&self, lease: i64, since: u64) -> Option<bool> {
+        Some(self.applied.as_ref()?.get(&lease).is_some_and(|until| *until >= since))
+    }
+
     pub(super) fn invoked(&mut self, op: OpId, seq: u64, request: &Request) {
         match request {
             Request::LeaseGrant(grant) if grant.id == 0 => {
@@ -86,13 +104,16 @@ impl LeaseHistories {
         }
     }
 
-    /// Returns whether a grant without an ID may have created a lease whose ID is not known.
-    pub(super) fn may_have_any_id(&self) -> bool {
-        !self.anonymous.is_empty()
+    /// Checks that an operation invoked at `invoked` can have found the lease alive.
+    pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
+        match self.has_existed(lease, invoked) {
+            Some(false) => Err(format!("it used lease {lease:x}, which did not exist meanwhile")),
+            None if self.anonymous.is_empty() => self.check_requests(lease, invoked),
+            _ => Ok(()),
+        }
     }
 
-    /// Checks that an operation invoked at `invoked` can have found the lease alive, by the grants with known IDs.
-    pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
+    fn check_requests(&self, lease: i64, invoked: u64) -> Result<(), String> {
         let Some(history) = self.by_id.get(&lease).filter(|history| history.granted_from.is_some()) else {
             return Err(format!("it used lease {lease:x}, which nobody asked for"));
         };
@@ -109,7 +130,7 @@ impl LeaseHistories {
     /// Checks that some grant may have created a listed lease, even if it has ended since.
     pub(super) fn check_existence(&self, lease: i64) -> Result<(), String> {
         let is_asked_for = self.by_id.get(&lease).is_some_and(|history| history.granted_from.is_some());
-        if is_asked_for || !self.anonymous.is_empty() {
+        if self.has_existed(lease, 0).unwrap_or(is_asked_for || !self.anonymous.is_empty()) {
             return Ok(());
         }
         Err(format!("it lists lease {lease:x}, which nobody asked for"))
@@ -117,10 +138,28 @@ impl LeaseHistories {
 
     /// Whether the lease may exist for a grant that is refused because it does.
     pub(super) fn may_exist(&self, lease: i64, op: OpId, invoked: u64) -> bool {
+        if let Some(has_existed) = self.has_existed(lease, invoked) {
+            return has_existed;
+        }
         let Some(history) = self.by_id.get(&lease) else { return !self.anonymous.is_empty() };
         let others = history.loose_grants.iter().any(|other| *other != op) || !self.anonymous.is_empty();
         let granted = history.granted_until > 0;
         let revoked = history.revoked.is_some_and(|(from, until, _)| until < invoked && history.granted_until < from);
         others || (granted && !revoked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_without_an_id_explains_only_the_lease_that_it_has_created() {
+        let mut leases = LeaseHistories::default();
+        leases.invoked(OpId(1), 1, &Request::LeaseGrant(Default::default()));
+        leases.changed(7, LogIndex(1), u64::MAX);
+        assert!(leases.check_use(7, 2).is_ok() && leases.check_use(8, 2).is_err());
+        leases.changed(7, LogIndex(2), 5);
+        assert!(leases.check_use(7, 5).is_ok() && leases.check_use(7, 6).is_err());
     }
 }

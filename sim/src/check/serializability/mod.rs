@@ -20,14 +20,14 @@
 //!   accepted (contract 1.1). A transaction without operations counts as serializable.
 //! * Every revision belongs to exactly one operation. An unacknowledged revision needs an indeterminate operation that
 //!   would have had exactly its effects. Otherwise it must be the end of a lease: the deletion of all its keys, in byte
-//!   order, and nothing else (contract 1.3). An indeterminate operation stays a candidate indefinitely, and a failed
-//!   one never owns a revision.
+//!   order, and nothing else (contract 1.3), and in a simulation that lease must have ended then. An indeterminate
+//!   operation stays a candidate indefinitely (contract 2), and a failed one never owns a revision.
 //! * Errors are checked too. A validation error requires an invalid request, and an invalid request must not succeed.
 //!   "compacted" requires a compaction that may have happened, "future revision" a position at which the revision did
 //!   not exist yet, "key not found" a position without the key, and "lease already exists" another grant. "lease not
 //!   found" requires a lease in the request, and [`super::leases`] checks that it is not early.
-//! * In a simulation, "request is too large" requires a request near the limit, and no request of the KV and Lease
-//!   services fails with "not capable".
+//! * In a simulation, only applied compactions and grants count. `responses` judges the errors that depend on the
+//!   member: "request is too large", "not capable", and "future revision" for a stale read.
 //! * Availability errors only claim that the request had no effect.
 //!
 //! A violation names the smallest set of operations that cannot be ordered, given the reported revisions. That is one
@@ -45,6 +45,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use detcd_core::Note;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::in_order::InOrder;
 use detcd_core::proto::mvccpb::Event;
@@ -91,11 +92,14 @@ pub struct Serializability {
     witness: RevisionSource,
     members: Members,
     txn_ops_max: usize,
-    /// The smallest request size limit of the members, in a simulation.
-    request_bytes_max: Option<usize>,
+    is_simulated: bool,
+    /// The revisions since the last rare step that look like the end of a lease, with their times.
+    ending: Vec<(i64, Revision, Nanos)>,
     store: Store,
     /// The position in the history.
     seq: u64,
+    /// The time of the last observation.
+    at: Nanos,
     steps: u64,
     /// The newest revision in any answer so far.
     returned_max: Known,
@@ -123,9 +127,11 @@ impl Serializability {
             witness: config.witness,
             members: config.members.clone(),
             txn_ops_max: config.txn_ops_max,
-            request_bytes_max: config.simulation.request_bytes_max,
+            is_simulated: config.is_simulated(),
+            ending: Vec::new(),
             store: Store::new(),
             seq: 0,
+            at: 0,
             steps: 0,
             returned_max: Known { revision: 1, by: None },
             open: InOrder::default(),
@@ -241,10 +247,7 @@ impl Serializability {
                     self.ownership.add_finished(op, operation, Err(*status));
                 }
             }
-            Outcome::Unknown => {
-                self.excuses.count(Excuse::UnknownOutcome);
-                self.outcome_unknown(op, *operation);
-            }
+            Outcome::Unknown => self.outcome_unknown(op, *operation),
         }
         self.settle()
     }
@@ -281,9 +284,15 @@ impl Serializability {
     }
 
     fn revision(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
-        let ends_lease = self.store.ends_a_lease(events);
+        let lease = self.store.lease_ended_by(events);
         self.store.append(revision, events)?;
-        self.ownership.add_revision(self.seq, ends_lease);
+        if self.leases.applied.is_some() {
+            // The step that follows tells whether the lease has ended, so the revision is settled later.
+            self.ending.extend(lease.map(|lease| (lease, revision, self.at)));
+            self.ownership.add_revision(self.seq, false);
+            return Ok(());
+        }
+        self.ownership.add_revision(self.seq, lease.is_some());
         for deferred in self.deferred.remove(&revision).unwrap_or_default() {
             self.judge(deferred.op, deferred.operation, &deferred.response, revision)?;
         }
@@ -291,6 +300,23 @@ impl Serializability {
             self.check_refusal(suspect.op, &suspect.operation, suspect.status, false)?;
         }
         self.settle()
+    }
+
+    /// Records the grants and ends of leases that a simulated member applies.
+    fn stepped(&mut self, notes: &[Note]) {
+        self.leases.applied.get_or_insert_default();
+        for note in notes {
+            match *note {
+                Note::LeaseGranted { lease, index } => self.leases.changed(lease.0, index, u64::MAX),
+                Note::LeaseGone { lease, index } => {
+                    self.leases.changed(lease.0, index, self.seq);
+                    let ends = self.ending.iter().filter(|(of, _, at)| (*of, *at) == (lease.0, self.at));
+                    ends.for_each(|(_, revision, _)| self.ownership.ends_lease(*revision));
+                }
+                _ => {}
+            }
+        }
+        self.ending.clear();
     }
 
     /// Checks a response whose header revision exists.
@@ -337,7 +363,7 @@ impl Serializability {
             }
             (Request::LeaseGrant(_), Response::LeaseGrant(_)) => Ok(()),
             (Request::LeaseRevoke(revoke), Response::LeaseRevoke(_)) => {
-                self.check_lease_use(revoke.id, operation.invoked)?;
+                self.leases.check_use(revoke.id, operation.invoked)?;
                 self.check_revocation(revoke.id, header)
             }
             (Request::LeaseTimeToLive(asked), Response::LeaseTimeToLive(actual)) => {
@@ -373,15 +399,6 @@ impl Serializability {
             Err(Refused::With(status)) => Err(format!("at revision {header} it had to be refused: {status}")),
             Err(Refused::Otherwise(what)) => Err(format!("at revision {header} {what}")),
         }
-    }
-
-    fn check_lease_use(&mut self, lease: i64, invoked: u64) -> Result<(), String> {
-        let checked = self.leases.check_use(lease, invoked);
-        if checked.is_err() && self.leases.may_have_any_id() {
-            self.excuses.count(Excuse::GrantWithoutId);
-            return Ok(());
-        }
-        checked
     }
 
     fn check_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), String> {
@@ -422,7 +439,7 @@ impl Serializability {
                 },
             )?;
         for lease in done.leases {
-            self.check_lease_use(lease, operation.invoked)?;
+            self.leases.check_use(lease, operation.invoked)?;
         }
         if !effect {
             return Ok(());
@@ -437,19 +454,17 @@ impl Serializability {
     }
 
     fn check_refusal(&mut self, op: OpId, operation: &Operation, status: Status, last: bool) -> Result<(), String> {
+        let mut requested = self.compacted_possible.iter().rev().map(|(revision, _)| *revision);
+        // The reference watcher does not report a compaction at revision 0.
+        let requested = requested.find(|revision| !self.is_simulated || *revision == 0);
         let legal = refusals::RefusalContext {
             store: &self.store,
             leases: &self.leases,
             txn_ops_max: self.txn_ops_max,
-            request_bytes_max: self.request_bytes_max,
-            compacted_certain: self.compacted_certain.revision,
-            compacted_possible: self
-                .compacted_possible
-                .last()
-                .map_or(self.compacted_reported, |(revision, _)| self.compacted_reported.max(*revision)),
+            is_simulated: self.is_simulated,
+            compacted_possible: requested.unwrap_or(NEVER_COMPACTED).max(self.compacted_reported),
             now: self.seq,
             steps: &mut self.steps,
-            excuses: &mut self.excuses,
         }
         .allows(op, operation, status);
         match legal {
@@ -496,7 +511,7 @@ impl Checker for Serializability {
     }
 
     fn interest(&self) -> Interest {
-        Interest::HISTORY
+        if self.is_simulated { Interest::HISTORY.and(Interest::RARE_STEPS) } else { Interest::HISTORY }
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -504,7 +519,12 @@ impl Checker for Serializability {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        self.at = seen.at;
         match seen.what {
+            Observation::Stepped { notes, .. } if self.is_simulated => {
+                self.stepped(notes.with_rare());
+                Ok(())
+            }
             Observation::History(event) => self.take(event).map_err(|detail| Violation::safety(NAME, seen.at, detail)),
             _ => Ok(()),
         }

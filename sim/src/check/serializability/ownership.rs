@@ -99,6 +99,11 @@ impl Ownership {
         self.unsettled.push_back(Unsettled { seq, owner: None, ends_lease });
     }
 
+    /// Records that `revision` is the end of a lease, and so needs no operation.
+    pub(super) fn ends_lease(&mut self, revision: Revision) {
+        self.slot(revision).into_iter().for_each(|slot| slot.ends_lease = true);
+    }
+
     /// `op` was acknowledged as the one that made `revision`.
     pub(super) fn claim(&mut self, revision: Revision, op: OpId) -> Result<(), String> {
         let Some(slot) = self.slot(revision) else {
@@ -137,7 +142,6 @@ impl Ownership {
             let Some(front) = self.unsettled.pop_front() else { break };
             let revision = self.settled() + 1;
             self.settled = Some(revision);
-            excuses.count_if(front.owner.is_none() && front.ends_lease, Excuse::RevisionOfLeaseEnd);
             if front.owner.is_none() && !front.ends_lease {
                 self.find_owner(revision, front.seq, store, steps, excuses)?;
             }

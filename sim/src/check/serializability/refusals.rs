@@ -8,28 +8,18 @@ use pb::request_op::Request as Op;
 use super::leases::LeaseHistories;
 use super::operation::{Operation, is_linearizable};
 use crate::check::model::{NEVER_COMPACTED, Refused, Store, defects, execute};
-use crate::check::{Excuse, Excuses};
 use crate::history::OpId;
-
-/// An upper bound on what the header of a log entry adds to the size of a request, with a simulated user's name.
-const ENTRY_HEADER_BYTES_MAX: usize = 1 << 10;
-/// The longest name of a user or a role.
-const NAME_BYTES_MAX: usize = 32 << 10;
 
 /// The state against which an error response is checked.
 pub(super) struct RefusalContext<'a> {
     pub(super) store: &'a Store,
     pub(super) leases: &'a LeaseHistories,
     pub(super) txn_ops_max: usize,
-    /// The smallest request size limit of the members. `None` in a recorded history, where it is not known.
-    pub(super) request_bytes_max: Option<usize>,
-    /// The newest compaction that has happened for certain.
-    pub(super) compacted_certain: Revision,
+    pub(super) is_simulated: bool,
     /// The newest compaction that may have happened by now.
     pub(super) compacted_possible: Revision,
     pub(super) now: u64,
     pub(super) steps: &'a mut u64,
-    pub(super) excuses: &'a mut Excuses,
 }
 
 impl RefusalContext<'_> {
@@ -53,31 +43,14 @@ impl RefusalContext<'_> {
             Status::KeyNotFound => self.somewhere(operation, status, NEVER_COMPACTED),
             Status::Compacted => self.compacted(operation),
             Status::FutureRevision => self.future(operation),
-            Status::LeaseNotFound => names_a_lease(&operation.request, self.request_bytes_max.is_none()),
+            Status::LeaseNotFound => names_a_lease(&operation.request, !self.is_simulated),
             Status::LeaseExists => match &operation.request {
                 Request::LeaseGrant(grant) => self.leases.may_exist(grant.id, op, operation.invoked),
                 _ => false,
             },
-            Status::RequestTooLarge => {
-                self.request_bytes_max.is_none_or(|max| may_be_too_large(&operation.request, max))
-            }
-            Status::NotCapable => self.request_bytes_max.is_none() || !needs_no_capability(&operation.request),
             _ => true,
         };
-        if !allowed {
-            return Err(format!("nothing up to position {} of the history allows that", self.now));
-        }
-        match status {
-            Status::RequestTooLarge | Status::NotCapable => self.excuses.count(Excuse::TooLargeOrNotCapable),
-            Status::Compacted if self.compacted_possible > self.compacted_certain => {
-                self.excuses.count(Excuse::CompactionOnlyRequested);
-            }
-            Status::FutureRevision if !is_linearizable(&operation.request) => {
-                self.excuses.count(Excuse::FutureRevisionOfStaleRead);
-            }
-            _ => {}
-        }
-        Ok(())
+        if allowed { Ok(()) } else { Err(format!("nothing up to position {} of the history allows that", self.now)) }
     }
 
     /// Returns whether the model fails the operation with `status` at some revision at which it may have executed.
@@ -118,23 +91,6 @@ impl RefusalContext<'_> {
             _ => false,
         }
     }
-}
-
-/// Returns whether `request` may exceed the size limit of `bytes_max` as a log entry, or has too long a name.
-fn may_be_too_large(request: &Request, bytes_max: usize) -> bool {
-    let mut encoded = Vec::new();
-    request.encode(&mut encoded);
-    let has_name = matches!(request, Request::UserAdd(_) | Request::RoleAdd(_));
-    encoded.len() + ENTRY_HEADER_BYTES_MAX > bytes_max || has_name && encoded.len() > NAME_BYTES_MAX
-}
-
-/// Returns whether every cluster version can serve `request`.
-fn needs_no_capability(request: &Request) -> bool {
-    use Request::{
-        Compact, DeleteRange, LeaseGrant, LeaseKeepAlive, LeaseLeases, LeaseRevoke, LeaseTimeToLive, Put, Range, Txn,
-    };
-    matches!(request, Range(_) | Put(_) | DeleteRange(_) | Txn(_) | Compact(_))
-        || matches!(request, LeaseGrant(_) | LeaseRevoke(_) | LeaseKeepAlive(_) | LeaseTimeToLive(_) | LeaseLeases(_))
 }
 
 /// Returns the number of compares over key ranges in a transaction, at all nesting levels.

@@ -20,7 +20,9 @@
 //!   [`CheckConfig::settle`]. For this the kernel ends every watcher whose stream broke (`WatchEnd`), and gives
 //!   flow-control credit to those that stay open.
 //!
-//! In a simulation, `streams.rs` also checks each stream at its member: promptness, flow control and sizes.
+//! Old revisions are forgotten. In a simulation, only those that every member has compacted are, so a watcher that
+//! starts before them must be canceled. There, `streams.rs` also checks each stream at its member: promptness, flow
+//! control and sizes.
 
 mod streams;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use detcd_core::Readiness;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::mvccpb::Event;
@@ -39,9 +42,10 @@ use detcd_core::types::Revision;
 use self::streams::Streams;
 use self::watcher::Watcher;
 use super::model::Store;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
-use crate::observe::{Observation, Observed};
+use crate::machine::PerMachine;
+use crate::observe::{IoEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "watches";
@@ -62,6 +66,8 @@ struct ReferenceLog {
     /// When each revision after the store's floor was reported.
     reported_at: VecDeque<Nanos>,
     witness: RevisionSource,
+    /// Whether only the revisions that every member has compacted are forgotten.
+    is_simulated: bool,
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
     /// Compactions that did not fail: the revision, and the operation unless the reference watcher reported it.
@@ -74,6 +80,7 @@ impl ReferenceLog {
     fn new(witness: RevisionSource) -> ReferenceLog {
         ReferenceLog {
             has_users: false,
+            is_simulated: false,
             store: Store::new(),
             unread: VecDeque::new(),
             reported_at: VecDeque::new(),
@@ -150,14 +157,20 @@ pub struct Watches {
     compactions_open: BTreeMap<OpId, Revision>,
     compacted_certain: Revision,
     streams: Streams,
-    excuses: Excuses,
+    /// In a simulation, the compaction that each member has shown to its clients, once it has been started.
+    shown_compactions: PerMachine<Option<Revision>>,
+    unjudged: u64,
 }
 
 impl Watches {
     /// Creates the checker for a run that starts with an empty store.
     pub fn new(config: &CheckConfig) -> Watches {
         Watches {
-            reference: ReferenceLog { has_users: config.token_ttl.is_some(), ..ReferenceLog::new(config.witness) },
+            reference: ReferenceLog {
+                has_users: config.token_ttl.is_some(),
+                is_simulated: config.is_simulated(),
+                ..ReferenceLog::new(config.witness)
+            },
             settle: config.settle,
             healed: None,
             watchers: BTreeMap::new(),
@@ -168,13 +181,16 @@ impl Watches {
             compactions_open: BTreeMap::new(),
             compacted_certain: 0,
             streams: Streams::new(config.members.count()),
-            excuses: Excuses::default(),
+            shown_compactions: PerMachine::new(config.members.count(), |machine| {
+                (config.simulation.late_starter == Some(machine)).then_some(0)
+            }),
+            unjudged: 0,
         }
     }
 
     /// Returns the number of watchers that were not checked because they started before the retained revisions.
     pub fn unjudged(&self) -> u64 {
-        self.excuses.get(Excuse::WatcherTooOld)
+        self.unjudged
     }
 
     /// Checks the next event of the history, which happened at the time `at`.
@@ -284,7 +300,7 @@ impl Watches {
             return Ok(());
         }
         if !was_created && watcher.is_created() {
-            self.excuses.count_if(!watcher.is_judged(), Excuse::WatcherTooOld);
+            self.unjudged += u64::from(!watcher.is_judged() && !self.reference.is_simulated);
             match watcher.range().point() {
                 Some(key) => drop(self.by_key.entry(key.clone()).or_default().insert(id)),
                 None => drop(self.of_ranges.insert(id)),
@@ -312,7 +328,7 @@ impl Watches {
 
     fn forget(&mut self) -> Result<(), String> {
         let needed = self.watchers.values().filter_map(Watcher::needs).min().unwrap_or(Revision::MAX);
-        let compacted = self.compacted_certain;
+        let compacted = self.shown_compactions.iter().flatten().fold(self.compacted_certain, |min, it| min.min(it - 1));
         self.reference.forget_below(compacted.min(self.reference.head() - WINDOW_REVISIONS).min(needed - 1))
     }
 
@@ -350,18 +366,23 @@ impl Checker for Watches {
             .and(Interest::STEP_ENDS)
     }
 
-    fn excuses(&self) -> Option<&Excuses> {
-        Some(&self.excuses)
-    }
-
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::History(event) => {
                 self.take(seen.at, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
             }
             Observation::Io { machine, event } => {
-                let checked = self.streams.observe(machine, event, &mut self.excuses);
+                if let IoEvent::StepEnded(end) = event
+                    && end.status.readiness != Readiness::CatchingUp
+                {
+                    self.shown_compactions[machine] = Some(end.view.compacted());
+                }
+                let checked = self.streams.observe(machine, event);
                 checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+            }
+            Observation::Opened { machine } if self.reference.is_simulated => {
+                self.shown_compactions[machine].get_or_insert(0);
+                Ok(())
             }
             Observation::Healed => {
                 self.healed = Some(seen.at);

@@ -4,6 +4,7 @@
 //! * Create and cancel requests are answered in order, with the IDs that the contract prescribes.
 //! * A member that asks for no immediate wakeup owes nothing to a stream that has credit: no response to a request, no
 //!   event of its store, and no progress notification. It is judged by its own clock, so no fault is an excuse.
+//!   `timers` checks that it gets that far. While it catches up after its start, requests wait (contract, section 1).
 //! * A progress response answers a request, on a stream whose watchers have all started. A notification goes to a
 //!   watcher that asked for it, and has had no events for an interval. Both carry the member's current revision.
 //! * A response needs credit, and exceeds the credit and the batch size only by its last revision. It is split into
@@ -25,7 +26,6 @@ use prost::Message;
 
 use super::watcher::{NO_WATCH_ID, mod_revision, watched_range};
 use crate::check::model::KeyRange;
-use crate::check::{Excuse, Excuses};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
 
@@ -44,19 +44,14 @@ impl Streams {
         Streams(PerMachine::new(machines, |_| None))
     }
 
-    pub(super) fn observe(
-        &mut self,
-        machine: MachineId,
-        event: IoEvent<'_>,
-        excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
         let slot = &mut self.0[machine];
         match (event, slot.as_mut()) {
             (IoEvent::Recovered(config), _) => *slot = Some(Member::new(config)),
             (IoEvent::StepEnded(end), Some(member))
                 if matches!(end.status.phase, Phase::Serving | Phase::Repairing) =>
             {
-                member.finished(end, excuses).map_err(|what| format!("{machine} {what}"))?;
+                member.finished(end).map_err(|what| format!("{machine} {what}"))?;
             }
             (IoEvent::StepEnded(_), Some(_)) => *slot = None,
             (IoEvent::StreamInput { stream, op }, Some(member)) => member.input(stream, op),
@@ -198,13 +193,12 @@ impl Member {
         Ok(())
     }
 
-    fn finished(&mut self, end: &StepEnd<'_>, excuses: &mut Excuses) -> Result<(), String> {
+    fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), String> {
         self.revision = end.view.revision();
         if self.responses > 0 {
             self.check_events_of_step(end)?;
         }
         if end.wakeup <= end.now || end.status.readiness == Readiness::CatchingUp {
-            excuses.count_if(!self.streams.is_empty(), Excuse::WatchResponseLate);
             return Ok(());
         }
         self.is_prompt = true;
@@ -448,7 +442,7 @@ mod tests {
             let (wakeup, disk, log_base) = (Instant::NEVER, &Disk::default(), LogIndex(0));
             let (status, view) = (&status, &view);
             let end = StepEnd { now, wakeup, notes: &[], events: &[], status, view, log_base, log_bytes: 0, disk };
-            member.finished(&end, &mut Excuses::default())
+            member.finished(&end)
         };
         assert_eq!((verdict(1, true), verdict(0, false)), (Ok(()), Ok(())));
         assert!(verdict(1, false).expect_err("it is late").contains("is owed"));

@@ -98,7 +98,9 @@ impl Watcher {
     pub(super) fn needs(&self) -> Option<Revision> {
         match self.state {
             State::Created => self.first_expected(),
-            _ => None,
+            // Its member may have started it at any revision that is still known.
+            State::Opened => Some(1),
+            State::Canceled => None,
         }
     }
 
@@ -146,6 +148,9 @@ impl Watcher {
         }
         if response.canceled {
             return self.canceled(response, reference);
+        }
+        if !self.judged && reference.is_simulated {
+            return Err(format!("it is served from revision {}, which every member had compacted", self.next));
         }
         if !self.judged {
             return Ok(());

@@ -1,0 +1,262 @@
+//! Follows each lease from its applied grant to its applied end, so leases that share an ID are told apart.
+//!
+//! These rules hold in a simulation, and need no allowance for clocks (contract, sections 1.3 and 2):
+//! * Each grant and each revocation has a request of its own that did not fail, and an acknowledged grant was applied.
+//! * Any other end is an expiry that the leader of the entry's term has proposed for this very lease. `deadlines.rs`
+//!   checks that a whole TTL had passed by then, on the clocks of the leaders that counted it.
+//! * That TTL began no earlier than the invocation of any acknowledged keepalive.
+//! * The grants and ends that members report are those in their stores.
+
+use std::collections::BTreeMap;
+
+use detcd_core::api::{Request, Response};
+use detcd_core::types::{LeaseId, LogIndex, Term};
+use detcd_core::{Note, StoreView};
+
+use crate::check::model::Causes;
+use crate::history::{Nanos, Outcome};
+
+/// All leases of a run, by ID. ID 0 has the grants that leave the choice to the member.
+#[derive(Debug, Default)]
+pub(super) struct Lives {
+    ids: BTreeMap<i64, Id>,
+    /// The index of the newest grant or end.
+    index: LogIndex,
+    alive: usize,
+    /// The grants and ends since the leases of a store were last counted.
+    uncounted: usize,
+}
+
+#[derive(Debug, Default)]
+struct Id {
+    requested: u64,
+    grants: Causes,
+    revocations: Causes,
+    /// The leases with this ID, the newest last.
+    lives: Vec<Life>,
+}
+
+#[derive(Debug)]
+struct Life {
+    index: LogIndex,
+    granted_at: Nanos,
+    /// `None` if it ended in the step that granted it.
+    ttl_s: Option<i64>,
+    /// The invocation of the last acknowledged keepalive.
+    renewed_from: Nanos,
+    /// The terms in which its expiry was proposed, each with the start of the TTL that had passed.
+    expiries: BTreeMap<Term, Nanos>,
+    /// When it ended, and the start of the TTL that had passed. That is `Nanos::MAX` after a revocation.
+    end: Option<(Nanos, Nanos)>,
+}
+
+impl Lives {
+    pub fn invoked(&mut self, request: &Request) {
+        match request {
+            Request::LeaseGrant(grant) => {
+                let id = self.ids.entry(grant.id).or_default();
+                id.requested += 1;
+                id.grants.invoked();
+            }
+            Request::LeaseRevoke(revoke) => self.ids.entry(revoke.id).or_default().revocations.invoked(),
+            _ => {}
+        }
+    }
+
+    /// Checks the outcome of an operation that was invoked at `from`.
+    pub fn returned(&mut self, from: Nanos, request: &Request, outcome: &Outcome) -> Result<(), String> {
+        let (lease, is_grant) = match (request, outcome) {
+            (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(kept))) if kept.ttl > 0 => {
+                return self.renewed(keep.id, from, kept.ttl);
+            }
+            (Request::LeaseGrant(grant), _) => (grant.id, true),
+            (Request::LeaseRevoke(revoke), _) => (revoke.id, false),
+            _ => return Ok(()),
+        };
+        let id = self.ids.entry(lease).or_default();
+        let (what, causes) = if is_grant { ("grant", &mut id.grants) } else { ("revocation", &mut id.revocations) };
+        let has_ended = id.lives.iter().rev().find_map(|life| life.end).is_some_and(|(at, _)| at >= from);
+        match outcome {
+            // An end for which an expiry was proposed too counts as that expiry.
+            Outcome::Ok(_) if !(causes.acknowledged() || !is_grant && has_ended) => {
+                Err(format!("a {what} of lease {lease:x} was acknowledged, but not applied"))
+            }
+            Outcome::Failed(status) if !causes.denied() => {
+                Err(format!("a {what} of lease {lease:x} was applied, but failed with \"{status}\""))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that some lease with this ID got its whole TTL after `from`, or can still get it.
+    fn renewed(&mut self, lease: i64, from: Nanos, ttl_s: i64) -> Result<(), String> {
+        let lives = self.ids.get_mut(&lease).into_iter().flat_map(|id| id.lives.iter_mut().rev());
+        let met = lives.take_while(|life| life.end.is_none_or(|(at, _)| at >= from));
+        let fits = |life: &&mut Life| {
+            life.ttl_s.is_none_or(|it| it == ttl_s) && life.end.is_none_or(|(_, counted_from)| counted_from >= from)
+        };
+        let Some(life) = met.filter(fits).last() else {
+            return Err(format!("a keepalive was promised {ttl_s} s, which no lease {lease:x} has got"));
+        };
+        life.renewed_from = life.renewed_from.max(from);
+        Ok(())
+    }
+
+    /// Checks a step. `counted_from` returns when the TTL began that this member counts for a lease.
+    pub fn stepped(
+        &mut self,
+        at: Nanos,
+        notes: &[Note],
+        view: &StoreView,
+        counted_from: impl Fn(LeaseId) -> Nanos,
+    ) -> Result<(), String> {
+        let entries = notes.iter().filter(|note| matches!(note, Note::Applied { .. })).count() as u64;
+        let (mut applied, mut term) = (LogIndex(view.applied().0.saturating_sub(entries)), Term(0));
+        let mut changed = Vec::new();
+        for note in notes {
+            match *note {
+                Note::Applied { index, term: of, .. } => (applied, term) = (index, of),
+                Note::LeaseExpired { lease, term } => {
+                    // A deposed leader may mean an earlier lease with this ID.
+                    let life = self.ids.get_mut(&lease.0).and_then(|id| id.lives.last_mut());
+                    if let Some(life) = life.filter(|life| life.index <= applied) {
+                        life.expiries.entry(term).or_insert_with(|| counted_from(lease));
+                    }
+                }
+                Note::LeaseGranted { lease, index } if index > self.index => {
+                    self.granted(at, lease.0, index, view.lease_ttl_s(lease))?;
+                    changed.push(lease);
+                }
+                Note::LeaseGone { lease, index } if index > self.index => {
+                    self.ended(at, lease.0, index, term)?;
+                    changed.push(lease);
+                }
+                _ => {}
+            }
+        }
+        if changed.is_empty() || view.applied() < self.index { Ok(()) } else { self.compare(&changed, view) }
+    }
+
+    fn granted(&mut self, at: Nanos, lease: i64, index: LogIndex, ttl_s: Option<i64>) -> Result<(), String> {
+        if ![lease, 0].iter().any(|id| self.ids.get_mut(id).is_some_and(|id| id.grants.apply())) {
+            return Err(format!("entry {index} granted lease {lease:x}, which no request explains"));
+        }
+        let lives = &mut self.ids.entry(lease).or_default().lives;
+        if lives.last().is_some_and(|life| life.end.is_none()) {
+            return Err(format!("entry {index} granted lease {lease:x}, which exists"));
+        }
+        lives.push(Life { index, granted_at: at, ttl_s, renewed_from: 0, expiries: BTreeMap::new(), end: None });
+        (self.index, self.alive) = (index, self.alive + 1);
+        Ok(())
+    }
+
+    fn ended(&mut self, at: Nanos, lease: i64, index: LogIndex, term: Term) -> Result<(), String> {
+        let Id { lives, revocations, .. } = self.ids.entry(lease).or_default();
+        let Some(life) = lives.last_mut().filter(|life| life.end.is_none()) else {
+            return Err(format!("entry {index} ended lease {lease:x}, which does not exist"));
+        };
+        let expiry = std::mem::take(&mut life.expiries).remove(&term);
+        let counted_from = match expiry.filter(|from| *from >= life.renewed_from) {
+            Some(from) if !revocations.may_apply() => from,
+            Some(_) => Nanos::MAX,
+            None if revocations.apply() => Nanos::MAX,
+            None => {
+                let why = if expiry.is_some() { "before the TTL of its last keepalive" } else { "without an expiry" };
+                return Err(format!("entry {index} ended lease {lease:x} {why}, and no revocation explains that"));
+            }
+        };
+        life.end = Some((at, counted_from));
+        life.ttl_s.take_if(|_| life.granted_at == at);
+        (self.index, self.alive) = (index, self.alive - 1);
+        Ok(())
+    }
+
+    /// Compares the leases with the store of the step that has `changed` some.
+    fn compare(&mut self, changed: &[LeaseId], view: &StoreView) -> Result<(), String> {
+        if let Some(lease) = changed.iter().find(|id| view.lease_ttl_s(**id).is_some() == self.has_ended(id.0)) {
+            return Err(format!("at entry {}, the store contradicts the report of lease {lease}", view.applied()));
+        }
+        // Counting visits every lease, so it is the rarer the more there are.
+        self.uncounted += changed.len();
+        if self.uncounted * 8 < self.alive {
+            return Ok(());
+        }
+        self.uncounted = 0;
+        match view.leases().count() {
+            count if count == self.alive => Ok(()),
+            count => {
+                Err(format!("at entry {}, the store has {count} leases instead of {}", view.applied(), self.alive))
+            }
+        }
+    }
+
+    /// Returns the time of the grant and the TTL, if the last lease with this ID has ended and cannot have been revoked.
+    pub fn expired(&self, lease: i64) -> Option<(Nanos, i64)> {
+        let id = self.ids.get(&lease).filter(|id| id.revocations == Causes::default())?;
+        let life = id.lives.last().filter(|life| life.end.is_some())?;
+        Some((life.granted_at, life.ttl_s?))
+    }
+
+    /// Returns whether more than one grant of the ID was requested.
+    pub fn is_reused(&self, lease: i64) -> bool {
+        self.ids.get(&lease).is_some_and(|id| id.requested > 1)
+    }
+
+    /// Returns whether the last lease with this ID has ended.
+    pub fn has_ended(&self, lease: i64) -> bool {
+        self.ids.get(&lease).and_then(|id| id.lives.last()).is_some_and(|life| life.end.is_some())
+    }
+
+    /// Forgets an ID whose last lease ended long ago, unless a request for it is open.
+    pub fn forget(&mut self, lease: i64) {
+        let is_idle = |id: &Id| [id.grants, id.revocations] == [Causes::default(); 2];
+        if self.has_ended(lease) && self.ids.get(&lease).is_some_and(is_idle) {
+            self.ids.remove(&lease);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::api::Status;
+    use detcd_core::proto::etcdserverpb as pb;
+
+    use super::*;
+
+    const GRANT: Request = Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 10 });
+
+    fn grant(lives: &mut Lives, at: Nanos) {
+        lives.invoked(&GRANT);
+        lives.granted(at, 7, LogIndex(at), Some(10)).expect("it was requested");
+    }
+
+    #[test]
+    fn a_grant_needs_a_request_that_did_not_fail() {
+        let mut lives = Lives::default();
+        assert!(lives.granted(1, 7, LogIndex(1), Some(10)).is_err());
+        grant(&mut lives, 2);
+        assert!(lives.returned(0, &GRANT, &Outcome::Failed(Status::NoSpace)).is_err());
+    }
+
+    #[test]
+    fn an_unknown_revocation_ends_only_one_lease() {
+        let mut lives = Lives::default();
+        lives.invoked(&Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 }));
+        for (at, is_allowed) in [(1, true), (3, false)] {
+            grant(&mut lives, at);
+            assert_eq!(lives.ended(at + 1, 7, LogIndex(at + 1), Term(1)).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn an_expiry_counts_from_the_last_acknowledged_keepalive() {
+        for (counted_from, is_allowed) in [(4, false), (5, true)] {
+            let (mut lives, expired) = (Lives::default(), Note::LeaseExpired { lease: LeaseId(7), term: Term(1) });
+            grant(&mut lives, 0);
+            lives.renewed(7, 5, 10).expect("it exists");
+            lives.stepped(9, &[expired], &StoreView::default(), |_| counted_from).expect("a proposal");
+            assert_eq!(lives.ended(10, 7, LogIndex(2), Term(1)).is_ok(), is_allowed);
+            assert!(!is_allowed || lives.renewed(7, 6, 10).is_err(), "a late response is judged too");
+        }
+    }
+}
