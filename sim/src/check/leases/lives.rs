@@ -190,7 +190,7 @@ impl Lives {
         }
     }
 
-    /// Returns the time of the grant and the TTL, if the last lease with this ID has ended and cannot have been revoked.
+    /// Returns the time of the grant and the TTL, if the last lease with this ID has ended without a revocation.
     pub fn expired(&self, lease: i64) -> Option<(Nanos, i64)> {
         let id = self.ids.get(&lease).filter(|id| id.revocations == Causes::default())?;
         let life = id.lives.last().filter(|life| life.end.is_some())?;

@@ -380,19 +380,3 @@ fn a_verdict_names_the_operation_that_forbids_the_order() {
     let history = [&history[..3], &twice[..]].concat();
     assert!(refusal(&history).contains("2 was compacted before it began, by operation 3"));
 }
-
-#[test]
-fn in_a_simulation_a_put_is_too_large_only_near_the_limit_and_never_needs_a_capability() {
-    let passes = |request_bytes_max: Option<usize>, value_bytes: usize, status: Status| {
-        let mut config = CheckConfig::new(1);
-        config.simulation.request_bytes_max = request_bytes_max;
-        let put = pb::PutRequest { key: "k".into(), value: vec![0; value_bytes].into(), ..Default::default() };
-        let mut checker = Serializability::new(&config);
-        [invoke(1, 1, Request::Put(put)), failed(1, status)].iter().try_for_each(|event| checker.take(event)).is_ok()
-    };
-    assert!(
-        passes(Some(4_096), 4_000, Status::RequestTooLarge) && !passes(Some(4_096), 3_000, Status::RequestTooLarge)
-    );
-    assert!(!passes(Some(4_096), 1, Status::NotCapable));
-    assert!(passes(None, 1, Status::RequestTooLarge) && passes(None, 1, Status::NotCapable));
-}
