@@ -70,6 +70,15 @@ pub use {
 
 pub use driver::{End, Published};
 
+/// The usual values of the limits that a simulator lowers, which it compares with the contract.
+#[doc(hidden)]
+pub mod usual_limits {
+    pub use crate::grpc::SHORT_BYTES_MAX;
+    pub use crate::grpc::gateway::request_body::{TEXT_BYTES_MAX, TEXT_BYTES_MIN};
+    pub use crate::net::client_port::{CONNECTIONS_MAX, MEMORY_BYTES_MAX};
+    pub use crate::runtime::calls::CHUNKED_RANGES_MAX;
+}
+
 #[cfg(feature = "rpc")]
 pub mod rpc {
     //! Clients of the gRPC services of the client contract, generated; their messages are [`detcd_core::proto`]'s.

@@ -54,7 +54,7 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
 /// Larger messages are decoded on a blocking thread, so that they do not stall other tasks. It is also the size of the
 /// pieces in which large responses are encoded.
-const SHORT_BYTES_MAX: usize = 256 << 10;
+pub const SHORT_BYTES_MAX: usize = 256 << 10;
 
 /// The state that all gRPC services share.
 pub struct Services {

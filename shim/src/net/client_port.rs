@@ -20,13 +20,13 @@ const HANDSHAKES_MAX: u32 = 1_024;
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of client connections, if the limit on open files allows it. Further ones wait in the listen
 /// backlog.
-const CONNECTIONS_MAX: usize = 32_768;
+pub const CONNECTIONS_MAX: usize = 32_768;
 /// The file descriptors reserved for the disk and for peers, but at most half of the process's limit.
 const FILES_KEPT: usize = 512;
 /// The maximum number of connections to the metrics ports, on top of the client connections.
 const PROBES_MAX: usize = 64;
 /// The memory budget of all client connections, for incomplete requests and unread responses.
-const MEMORY_BYTES_MAX: usize = 512 << 20;
+pub const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// How long to wait after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 

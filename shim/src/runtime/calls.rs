@@ -29,7 +29,7 @@ const STREAMS_MAX: usize = 65_536;
 const LONG_READS_MAX: usize = 4;
 
 /// The maximum number of concurrent `RangeStream` calls. Each pins the view of the store from which it started.
-const CHUNKED_RANGES_MAX: usize = 256;
+pub const CHUNKED_RANGES_MAX: usize = 256;
 
 /// The maximum number of those that are sorted, and so hold all their keys in memory. Each takes many permits.
 const SORTED_RANGES_MAX: usize = 4;

@@ -85,7 +85,7 @@ pub trait Environment: FileSystem + NameService + Debug {
 /// A limit of the server that has no flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// The memory budget of all client connections, in bytes.
+    /// The memory budget of all client connections, in bytes. The gateway's is as large, but at least 4 MiB.
     ConnectionMemory,
     /// The target size of a chunk of `RangeStream`, in bytes.
     RangeChunk,

@@ -4,7 +4,7 @@
 mod duplicate_fields;
 mod json;
 mod json_pieces;
-mod request_body;
+pub(crate) mod request_body;
 mod websocket;
 pub(crate) mod websocket_frames;
 

@@ -17,9 +17,12 @@ use super::SHORT_BYTES_MAX;
 use super::json::Translation;
 use crate::grpc::status::to_grpc;
 use crate::runtime::calls::Calls;
+use crate::runtime::environment::Limit;
 
 /// The memory budget for the JSON of all clients: incomplete request objects, and responses that are not read yet.
-const TEXT_BYTES_MAX: usize = 512 << 20;
+pub const TEXT_BYTES_MAX: usize = 512 << 20;
+/// A simulator's smaller budget still has room for the longest text that the default flags allow.
+pub const TEXT_BYTES_MIN: usize = 4 << 20;
 /// How long a client may take to complete a JSON object once it has started it.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -28,6 +31,7 @@ const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct Bodies {
     calls: Arc<Calls>,
     message_bytes_max: usize,
+    budget_bytes: usize,
     /// The unused budget, with one permit per byte.
     free: Arc<Semaphore>,
 }
@@ -35,7 +39,8 @@ pub struct Bodies {
 impl Bodies {
     /// Creates the budget, for messages of at most `message_bytes_max` bytes.
     pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
-        Bodies { calls, message_bytes_max, free: Arc::new(Semaphore::new(TEXT_BYTES_MAX)) }
+        let budget_bytes = calls.host().limit(Limit::ConnectionMemory, TEXT_BYTES_MAX).max(TEXT_BYTES_MIN);
+        Bodies { calls, message_bytes_max, budget_bytes, free: Arc::new(Semaphore::new(budget_bytes)) }
     }
 
     /// Charges a response to the memory budget until the returned bytes are dropped. Fails if the budget is exhausted.
@@ -58,7 +63,7 @@ impl Bodies {
 
     /// Returns whether at least half of the budget is free.
     pub fn has_spare_memory(&self) -> bool {
-        self.free.available_permits() >= TEXT_BYTES_MAX / 2
+        self.free.available_permits() >= self.budget_bytes / 2
     }
 
     fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Status> {
