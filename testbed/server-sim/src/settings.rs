@@ -34,6 +34,8 @@ pub(crate) struct Settings {
     pub has_dead_addresses: bool,
     pub has_firewall: bool,
     pub has_disaster: bool,
+    /// Whether the faults may last 10 s or more. A shorter run has no drill that would cost more than all the rest.
+    pub is_long: bool,
     pub short_io_permille: u64,
     pub socket_buffer_bytes: usize,
     pub memory_budget_bytes: usize,
@@ -79,6 +81,7 @@ impl Settings {
             has_dead_addresses: has(3, spec.dead_address_permille),
             has_firewall: has(4, spec.firewall_permille) && spec.operator.is_none(),
             has_disaster: has(5, spec.disaster_permille),
+            is_long: scenario.phases.faults_ms.max >= 10_000,
             short_io_permille: pick(6, spec.short_io_permille),
             socket_buffer_bytes: pick(7, spec.socket_buffer_bytes) as usize,
             memory_budget_bytes: pick(8, spec.memory_budget_bytes).max(scenario.memory_budget_bytes_min()) as usize,

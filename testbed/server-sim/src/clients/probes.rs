@@ -52,7 +52,13 @@ pub(crate) async fn scrape(clients: &Clients, machine: MachineId) -> Option<Stri
     Some(get_within(clients, machine, "/metrics", limit).await?.1)
 }
 
-async fn get_within(clients: &Clients, machine: MachineId, path: &str, limit: Nanos) -> Option<(StatusCode, String)> {
+/// Like [`get`], with this timeout.
+pub(crate) async fn get_within(
+    clients: &Clients,
+    machine: MachineId,
+    path: &str,
+    limit: Nanos,
+) -> Option<(StatusCode, String)> {
     let exchange = async {
         let response =
             over_http1(clients.open_tcp(machine, METRICS_PORT).await?, request(machine, Method::GET, path)).await?;

@@ -5,7 +5,7 @@ use detcd_sim::history::Nanos;
 use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{Drill, DrillResult, or_retry, skip_unless};
+use super::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::clients::Transport;
 use crate::clients::frames::{self, GOAWAY, HEADERS, PING, PREFACE, SETTINGS, encode};
 use crate::clients::raw::{End, Protocol, RANGE};
@@ -13,43 +13,49 @@ use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
 use crate::world::{MS, SECOND, within};
 
-const STALL_TIMEOUT: Nanos = 30 * SECOND;
-const METADATA_BYTES_MAX: usize = 64 << 10;
-const STREAMS_MAX: u32 = 16_384;
+pub(super) const STALL_TIMEOUT: Nanos = 30 * SECOND;
+pub(super) const METADATA_BYTES_MAX: usize = 64 << 10;
+pub(super) const STREAMS_MAX: u32 = 16_384;
 /// The identifier of SETTINGS_MAX_CONCURRENT_STREAMS, and the flag of an acknowledgement.
 const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
-const ACK: u8 = 1;
+pub(super) const ACK: u8 = 1;
 /// How much later than a timeout its effect may reach the client.
-const DELAY_MAX: Nanos = 3 * SECOND;
+pub(super) const DELAY_MAX: Nanos = 3 * SECOND;
 
 impl Drill {
     /// Opens a connection for HTTP/2, and sends `bytes`.
-    async fn open_with(&self, bytes: &[u8]) -> DrillResult<Transport> {
+    pub(super) async fn open_with(&self, bytes: &[u8]) -> DrillResult<Transport> {
         let transport = self.clients.open_port((self.machine, CLIENT_PORT), &self.clients.tls, b"h2").await;
         let mut transport = or_retry(transport, "connecting")?;
         or_retry(frames::write(&mut transport, bytes).await, "sending").map(|()| transport)
     }
 
-    /// Checks that `what` ends `timeout` after `began`, by the member's clock.
-    async fn check_timeout(&self, what: &str, began: Nanos, timeout: Nanos, end: impl Future) -> DrillResult {
-        let timeout = self.true_time(self.machine, timeout);
-        let has_ended = within(timeout + DELAY_MAX, end).await.is_some();
+    /// Checks that `what` ends `timeout` after `began`, and returns its output. The timers of a connection run
+    /// in true time.
+    pub(super) async fn check_timeout<T>(
+        &self,
+        what: &str,
+        began: Nanos,
+        timeout: Nanos,
+        end: impl Future<Output = T>,
+    ) -> DrillResult<T> {
+        let output = within((began + timeout + DELAY_MAX).saturating_sub(self.world.now()), end).await;
         let (took_ms, timeout_ms) = ((self.world.now() - began) / MS, timeout / MS);
-        retry_unless!(has_ended && took_ms + 10 >= timeout_ms, "{what} lasts {took_ms} ms instead of {timeout_ms} ms");
-        Ok(())
+        let late_enough = output.filter(|_| took_ms + 10 >= timeout_ms);
+        late_enough.ok_or_else(|| DrillError::Failed(format!("{what} lasts {took_ms} ms instead of {timeout_ms} ms")))
     }
 }
 
-fn opening() -> Vec<u8> {
+pub(super) fn opening() -> Vec<u8> {
     [PREFACE, &encode((SETTINGS, 0, 0, b""))].concat()
 }
 
-async fn closing(mut socket: impl AsyncRead + Unpin) {
+pub(super) async fn closing(mut socket: impl AsyncRead + Unpin) {
     drop(socket.read_to_end(&mut Vec::new()).await);
 }
 
 /// Reads up to the first frame of this type that is no acknowledgement, and returns its payload.
-async fn next_frame(transport: &mut Transport, wanted: u8) -> Option<Vec<u8>> {
+pub(super) async fn next_frame(transport: &mut Transport, wanted: u8) -> Option<Vec<u8>> {
     loop {
         let (kind, flags, _, payload) = frames::read(transport).await?;
         if kind == wanted && flags & ACK == 0 {
@@ -63,7 +69,8 @@ pub(super) async fn stalls(drill: &Drill) -> DrillResult {
     let began = drill.world.now();
     if drill.world.settings.has_tls && drill.flip(0) {
         let socket = or_retry(drill.clients.open_tcp(drill.machine, CLIENT_PORT).await, "connecting")?;
-        return drill.check_timeout("a stalled TLS handshake", began, STALL_TIMEOUT, closing(socket)).await;
+        let timeout = drill.true_time(drill.machine, STALL_TIMEOUT);
+        return drill.check_timeout("a stalled TLS handshake", began, timeout, closing(socket)).await;
     }
     let ping = encode((PING, 0, 0, b"8 bytes!"));
     let bytes = match drill.pick(1, 3) {
@@ -81,9 +88,8 @@ pub(super) async fn stalls(drill: &Drill) -> DrillResult {
 pub(super) async fn keepalive(drill: &Drill) -> DrillResult {
     skip_unless(flags::has_keepalive(&drill.world, drill.machine))?;
     let (began, mut transport) = (drill.world.now(), drill.open_with(&opening()).await?);
-    let mut ping = None;
-    let pinged = async { ping = next_frame(&mut transport, PING).await };
-    drill.check_timeout("the silence before a ping", began, flags::KEEPALIVE_S * SECOND, pinged).await?;
+    let pinged = next_frame(&mut transport, PING);
+    let ping = drill.check_timeout("the silence before a ping", began, flags::KEEPALIVE_S * SECOND, pinged).await?;
     retry_unless!(ping.is_some(), "an idle client is disconnected without a ping");
     drill.check_timeout("an unanswered ping", began, 2 * flags::KEEPALIVE_S * SECOND, closing(transport)).await
 }

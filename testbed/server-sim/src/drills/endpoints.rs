@@ -39,12 +39,12 @@ const EMPTY: Bytes = Bytes::from_static(&[0; 5]);
 const SERVING: &[u8] = b"\x08\x01";
 
 fn is_unimplemented(end: &End) -> bool {
-    matches!(end, End::Failed(code, _) if *code == Code::Unimplemented as i32)
+    end.has_code(Code::Unimplemented)
 }
 
 impl Drill {
     /// Connects to the drilled member with this protocol, and logs in once.
-    async fn session_over(&self, protocol: Protocol) -> DrillResult<Session<'_>> {
+    pub(super) async fn session_over(&self, protocol: Protocol) -> DrillResult<Session<'_>> {
         Ok(self.clients.session(self.machine, protocol).await?.authorized().await?)
     }
 }

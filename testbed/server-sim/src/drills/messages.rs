@@ -47,7 +47,7 @@ pub(super) async fn size_limits(drill: &Drill) -> DrillResult {
     let session = drill.session(0).await?;
     // The tag and the length of the key take four bytes.
     let read = |bytes: usize| pb::RangeRequest { key: vec![b'k'; bytes - 4].into(), ..Default::default() };
-    let is_exhausted = |end: &End| matches!(end, End::Failed(code, _) if *code == Code::ResourceExhausted as i32);
+    let is_exhausted = |end: &End| end.has_code(Code::ResourceExhausted);
     let (result, is_expected): (_, &dyn Fn(&End) -> bool) = match drill.pick(1, 3) {
         0 => return Ok(session.unary::<pb::RangeResponse>(RANGE, &read(MESSAGE_BYTES_MAX)).await.map(drop)?),
         1 => (session.request(RANGE, &read(MESSAGE_BYTES_MAX + 1)).await?.next().await, &is_exhausted),

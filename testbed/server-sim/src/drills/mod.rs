@@ -239,6 +239,11 @@ impl Drill {
         duration * 1_000_000 / self.world.plan.clock_ppm[machine]
     }
 
+    /// Returns the request timeout of the drilled member, by its own clock.
+    fn request_timeout(&self) -> Nanos {
+        5 * SECOND + 2 * self.world.election_timeout(self.machine)
+    }
+
     /// Returns the other members.
     fn others(&self) -> Vec<MachineId> {
         self.world.members().into_iter().filter(|other| *other != self.machine).collect()

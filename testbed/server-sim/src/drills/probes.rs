@@ -4,6 +4,7 @@ use detcd_core::Role;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 
+use super::connections::DELAY_MAX;
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::probes;
 use crate::clients::raw::PUT;
@@ -20,6 +21,16 @@ impl Drill {
             ensure!(*is_healthy || !status.is_success(), "{path} reports success {when}");
             retry_unless!(status == if *is_healthy { 200 } else { 503 }, "{path} answers {status} {when}: {text}");
         }
+        Ok(())
+    }
+
+    /// Checks that `/health` fails for a reason that begins with `expected`.
+    pub(super) async fn check_reason(&self, expected: &str) -> DrillResult {
+        let limit = self.true_time(self.machine, self.request_timeout()) + DELAY_MAX;
+        let (status, text) =
+            or_retry(probes::get_within(&self.clients, self.machine, "/health", limit).await, "/health")?;
+        let has_reason = text.starts_with(&format!(r#"{{"health":"false","reason":"{expected}"#));
+        retry_unless!(status == 503 && has_reason, "/health answers {status} with {text} instead of {expected}");
         Ok(())
     }
 }
@@ -40,6 +51,7 @@ pub(super) async fn alarms(drill: &Drill) -> DrillResult {
         ("/livez", true),
     ];
     drill.check_health(&format!("under the alarm {kind:?}"), &expected).await?;
+    drill.check_reason(if is_nospace { "ALARM NOSPACE" } else { "ALARM CORRUPT" }).await?;
     drill.set_alarm(AlarmAction::Deactivate, alarm).await?;
     drill.check_health("without an alarm", &expected.map(|(path, _)| (path, true))).await
 }
@@ -56,6 +68,7 @@ pub(super) async fn low_memory(drill: &Drill) -> DrillResult {
             result.as_ref().is_err_and(|end| end.is(Status::NoMemory)),
             "a put without memory ends {result:?}"
         );
+        drill.check_reason("ALARM NOMEMORY").await?;
         drill.check_health("without memory", &[("/health", false), ("/health?exclude=NOSPACE", true)]).await
     };
     let refusal = refusal.await;

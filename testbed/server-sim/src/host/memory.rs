@@ -33,6 +33,8 @@ pub(crate) struct LiveMemory {
     log_bytes: u64,
     /// The size of the records, and until when that stands.
     counted: (u64, Nanos),
+    /// Whether a drill has raised the use above the warning level, and below that of the alarm.
+    pub is_scarce: bool,
 }
 
 impl LiveMemory {
@@ -87,7 +89,8 @@ impl Process {
         }
         let used_kib = self.on_machine(|machine| match self.world.settings.load {
             Some(_) => machine.memory.bytes(self.world.now()) >> 10,
-            None => PERCENT_KIB * if machine.memory_faults > 0 { 95 } else { 60 },
+            None if machine.memory_faults > 0 => 95 * PERCENT_KIB,
+            None => PERCENT_KIB * if machine.memory.is_scarce { 81 } else { 60 },
         })?;
         let (used, cache) = (used_kib << 10, LIMIT_BYTES - (used_kib << 10));
         Some(match (path.to_str()?, MemoryLimit::of(&self.world, self.owner.machine)) {

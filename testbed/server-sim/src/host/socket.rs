@@ -122,6 +122,11 @@ fn dialler_port(connection: u64) -> u16 {
 }
 
 impl TcpStream {
+    /// Returns the number of its connection.
+    pub fn connection(&self) -> u64 {
+        self.id.0
+    }
+
     pub fn dialler_port(&self) -> u16 {
         dialler_port(self.id.0)
     }

@@ -152,6 +152,11 @@ impl End {
         (0..2).for_each(|direction| self.wake(direction));
     }
 
+    /// Returns whether all that it has written has arrived before `now`, and all that has arrived has been read.
+    pub fn is_idle(&self, now: Nanos) -> bool {
+        self.unacknowledged_bytes == 0 && self.received.is_empty() && self.heard_at < now
+    }
+
     /// Returns whether a process still has the socket.
     pub fn is_held(&self) -> bool {
         self.state == EndState::Open || self.error.is_some()
@@ -262,6 +267,14 @@ impl Tcp {
     pub(super) fn capacity(&self, (number, side): EndId) -> usize {
         let Some(Connection { ends, .. }) = self.connections.get(&number) else { return 0 };
         self.buffer_bytes.saturating_sub(ends[side].unacknowledged_bytes + ends[1 - side].received.len())
+    }
+
+    /// Returns the connections from the clients' host to the client port of `machine`.
+    pub fn of_clients(&self, machine: MachineId) -> impl Iterator<Item = &Connection> {
+        let sites = [None, Some(machine)];
+        self.connections
+            .values()
+            .filter(move |it| it.port == CLIENT_PORT && it.ends.each_ref().map(|end| end.site) == sites)
     }
 
     pub(super) fn send(&mut self, id: EndId, mut bytes: Bytes, now: Nanos) {

@@ -42,8 +42,8 @@ fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() 
     let report = passing(&scenario(&kinds.iter().enumerate().map(fault).collect::<Vec<_>>().join(", "), 1_000), 2);
     // Two kinds may have no effect: three members in a ring all reach each other, and a bridge may cut nothing.
     assert!(report.faults.len() >= kinds.len() - 2, "{:?}", report.faults);
-    // A few of the 35 drills are skipped unless the seed draws the settings that they need.
-    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 29, "{:?}", report.marks);
+    // Some drills are skipped unless the run is long, or the seed draws the settings that they need.
+    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 46, "{:?}", report.marks);
 }
 
 #[test]
@@ -82,7 +82,8 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
              faults = [{ kind = 'slow-dns', place = 'all members', strength = 60000, at_ms = [0], duration_ms = 1500 },
                        { kind = 'restart', at_ms = [100], duration_ms = 100 }]",
         ),
-        (0, "drills_permille = 1000", "members.healthy_after_ms = 60000"),
+        // The small buffers skip the costly drills of limits.
+        (0, "drills_permille = 1000, socket_buffer_bytes = 4096", "members.healthy_after_ms = 60000"),
         (0, "drills_permille = 0", "knobs.election_timeout_ms = 300"),
         (0, "drills_permille = 0, socket_buffer_bytes = 1024", "network.delay_spread_us = 100000"),
         (4, "drills_permille = 1000", "clock.skew_ppm = 500000"),

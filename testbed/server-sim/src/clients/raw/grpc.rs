@@ -32,6 +32,9 @@ pub(super) async fn read(response: http::Response<Incoming>, received: &Response
         while let Some(length) = buffer.get(1..PREFIX_BYTES).map(|mut length| length.get_u32() as usize)
             && buffer.len() >= PREFIX_BYTES + length
         {
+            if buffer[0] != 0 {
+                return Err(End::Malformed("a response is compressed".into()));
+            }
             let message = buffer.split_to(PREFIX_BYTES + length).split_off(PREFIX_BYTES);
             drop(received.send(Ok(Received::Protobuf(message.freeze()))).await);
         }

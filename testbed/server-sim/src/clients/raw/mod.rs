@@ -4,13 +4,13 @@
 
 mod grpc;
 mod json;
-pub(super) mod websocket;
+pub(crate) mod websocket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use detcd_core::api::Status;
+use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_history::format::Json;
 use detcd_sim::check::ViolationKind;
@@ -21,6 +21,7 @@ use http::StatusCode;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
+use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use prost::Message;
 use rustls::ClientConfig;
@@ -43,6 +44,8 @@ pub(crate) type Method = (&'static str, &'static str);
 pub(crate) const RANGE: Method = ("etcdserverpb.KV/Range", "kv/range");
 pub(crate) const PUT: Method = ("etcdserverpb.KV/Put", "kv/put");
 pub(crate) const DELETE: Method = ("etcdserverpb.KV/DeleteRange", "kv/deleterange");
+pub(crate) const TXN: Method = ("etcdserverpb.KV/Txn", "kv/txn");
+pub(crate) const COMPACT: Method = ("etcdserverpb.KV/Compact", "kv/compaction");
 pub(crate) const RANGE_STREAM: Method = ("etcdserverpb.KV/RangeStream", "");
 pub(crate) const WATCH: Method = ("etcdserverpb.Watch/Watch", "watch");
 pub(crate) const GRANT: Method = ("etcdserverpb.Lease/LeaseGrant", "lease/grant");
@@ -92,6 +95,10 @@ impl End {
     pub fn is(&self, status: Status) -> bool {
         *self == End::Failed(status.code() as i32, status.message().into())
     }
+
+    pub fn has_code(&self, code: Code) -> bool {
+        matches!(self, End::Failed(own, _) if *own == code as i32)
+    }
 }
 
 /// A response message, as its protocol encodes it.
@@ -126,6 +133,20 @@ pub(crate) struct Call {
     responses: mpsc::Receiver<Result<Received, End>>,
 }
 
+/// A response that has begun, and whose client does not read it. Dropping it cancels the call.
+pub(crate) struct Stalled {
+    pub response: http::Response<Incoming>,
+    reader: Reader,
+}
+
+/// What is needed to read the response of a call.
+struct Reader {
+    world: Arc<World>,
+    protocol: Protocol,
+    machine: MachineId,
+    path: String,
+}
+
 impl Clients {
     /// Connects to a member, as root.
     pub async fn session(&self, machine: MachineId, protocol: Protocol) -> Result<Session<'_>, End> {
@@ -141,6 +162,18 @@ impl Clients {
     ) -> Result<Session<'_>, End> {
         let connection = self.connect_anonymously(machine, 0, tls).await.ok_or(End::Broken)?;
         Ok(Session { tls: tls.clone(), ..self.session_on(&connection, protocol) })
+    }
+
+    /// Like [`Clients::session`]. Each stream over HTTP/2 receives only `window_bytes` before its client reads.
+    pub async fn session_with_window(
+        &self,
+        machine: MachineId,
+        protocol: Protocol,
+        window_bytes: u32,
+    ) -> Result<Session<'_>, End> {
+        let connection =
+            self.connect_with_window(machine, 0, &self.tls, Some(window_bytes)).await.ok_or(End::Broken)?;
+        Ok(self.session_on(&connection, protocol))
     }
 
     pub(super) fn session_on(&self, Connection { machine, http, .. }: &Connection, protocol: Protocol) -> Session<'_> {
@@ -163,6 +196,26 @@ impl Session<'_> {
     /// Opens a call with its only request.
     pub async fn request(&self, method: Method, request: &(impl Message + Json)) -> Result<Call, End> {
         self.authorized().await?.start(method, Some(encode(self.protocol, request, 0))).await
+    }
+
+    /// Makes a call over HTTP/2 with its only request, and waits until the member begins to respond or refuses it.
+    pub async fn stall(&self, method: Method, request: &(impl Message + Json)) -> Result<Stalled, End> {
+        let body = Body::new(Full::new(encode(self.protocol, request, 0)));
+        self.stall_request(self.authorized().await?.call_request(method, body)).await
+    }
+
+    /// Like [`Session::stall`], with any HTTP request.
+    pub async fn stall_request(&self, request: http::Request<Body>) -> Result<Stalled, End> {
+        let reader = self.reader(&request);
+        let response = within(RECEIVE_TIMEOUT, self.send(request).await?).await.ok_or(End::Broken)??;
+        let is_refused = !response.status().is_success() || response.headers().contains_key("grpc-status");
+        let stalled = Stalled { response, reader };
+        if is_refused { Err(stalled.resume().rest().await.1) } else { Ok(stalled) }
+    }
+
+    /// Returns whether the HTTP/2 connection has ended.
+    pub fn is_closed(&self) -> bool {
+        self.http.is_closed()
     }
 
     /// Makes a call with one request and one response.
@@ -215,7 +268,7 @@ impl Session<'_> {
     pub async fn send(
         &self,
         request: http::Request<Body>,
-    ) -> Result<impl Future<Output = Result<http::Response<hyper::body::Incoming>, End>> + use<>, End> {
+    ) -> Result<impl Future<Output = Result<http::Response<Incoming>, End>> + use<>, End> {
         let (mut http2, mut http1) = (self.http.clone(), None);
         if matches!(self.protocol, Protocol::JsonOverHttp1 | Protocol::WebSocket) {
             http1 = Some(self.clients.open(self.machine, &self.tls, b"http/1.1").await.ok_or(End::Broken)?);
@@ -229,11 +282,10 @@ impl Session<'_> {
     }
 
     /// Starts a call with these bytes as its whole request, or else with an open one. It does not log in.
-    pub async fn start(&self, (grpc_path, json_path): (&str, &str), whole: Option<Bytes>) -> Result<Call, End> {
-        let ((sender, mut requests), (received, responses)) = (mpsc::unbounded_channel(), mpsc::channel(1));
-        let (protocol, world, mut messages) = (self.protocol, Arc::clone(self.clients.world()), None);
+    pub async fn start(&self, method: (&str, &str), whole: Option<Bytes>) -> Result<Call, End> {
+        let ((sender, mut requests), mut messages) = (mpsc::unbounded_channel(), None);
         let body = match whole {
-            _ if protocol == Protocol::WebSocket => {
+            _ if self.protocol == Protocol::WebSocket => {
                 whole.into_iter().for_each(|request| _ = sender.send(request));
                 messages = Some(requests);
                 Body::empty()
@@ -243,6 +295,14 @@ impl Session<'_> {
                 requests.poll_recv(context).map(|bytes| bytes.map(|bytes| Ok::<_, Infallible>(Frame::data(bytes))))
             }))),
         };
+        let request = self.call_request(method, body);
+        let call = self.reader(&request).start(self.send(request).await?, messages);
+        Ok(Call { requests: Some(sender), ..call })
+    }
+
+    /// Returns the HTTP request of a call.
+    pub fn call_request(&self, (grpc_path, json_path): (&str, &str), body: Body) -> http::Request<Body> {
+        let protocol = self.protocol;
         let mut request =
             self.post(&if protocol.is_grpc() { grpc_path.into() } else { format!("v3/{json_path}") }, body);
         let fields: &[(&str, &str)] = match protocol {
@@ -257,8 +317,31 @@ impl Session<'_> {
         for (name, value) in fields {
             request.headers_mut().insert(*name, value.parse().expect("a header value"));
         }
-        let (response, machine, own) = (self.send(request).await?, self.machine, Arc::clone(&world));
-        let grpc_path = grpc_path.to_string();
+        request
+    }
+
+    fn reader(&self, request: &http::Request<Body>) -> Reader {
+        let (world, path) = (Arc::clone(self.clients.world()), request.uri().path().into());
+        Reader { world, protocol: self.protocol, machine: self.machine, path }
+    }
+}
+
+impl Stalled {
+    /// Starts to read the response.
+    pub fn resume(self) -> Call {
+        self.reader.start(std::future::ready(Ok(self.response)), None)
+    }
+}
+
+impl Reader {
+    /// Starts the task that reads a response. Over WebSocket, it also sends the `messages`.
+    fn start(
+        self,
+        response: impl Future<Output = Result<http::Response<Incoming>, End>> + 'static,
+        messages: Option<Requests>,
+    ) -> Call {
+        let Reader { world, protocol, machine, path } = self;
+        let (own, (received, responses)) = (Arc::clone(&world), mpsc::channel(1));
         spawn(async move {
             let end = tokio::select! {
                 biased;
@@ -267,18 +350,18 @@ impl Session<'_> {
                 end = read(protocol, response, messages, &received) => end.unwrap_or_else(|end| end),
             };
             if let End::Malformed(what) = &end {
-                own.fail(ViolationKind::Safety, "protocol", format!("{machine}, {grpc_path}, {protocol:?}: {what}"));
+                own.fail(ViolationKind::Safety, "protocol", format!("{machine}, {path}, {protocol:?}: {what}"));
             }
             drop(received.send(Err(end)).await);
         });
-        Ok(Call { world, protocol, requests: Some(sender), responses })
+        Call { world, protocol, requests: None, responses }
     }
 }
 
 /// Passes on the messages of a response, and returns its end.
 async fn read(
     protocol: Protocol,
-    response: impl Future<Output = Result<http::Response<hyper::body::Incoming>, End>>,
+    response: impl Future<Output = Result<http::Response<Incoming>, End>>,
     messages: Option<Requests>,
     received: &Responses,
 ) -> Result<End, End> {
@@ -329,6 +412,17 @@ impl Call {
             .await
             .flatten()
             .unwrap_or(Err(End::Broken))
+    }
+
+    /// Returns all remaining messages, and the end of the call.
+    pub async fn rest(&mut self) -> (Vec<Received>, End) {
+        let mut messages = Vec::new();
+        loop {
+            match self.next().await {
+                Ok(message) => messages.push(message),
+                Err(end) => return (messages, end),
+            }
+        }
     }
 
     /// Like [`Call::next`], and decodes the message.

@@ -18,12 +18,12 @@ pub(crate) const HANDSHAKE: [(&str, &str); 4] = [
 ];
 const PROOF: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
-const CONTINUATION: u8 = 0;
-const TEXT: u8 = 1;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
+pub(crate) const CONTINUATION: u8 = 0;
+pub(crate) const TEXT: u8 = 1;
+pub(crate) const CLOSE: u8 = 8;
+pub(crate) const PING: u8 = 9;
 const PONG: u8 = 10;
-const FIN: u8 = 0x80;
+pub(crate) const FIN: u8 = 0x80;
 
 const CLOSE_NORMAL: [u8; 2] = 1_000u16.to_be_bytes();
 
@@ -82,7 +82,7 @@ async fn read(mut socket: impl AsyncRead + Unpin, received: &Responses) -> Resul
 }
 
 /// Reads the first byte of a frame, and its payload.
-async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
+pub(crate) async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
     let [first, length] = socket.read_u16().await?.to_be_bytes();
     let length = match length {
         126 => socket.read_u16().await?.into(),
@@ -96,7 +96,7 @@ async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Ve
 }
 
 /// Encodes a masked frame (section 5.2).
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let length = match payload.len() {
         length @ 0..126 => vec![0x80 | length as u8],
         length @ 126..65_536 => [&[0xfe][..], &(length as u16).to_be_bytes()].concat(),

@@ -1,0 +1,257 @@
+//! Drills of the memory for large reads and unread responses (contract, section 1).
+
+use detcd_core::api::{Code, Status};
+use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
+use detcd_sim::history::Nanos;
+
+use super::{KEYS, expect, refused};
+use crate::clients::probes;
+use crate::clients::raw::{Call, DELETE, End, Protocol, RANGE, RANGE_STREAM, Session, Stalled, TXN};
+use crate::drills::connections::STALL_TIMEOUT;
+use crate::drills::messages::noise;
+use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
+use crate::world::{MS, SECOND, within};
+
+/// The size of the last value. A read of all keys reserves that much, but its client stalls at the short ones.
+const LARGE_BYTES: usize = 64 << 10;
+const WINDOW_BYTES: u32 = 1 << 10;
+/// More than a read holds beside its piece, and more than one holds while it waits.
+const REQUEST_BYTES_MAX: usize = 6 << 10;
+/// A read is large if it visits more than one key for this many bytes of a piece: 1,024 keys by default.
+const PIECE_BYTES_PER_KEY: usize = 256;
+const STALL_MAX: Nanos = 5 * SECOND;
+const WRITE_WAIT_MAX: Nanos = 60 * SECOND;
+
+/// Reads whose client has stopped reading, and which keep their memory.
+struct Hoard<'a> {
+    session: Session<'a>,
+    reads: Vec<Stalled>,
+}
+
+/// Returns the request for all keys. It is serializable, so that it waits for nothing but memory.
+fn all(drill: &Drill) -> pb::RangeRequest {
+    pb::RangeRequest { serializable: true, ..drill.keys() }
+}
+
+impl<'a> Hoard<'a> {
+    async fn new(drill: &'a Drill, count: usize) -> DrillResult<Hoard<'a>> {
+        let mut hoard = Hoard { session: drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await?, reads: Vec::new() };
+        hoard.grow_to(drill, count).await.map(|()| hoard)
+    }
+
+    async fn grow_to(&mut self, drill: &Drill, count: usize) -> DrillResult {
+        while self.reads.len() < count {
+            self.reads.push(self.session.stall(RANGE, &all(drill)).await?);
+        }
+        Ok(())
+    }
+
+    /// Writes the keys, and takes as much memory as one connection may. Also returns how much each read holds, and when
+    /// the first one began.
+    async fn half(drill: &'a Drill) -> DrillResult<(Hoard<'a>, usize, Nanos)> {
+        drill.skip_on_slow_links()?;
+        drill.fill(1 << 10).await?;
+        drill.put(&drill.grpc().await?, drill.key("large"), noise(drill.draw, LARGE_BYTES)).await?;
+        let (began, mut hoard) = (drill.world.now(), Hoard::new(drill, 1).await?);
+        let metrics = or_retry(probes::scrape(&drill.clients, drill.machine).await, "a scrape")?;
+        let bytes = probes::metric(&metrics, "detcd_server_large_reads_bytes").unwrap_or_default() as usize;
+        let is_one_piece = (LARGE_BYTES..LARGE_BYTES + REQUEST_BYTES_MAX).contains(&bytes);
+        retry_unless!(is_one_piece, "a read whose largest value has {LARGE_BYTES} bytes reserves {bytes}");
+        hoard.grow_to(drill, drill.world.settings.memory_budget_bytes / 2 / bytes).await?;
+        Ok((hoard, bytes, began))
+    }
+
+    /// Makes reads that wait for memory, until none is left even for a request. Returns them with their starts.
+    async fn exhaust(&self, drill: &Drill) -> DrillResult<Vec<(Nanos, Call)>> {
+        let mut waiting = Vec::new();
+        loop {
+            let mut call = self.session.request(RANGE, &all(drill)).await?;
+            let began = drill.world.now();
+            match within(20 * MS + 2 * drill.round_trip(), call.next()).await {
+                Some(result) => break refused("a read without memory", result, Status::TooManyRequests)?,
+                None => waiting.push((began, call)),
+            }
+            retry_unless!(waiting.len() < LARGE_BYTES >> 10, "any number of reads wait for memory");
+        }
+        Ok(waiting)
+    }
+}
+
+/// A connection's large reads get half of the memory budget. Further ones wait for memory until their timeout, or fail
+/// at once if there is none for their request. Reads that are not large are served all the same.
+pub(super) async fn large_reads(drill: &Drill) -> DrillResult {
+    skip_unless(!drill.world.compacts_itself())?;
+    let (mut hoard, bytes, _) = Hoard::half(drill).await?;
+    let (count, can_wait) =
+        (hoard.reads.len(), drill.world.settings.memory_budget_bytes / 2 % bytes >= REQUEST_BYTES_MAX);
+    if can_wait {
+        let mut call = hoard.session.request(RANGE, &all(drill)).await?;
+        let early = within(SECOND, call.next()).await.map(|result| result.map(drop));
+        ensure!(early != Some(Ok(())), "a connection holds more than half of the memory for reads");
+        hoard.reads.pop();
+        expect("the keys of a read that has waited", call.receive::<pb::RangeResponse>().await?.kvs.len(), KEYS + 1)?;
+        call.finish().await?;
+        hoard.grow_to(drill, count).await?;
+    }
+    let waiting = hoard.exhaust(drill).await?;
+    retry_unless!(!can_wait || !waiting.is_empty(), "no read waits for memory");
+    check_which_are_large(drill, &hoard.session).await?;
+    for (began, mut call) in waiting {
+        check_wait(drill, began, drill.request_timeout(), &mut call, Status::TooManyRequests).await?;
+    }
+    check_deletion(drill, &hoard.session).await?;
+    expect("a stalled read that holds up no other connection", hoard.reads.remove(0).resume().rest().await.1, End::Ok)?;
+    drop(hoard);
+    drill.clean_up().await
+}
+
+/// Returns a transaction that deletes the drill's keys and returns them. It is large whatever their size, because it
+/// also reads at a given revision.
+fn large_deletion(drill: &Drill) -> pb::TxnRequest {
+    let read = pb::RangeRequest { revision: drill.view().revision(), count_only: true, ..drill.keys() };
+    let operations = [Op::RequestRange(read), Op::RequestDeleteRange(drill.deletion(true))];
+    pb::TxnRequest { success: operations.map(|op| pb::RequestOp { request: Some(op) }).into(), ..Default::default() }
+}
+
+/// Deletes the keys on a connection that has no memory left. A large response waits for 60 s, and another one does not.
+async fn check_deletion(drill: &Drill, session: &Session<'_>) -> DrillResult {
+    let node = &drill.world.plan.nodes[drill.machine];
+    // The response to a write is large above this many keys and KiB together: 1,000 by default.
+    let (cost_max, cost) = (node.scan_keys_max / 1_000, (2 * KEYS + 1 + (LARGE_BYTES >> 10)) as u64);
+    if !drill.is_thorough(4) {
+        // A deletion that is applied in slices is large, too.
+        if cost <= cost_max.min(node.apply_slice_keys) {
+            session.unary::<pb::DeleteRangeResponse>(DELETE, &drill.deletion(true)).await?;
+        }
+        return Ok(());
+    }
+    let mut call = match cost > cost_max {
+        true => session.request(DELETE, &drill.deletion(true)).await?,
+        false => session.request(TXN, &large_deletion(drill)).await?,
+    };
+    check_wait(drill, drill.world.now(), WRITE_WAIT_MAX, &mut call, Status::Timeout).await?;
+    ensure!(drill.view().get(&drill.key("large")).is_none(), "a deletion that waits for memory is not applied");
+    Ok(())
+}
+
+/// Checks that a call waits for `timeout` by the member's clock, and then fails with `status`.
+async fn check_wait(drill: &Drill, began: Nanos, timeout: Nanos, call: &mut Call, status: Status) -> DrillResult {
+    // A call does not wait so long for its next message.
+    drill.sleep_after(began, timeout - 100 * MS).await;
+    let timeout = drill.true_time(drill.machine, timeout);
+    refused(
+        "a call without memory",
+        drill.check_timeout("the wait for memory", began, timeout, call.next()).await?,
+        status,
+    )
+}
+
+/// Makes reads on a connection that has no memory left. Exactly the large ones fail.
+async fn check_which_are_large(drill: &Drill, session: &Session<'_>) -> DrillResult {
+    let keys_max = drill.world.settings.response_piece_bytes / PIECE_BYTES_PER_KEY;
+    let old = drill.view().get(&drill.key("00")).map_or(0, |kv| kv.mod_revision);
+    let first = pb::RangeRequest { range_end: drill.key("01"), keys_only: true, ..all(drill) };
+    let last = pb::RangeRequest { key: drill.key("large"), ..all(drill) };
+    let single = |name| pb::RangeRequest { serializable: true, ..drill.one_key(name) };
+    // The first case needs a piece in which a short read fits. The filter of the second one leaves an empty response.
+    let cases = [
+        (keys_max >= 8, first.clone(), false),
+        (keys_max < KEYS, pb::RangeRequest { min_mod_revision: i64::MAX, ..all(drill) }, true),
+        (true, pb::RangeRequest { revision: old, ..first }, true),
+        (true, last.clone(), true),
+        (true, pb::RangeRequest { revision: old, ..single("00") }, false),
+    ];
+    for (_, request, is_large) in cases.into_iter().filter(|case| case.0) {
+        let result = session.unary::<pb::RangeResponse>(RANGE, &request).await.map(drop);
+        let expected = if is_large { Err(too_many_requests()) } else { Ok(()) };
+        expect(&format!("without memory, {request:?}"), result, expected)?;
+    }
+    let success = vec![pb::RequestOp { request: Some(Op::RequestRange(last.clone())) }];
+    let mut txn = session.request(TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
+    expect("a large transaction without memory", txn.rest().await.1, too_many_requests())?;
+    let mut stream = session.request(RANGE_STREAM, &last).await?;
+    expect("a large chunk without memory", stream.rest().await.1, too_many_requests())?;
+    Ok(session.unary::<pb::RangeResponse>(RANGE, &single("large")).await.map(drop)?)
+}
+
+fn too_many_requests() -> End {
+    End::Failed(Status::TooManyRequests.code() as i32, Status::TooManyRequests.message().into())
+}
+
+/// The large reads of all connections get three quarters of the budget. One that this holds up takes the memory of
+/// responses that have stalled for 5 s.
+pub(super) async fn shared_read_memory(drill: &Drill) -> DrillResult {
+    let shared_bytes = drill.world.settings.memory_budget_bytes / 4 * 3;
+    let (mut first, bytes, began) = Hoard::half(drill).await?;
+    // The read must have room to wait.
+    if shared_bytes % bytes >= REQUEST_BYTES_MAX {
+        let _second = Hoard::new(drill, shared_bytes / bytes - first.reads.len()).await?;
+        drill.sleep_after(began, STALL_MAX / 2).await;
+        let mut call = drill.grpc().await?.request(RANGE, &all(drill)).await?;
+        let stall_max = drill.true_time(drill.machine, STALL_MAX);
+        drill.check_timeout("the wait for shared memory", began, stall_max, call.next()).await??;
+        let (_, end) = first.reads.remove(0).resume().rest().await;
+        retry_unless!(end.has_code(Code::ResourceExhausted), "a response that holds up another ends with {end:?}");
+    }
+    drop(first);
+    drill.clean_up().await
+}
+
+/// A response that needs more than a connection may hold fails at once. That of a write fails as a timeout.
+pub(super) async fn oversized_responses(drill: &Drill) -> DrillResult {
+    let (settings, key) = (&drill.world.settings, drill.key(0));
+    let bytes = settings.memory_budget_bytes / 2;
+    // A value that takes many round trips to send would delay the Raft heartbeats queued behind it.
+    skip_unless(bytes <= (8 * settings.socket_buffer_bytes).min(1 << 20))?;
+    drill.skip_on_slow_links()?;
+    let session = drill.grpc().await?;
+    drill.put(&session, key.clone(), vec![0; bytes - REQUEST_BYTES_MAX]).await?;
+    session.unary::<pb::RangeResponse>(RANGE, &all(drill)).await?;
+    drill.put(&session, key.clone(), vec![0; bytes]).await?;
+    let began = drill.world.now();
+    let read = session.unary::<pb::RangeResponse>(RANGE, &all(drill)).await;
+    refused("a read that cannot fit", read, Status::TooManyRequests)?;
+    let deletion = session.unary::<pb::TxnResponse>(TXN, &large_deletion(drill)).await;
+    refused("a deletion whose response cannot fit", deletion, Status::Timeout)?;
+    retry_unless!(drill.world.now() - began < 2 * SECOND, "a response that cannot fit waits for memory");
+    ensure!(drill.view().get(&key).is_none(), "a deletion whose response cannot fit is not applied");
+    drill.clean_up().await
+}
+
+/// Unread responses may fill the budget for any time. Beyond it, a connection above its share has its requests
+/// rejected, and is closed after 30 s. One within its share is not affected.
+pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
+    drill.once_in(1)?;
+    drill.skip_on_slow_links()?;
+    drill.put(&drill.grpc().await?, drill.key("large"), noise(drill.draw, LARGE_BYTES)).await?;
+    let (budget, read, exceeds) =
+        (drill.world.settings.memory_budget_bytes, drill.one_key("large"), drill.pick(0, 3) > 0);
+    let session = async || drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await;
+    let (modest, greedy) = (session().await?, session().await?);
+    let (mut began, mut unread) = (drill.world.now(), vec![modest.stall(RANGE, &read).await?]);
+    while unread.len() < budget / LARGE_BYTES {
+        unread.push(greedy.stall(RANGE, &read).await?);
+    }
+    if exceeds {
+        let end = loop {
+            let sent_at = drill.world.now();
+            match greedy.stall(RANGE, &read).await {
+                Ok(response) => unread.push(response),
+                Err(end) => break end,
+            }
+            began = sent_at;
+            let held = (unread.len() - 1) * (LARGE_BYTES - WINDOW_BYTES as usize);
+            ensure!(held <= budget, "a request is served beside {held} bytes of unread responses");
+        };
+        retry_unless!(end.has_code(Code::ResourceExhausted), "a request beyond the budget ends with {end:?}");
+        modest.unary::<pb::RangeResponse>(RANGE, &drill.one_key("none")).await?;
+        drill.check_end("a connection above its share", began, STALL_TIMEOUT, || greedy.is_closed()).await?;
+        unread.truncate(1);
+    } else {
+        drill.world.sleep_until(drill.world.now() + STALL_TIMEOUT + SECOND).await;
+    }
+    let (_, end) = or_retry(unread.pop(), "a read")?.resume().rest().await;
+    expect("an unread response within the budget or the share", end, End::Ok)?;
+    drop(unread);
+    drill.clean_up().await
+}
