@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
+use detcd_wire::limits::STREAMS_MAX;
 
 use super::flags::{self, FLAGS, FlagValues};
 use super::urls::Url;
@@ -27,10 +28,11 @@ const ZERO_IS_DEFAULT: [&str; 9] = [
 ];
 
 /// The integer flags for which etcd accepts larger values than detcd supports, each with detcd's limit.
-const LIMITS: [(&str, u64); 7] = [
+const LIMITS: [(&str, u64); 8] = [
     ("auth-token-ttl", u32::MAX as u64),
     ("bcrypt-cost", u32::MAX as u64),
     ("compaction-batch-limit", SWEEP_RECORDS_MAX as u64),
+    ("max-concurrent-streams", STREAMS_MAX as u64),
     ("max-learners", u32::MAX as u64),
     ("max-request-bytes", REQUEST_BYTES_MAX),
     ("max-txn-ops", u32::MAX as u64),

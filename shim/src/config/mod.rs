@@ -22,7 +22,6 @@ use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 use detcd_core::types::ClusterId;
 use detcd_core::{Member, NodeConfig};
 use detcd_wire::Manners;
-use detcd_wire::limits::STREAMS_MAX;
 
 pub use self::backups::Backups;
 use crate::bootstrap::discovery::TokenDiscovery;
@@ -529,7 +528,7 @@ fn manners(given: &FlagValues) -> Result<Manners, ConfigError> {
             invalid(STREAMS, format!("must be an integer of at least 1, got {:?}", text(given, STREAMS)))
         })?;
     Ok(Manners {
-        streams_max: usize_of(streams.min(STREAMS_MAX as u64)),
+        streams_max: usize_of(streams),
         ping_pause_min: duration(given, "grpc-keepalive-min-time")?,
         // As in gRPC for Go, a shorter interval counts as a second.
         silence_max: Some(duration(given, "grpc-keepalive-interval")?)
