@@ -8,25 +8,22 @@ use detcd::flags::{self, Command, FlagValues};
 use detcd::gateway::Gateway;
 use detcd::host::Host;
 use detcd::log_format::Levels;
-use detcd::process::{self, Failure, SERVER_ERROR, START_FAILED, Signal};
-use detcd::{config_file, log_format, restore, verify, version};
+use detcd::process::{self, EXIT_FAILED, Failure, SERVER_ERROR, START_FAILED, Signal};
+use detcd::{log_format, restore, verify, version};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Exit status for an invalid configuration, a runtime failure, or a damaged data directory.
-const EXIT_FAILED: u8 = 1;
-
 fn main() -> ExitCode {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     match flags::parse(arguments, environment) {
-        Ok(Command::Run(given)) => match config_file::resolve(given) {
-            Ok(given) => run(&given),
-            Err(why) => reject_flags(&why, EXIT_FAILED),
+        Ok(Command::Run(given)) => match process::configure(given) {
+            Ok((config, given)) => run(config, &given),
+            Err((status, why)) => reject_flags(&why, status),
         },
         Ok(Command::Restore(args)) => conclude(restore::restore(&args).map(|done| done + "\n")),
         Ok(Command::Verify(args)) => match verify::verify(&args) {
@@ -50,9 +47,7 @@ fn main() -> ExitCode {
         Ok(Command::Reconcile(args)) => conclude(detcd::reconcile::reconcile(&args)),
         Ok(Command::Gateway(args)) => proxy(args),
         Ok(Command::Top(args)) => top(&args),
-        Ok(Command::Version) => {
-            print(&format!("etcd Version: {}\ndetcd Version: {}\n", version::SERVER, env!("CARGO_PKG_VERSION")))
-        }
+        Ok(Command::Version) => print(&version::text()),
         Ok(Command::Help) => print(&flags::help()),
         Err(error) if is_subcommand() => fail(&error, error.exit_status()),
         Err(error) => reject_flags(&error, error.exit_status()),
@@ -93,26 +88,13 @@ fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
     ExitCode::from(status)
 }
 
-fn run(given: &FlagValues) -> ExitCode {
-    let config = match Config::new(given) {
-        Ok(config) => config,
-        Err(error) => return reject_flags(&error, EXIT_FAILED),
-    };
+fn run(config: Config, given: &FlagValues) -> ExitCode {
     let unopened = detcd::log_outputs::open(&config.log);
     let levels = log_format::install(config.log_level, config.console_logs);
     for error in unopened {
         tracing::warn!(error, "cannot open a log output; logging to stderr instead");
     }
-    config.log_adjustments();
-    for variable in &given.unknown_variables {
-        tracing::warn!(variable, "unrecognized environment variable");
-    }
-    for field in &given.unknown_fields {
-        tracing::warn!(field, "unrecognized field in the configuration file");
-    }
-    for flag in &given.ignored {
-        tracing::warn!(flag = flag.name, reason = flag.why, "ignoring a flag that has no effect in detcd");
-    }
+    process::log_warnings(&config, given);
     allow_many_files();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(Host::start().worker_threads()).enable_all().build();

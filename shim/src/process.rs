@@ -3,7 +3,8 @@
 use detcd_core::HaltReason;
 
 use crate::bootstrap::replace;
-use crate::config::Config;
+use crate::config::flags::FlagValues;
+use crate::config::{Config, config_file};
 use crate::member::Member;
 use crate::observe::systemd;
 use crate::runtime::driver::End;
@@ -16,6 +17,9 @@ pub const START_FAILED: &str = "failed to start";
 /// The message of the fatal log line once the node runs.
 pub const SERVER_ERROR: &str = "server error";
 
+/// Exit status for an invalid configuration, a runtime failure, or a damaged data directory.
+pub const EXIT_FAILED: u8 = 1;
+
 /// The message and the error of a fatal log line.
 pub type Failure = (&'static str, String);
 
@@ -26,6 +30,27 @@ pub enum Signal {
     Interrupt,
     /// SIGTERM.
     Terminate,
+}
+
+/// Reads the configuration file if there is one, and validates the flags. Returns the configuration with the flags that
+/// it came from, or the exit status with a one-line error.
+pub fn configure(given: FlagValues) -> Result<(Config, FlagValues), (u8, String)> {
+    let given = config_file::resolve(given).map_err(|error| (EXIT_FAILED, error.to_string()))?;
+    Ok((Config::new(&given).map_err(|error| (EXIT_FAILED, error.to_string()))?, given))
+}
+
+/// Logs a warning for each flag, variable and field that does not take effect as given.
+pub fn log_warnings(config: &Config, given: &FlagValues) {
+    config.log_adjustments();
+    for variable in &given.unknown_variables {
+        tracing::warn!(variable, "unrecognized environment variable");
+    }
+    for field in &given.unknown_fields {
+        tracing::warn!(field, "unrecognized field in the configuration file");
+    }
+    for flag in &given.ignored {
+        tracing::warn!(flag = flag.name, reason = flag.why, "ignoring a flag that has no effect in detcd");
+    }
 }
 
 /// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member

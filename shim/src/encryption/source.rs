@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt as _;
 use super::format::Appearance;
 use crate::disk::durable::sync_ancestors;
 use crate::disk::fs::{FileKind, OpenMode, fs};
+use crate::runtime::environment;
 
 /// The limit on the size of a key file, and on a command's output.
 const BYTES_MAX: u64 = 64 << 10;
@@ -58,7 +59,10 @@ impl KeySource {
         let bytes = match self {
             KeySource::File(path) => read_file(path),
             KeySource::Command(command) => {
-                words(command, fs().exists(Path::new(SHELL))).and_then(|words| run(&words, COMMAND_TIMEOUT))
+                words(command, fs().exists(Path::new(SHELL))).and_then(|words| match environment::current() {
+                    Some(environment) => environment.run_program(&words),
+                    None => run(&words, COMMAND_TIMEOUT),
+                })
             }
         };
         let parsed = bytes.map_err(|error| error.to_string()).and_then(|bytes| super::format::parse(&bytes));

@@ -1,5 +1,6 @@
 //! Rate-limits log lines that could otherwise repeat thousands of times.
 
+use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +33,17 @@ pub(crate) use limited;
 pub struct LogRateLimiter {
     lines_max: u32,
     window: Mutex<Window>,
+}
+
+/// A simulated process's own copies of the limiters. Those are static, so members would share them across runs.
+#[derive(Debug, Default)]
+pub struct LogRateLimits(Mutex<BTreeMap<usize, LogRateLimiter>>);
+
+impl LogRateLimits {
+    fn allow(&self, limiter: &LogRateLimiter, now: Instant) -> Option<u64> {
+        let mut copies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        copies.entry(std::ptr::from_ref(limiter).addr()).or_insert(LogRateLimiter::new(limiter.lines_max)).allow(now)
+    }
 }
 
 /// The current second.
@@ -72,11 +84,11 @@ impl LogRateLimiter {
     /// Calls `log` unless the line must be suppressed, with the number of suppressed lines if there are any.
     pub fn log(&self, log: impl FnOnce(Option<u64>)) {
         static CLOCK: LazyLock<Host> = LazyLock::new(Host::start);
-        // The limiters and their clock are static, so simulated members would share them across runs.
-        if crate::runtime::environment::current().is_some() {
-            return log(None);
-        }
-        if let Some(suppressed) = self.allow(CLOCK.now()) {
+        let allowed = match crate::runtime::environment::current() {
+            Some(simulated) => simulated.log_rate_limits().map_or(Some(0), |own| own.allow(self, simulated.now())),
+            None => self.allow(CLOCK.now()),
+        };
+        if let Some(suppressed) = allowed {
             log(Some(suppressed).filter(|lines| *lines > 0));
         }
     }

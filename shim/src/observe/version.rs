@@ -6,3 +6,8 @@ pub const SERVER: &str = detcd_core::api::VERSION;
 pub const CLUSTER: &str = "3.7.0";
 /// The etcd storage version that detcd reports.
 pub const STORAGE: &str = detcd_core::api::STORAGE_VERSION;
+
+/// Returns the output of `detcd --version`.
+pub fn text() -> String {
+    format!("etcd Version: {SERVER}\ndetcd Version: {}\n", env!("CARGO_PKG_VERSION"))
+}

@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,6 +18,8 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use crate::disk::fs::{File, FileKind, FileSystem, LockMode, Metadata, OpenFile, OpenMode};
+#[doc(hidden)]
+pub use crate::observe::log_rate_limit::LogRateLimits;
 pub use crate::runtime::dns::{NameService, Srv};
 use crate::runtime::driver::Step;
 pub use crate::runtime::interceptor::{Interceptor, Reply, WatchInterceptor};
@@ -59,6 +61,25 @@ pub trait Environment: FileSystem + NameService + Debug {
 
     /// Opens a TCP connection that breaks if sent data stays unacknowledged for `user_timeout`.
     fn connect(&self, address: SocketAddr, user_timeout: Duration) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
+
+    /// Observes that the next connection is bound to this local address.
+    fn observe_bind(&self, _source: IpAddr) {}
+
+    /// Runs a program with these arguments, and returns its output. By default there is no program.
+    fn run_program(&self, _words: &[String]) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    /// Returns the system's CA certificates in PEM. By default there are none.
+    fn system_cas(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// Returns the state of the process's rate limits on log lines. By default every line is logged.
+    #[doc(hidden)]
+    fn log_rate_limits(&self) -> Option<&LogRateLimits> {
+        None
+    }
 
     /// Changes the node's settings that have no flag, so that a short run reaches their limits.
     fn tune(&self, config: &mut NodeConfig);

@@ -308,6 +308,7 @@ impl Host {
 
     async fn connect_to(&self, address: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> {
         let Some(environment) = &self.simulated else { return connect_tcp(address, source).await.map(Stream::Left) };
+        source.into_iter().for_each(|source| environment.observe_bind(source));
         let socket = environment.connect(address, Duration::from_millis(USER_TIMEOUT_MS.into())).await?;
         Ok(Stream::Right(Either::Right(socket)))
     }

@@ -11,8 +11,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::pem::Pem;
 use super::x509::public_key::{Algorithm, RSA_BITS_MAX, SCHEMES};
 use super::x509::{Certificate, Rejection, Role, verify_chain};
+use crate::runtime::environment;
 
 /// The system's CAs, which verify peers if no CA file is given.
 static SYSTEM_CAS: LazyLock<Vec<Certificate>> = LazyLock::new(|| {
@@ -92,7 +94,13 @@ impl Verifier {
         if role == Role::Server && self.takes_any_server {
             return Ok(());
         }
-        let roots = self.trusted_cas.as_ref().map_or_else(|| &*SYSTEM_CAS, |trusted| &trusted.certificates);
+        let roots = match (&self.trusted_cas, environment::current()) {
+            (Some(trusted), _) => &trusted.certificates,
+            (None, None) => &*SYSTEM_CAS,
+            (None, Some(simulated)) => {
+                &Pem::parse(&simulated.system_cas()).blocks.iter().flat_map(|it| Certificate::parse(&it.der)).collect()
+            }
+        };
         verify_chain(&leaf, &intermediates, roots, role, now.as_secs().cast_signed())?;
         host.map_or(Ok(()), |host| leaf.check_host(host))?;
         if let Some(revoked) = intermediates.iter().chain([&leaf]).find(|sent| self.revoked.contains(&sent.serial)) {
