@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use detcd::config::Config;
-use detcd::flags::{Command, parse};
+use detcd::flags::{Command, FlagValues, parse};
 use detcd::host::Host;
 use detcd::process::Signal;
 use detcd_sim::check::ViolationKind;
@@ -204,17 +204,27 @@ pub(crate) async fn run_beside(
     Some(exit.await.ok()?.map(|(_, output)| output))
 }
 
-/// The server's `main`, without its runtime, log outputs and signal handlers. An argument that begins with `ETCD_` is
-/// an environment variable. Also returns what it prints.
-async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<(Exit, String), String> {
+/// Parses a command line, in which an argument that begins with `ETCD_` is an environment variable. An error comes with
+/// its exit status.
+pub(crate) fn parse_command(arguments: Vec<String>) -> Result<Command, (u8, String)> {
     let (variables, arguments): (Vec<String>, _) = arguments.into_iter().partition(|it| it.starts_with("ETCD_"));
     let variables =
         variables.iter().filter_map(|it| it.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-    let (output, is_success) = match parse(arguments, variables).map_err(|error| error.to_string())? {
+    parse(arguments, variables).map_err(|error| (error.exit_status(), error.to_string()))
+}
+
+/// Validates the flags of a server, and logs their warnings.
+pub(crate) fn configure(given: FlagValues) -> Result<Config, (u8, String)> {
+    let (config, given) = detcd::process::configure(given)?;
+    detcd::process::log_warnings(&config, &given);
+    Ok(config)
+}
+
+/// The server's `main`, without its runtime, log outputs and signal handlers. Also returns what it prints.
+async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) -> Result<(Exit, String), String> {
+    let (output, is_success) = match parse_command(arguments).map_err(|(_, error)| error)? {
         Command::Run(given) => {
-            let given = detcd::config_file::resolve(given).map_err(|error| error.to_string())?;
-            let config = Config::new(&given).map_err(|error| error.to_string())?;
-            config.log_adjustments();
+            let config = configure(given).map_err(|(_, error)| error)?;
             let signal = detcd::process::run(config, Host::start(), next_signal).await.map_err(|(_, error)| error)?;
             return Ok((signal.map_or(Exit::Success, |_| Exit::Signalled), String::new()));
         }
@@ -229,7 +239,8 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
         Command::Gateway(proxy) => {
             proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
         }
-        Command::Version | Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) => {
+        Command::Version => (detcd::version::text(), true),
+        Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) => {
             unreachable!("the simulator does not ask for these")
         }
     };

@@ -41,7 +41,7 @@ pub(crate) enum Event {
     Started(MachineId, Vec<String>),
     /// A server process ended, for this reason.
     Ended(MachineId, String),
-    /// A member logged a line. It is only formatted in a traced run.
+    /// A member logged a line. It is only formatted in a traced run, and in a scratch cluster.
     Logged(MachineId, String),
     /// A member claimed to be ready, in its log or in answer to a probe that was sent at `asked_at`.
     Ready { machine: MachineId, asked_at: Option<Nanos>, claim: &'static str },

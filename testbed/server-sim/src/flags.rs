@@ -43,7 +43,14 @@ pub(crate) fn identity(world: &World, machine: MachineId, cluster: &str, members
         true => "--discovery-srv=sim".into(),
         false => format!("--initial-cluster={}", listed.join(",")),
     });
+    let srv_name = srv_name(world).filter(|_| is_founder && world.settings.has_discovery);
+    flags.extend(srv_name.map(|name| format!("--discovery-srv-name={name}")));
     flags
+}
+
+/// Returns the suffix of the service name in the SRV records of the initial members, if it has one.
+pub(crate) fn srv_name(world: &World) -> Option<&'static str> {
+    world.settings.has(MachineId::at(0), 60, 400).then_some("blue")
 }
 
 /// Returns the remaining flags of a server.
@@ -71,6 +78,7 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--corrupt-check-time={}ms", ms(node.history_check_interval.unwrap_or_default())),
         format!("--max-txn-ops={}", node.txn_ops_max),
         format!("--max-learners={}", node.learners_max),
+        format!("--strict-reconfig-check={}", node.strict_reconfiguration),
         format!("--auto-promote-learner={}", node.seeks_promotion),
         format!("--auth-token-ttl={}", token_ttl_s(world)),
         format!("--metrics={}", if has(1, 300) { "extensive" } else { "basic" }),
@@ -103,8 +111,7 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
     let has = |number, odds| world.settings.has(machine, number, odds);
     let mut flags = vec!["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))];
     let requires_encryption = world.lock().machines[machine].keys.as_ref().is_some_and(|keys| keys.is_required);
-    let choices: [(bool, &[&str]); 9] = [
-        (has_keepalive(world, machine), &["grpc-keepalive-interval=5s", "grpc-keepalive-timeout=5s"]),
+    let choices: [(bool, &[&str]); 8] = [
         (has(3, 300), &["warning-unary-request-duration=20ms"]),
         (has(7, 200), &["warning-apply-duration=0s"]),
         (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),
@@ -116,6 +123,9 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
         (requires_encryption, &["encryption-required"]),
     ];
     flags.extend(choices.iter().filter(|it| it.0).flat_map(|it| it.1).map(|flag| format!("--{flag}")));
+    if has_keepalive(world, machine) {
+        flags.extend(["interval", "timeout"].map(|name| format!("--grpc-keepalive-{name}={KEEPALIVE_S}s")));
+    }
     let has_limit = MemoryLimit::of(world, machine) == MemoryLimit::Flag;
     flags.extend(has_limit.then(|| format!("--memory-limit-bytes={}", world.settings.memory_limit_bytes)));
     flags
@@ -144,7 +154,13 @@ fn security(world: &World, machine: MachineId) -> Vec<String> {
     if !settings.has_tls {
         return flags;
     }
-    if settings.has(machine, 4, 300) {
+    if settings.has(machine, 61, 300) {
+        flags.extend(["cert-file=/own.crt", "key-file=/own.key"].map(|flag| format!("--peer-client-{flag}")));
+    }
+    // This is drawn for the whole cluster, whose members need a version in common.
+    if settings.has(MachineId::at(0), 62, 150) {
+        flags.push("--tls-min-version=TLS1.3".into());
+    } else if settings.has(machine, 4, 300) {
         let suites = ["ECDSA", "RSA"].map(|key| format!("TLS_ECDHE_{key}_WITH_AES_128_GCM_SHA256")).join(",");
         flags.extend(["--tls-max-version=TLS1.2".into(), format!("--cipher-suites={suites}")]);
     }
@@ -158,6 +174,9 @@ fn security(world: &World, machine: MachineId) -> Vec<String> {
     if settings.has_allowed_hosts() {
         let hosts: Vec<String> = world.plan.nodes.machines().map(host_name).chain([CLIENT_HOST.into()]).collect();
         flags.push(format!("--client-cert-allowed-hostname={}", hosts.join(",")));
+        flags.extend(
+            settings.has(machine, 63, 500).then(|| format!("--peer-cert-allowed-hostname={}", hosts.join(","))),
+        );
     }
     flags
 }
@@ -184,6 +203,7 @@ fn yaml<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let mut sections = ["", "client-transport-security:\n", "peer-transport-security:\n"].map(String::from);
     for (name, value) in pairs {
         let (section, name) = match name {
+            "peer-cert-allowed-hostname" => (2, "allowed-hostname"),
             _ if let Some(name) = name.strip_prefix("peer-") => (2, name),
             "client-crl-file" => (1, "crl-file"),
             "client-cert-allowed-hostname" => (1, "allowed-hostname"),

@@ -27,6 +27,7 @@ mod pki;
 mod procedures;
 mod program;
 mod run;
+mod scratch;
 #[doc(hidden)]
 pub mod serve;
 mod settings;

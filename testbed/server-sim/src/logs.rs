@@ -41,8 +41,8 @@ impl Subscriber for Logs {
 
     fn event(&self, event: &tracing::Event<'_>) {
         let Some(process) = Process::current().filter(|process| process.is_alive()) else { return };
-        let (machine, mut line) =
-            (process.owner.machine, Line { fields: self.is_traced.then(String::new), ..Line::default() });
+        let fields = (self.is_traced || process.world.scratch.is_some()).then(String::new);
+        let (machine, mut line) = (process.owner.machine, Line { fields, ..Line::default() });
         event.record(&mut line);
         if let Some(fields) = line.fields {
             process

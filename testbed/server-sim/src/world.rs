@@ -30,6 +30,7 @@ use crate::host::process::Process;
 use crate::host::tcp::{PEER_PORT, Tcp};
 use crate::host::volume::Volume;
 use crate::program::tap::Tap;
+use crate::scratch::Scratch;
 use crate::settings::Settings;
 
 pub(crate) const SECOND: u64 = 1_000 * MS;
@@ -63,6 +64,8 @@ pub(crate) struct World {
     pub settings: Settings,
     pub scheduler: Scheduler,
     pub tap: Tap,
+    /// `Some` if this is the world of a scratch cluster, inside that of a run.
+    pub scratch: Option<Scratch>,
     is_over: AtomicBool,
     began: tokio::time::Instant,
     state: Mutex<State>,
@@ -165,12 +168,19 @@ impl Draws {
 
 impl World {
     pub fn new(plan: Plan, settings: Settings, prng: Prng) -> Arc<World> {
+        World::with_scratch(plan, settings, prng, None)
+    }
+
+    /// Creates the world of a run, or a scratch world, whose tasks run on the executor of its run.
+    pub fn with_scratch(plan: Plan, settings: Settings, prng: Prng, scratch: Option<Scratch>) -> Arc<World> {
+        let scheduler = scratch.as_ref().map_or_else(Scheduler::default, |it| it.outer.scheduler.clone());
+        let boots = scheduler.reserve_boots();
         let machine = |id: MachineId| Machine {
             volume: Volume::new(id, plan.disk),
             clock: Clock::new(0, 0, plan.clock_ppm[id]),
             process: None,
             environment: Weak::new(),
-            boots: 0,
+            boots,
             status: None,
             view: StoreView::default(),
             is_settled: false,
@@ -203,9 +213,9 @@ impl World {
             tended: Vec::new(),
             frames: FrameAudit::default(),
         };
-        let (scheduler, began) = (Scheduler::default(), tokio::time::Instant::now());
+        let (began, state) = (tokio::time::Instant::now(), Mutex::new(state));
         let (tap, is_over, events) = Default::default();
-        Arc::new(World { plan, settings, scheduler, tap, is_over, began, state: Mutex::new(state), events })
+        Arc::new(World { plan, settings, scheduler, tap, scratch, is_over, began, state, events })
     }
 
     pub fn now(&self) -> Nanos {
@@ -252,7 +262,10 @@ impl World {
     }
 
     pub fn emit(&self, event: Event) {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        match &self.scratch {
+            Some(scratch) => scratch.pass_on(event),
+            None => self.events.lock().unwrap_or_else(PoisonError::into_inner).push(event),
+        }
     }
 
     pub fn take_events(&self) -> Vec<Event> {

@@ -11,24 +11,26 @@ use crate::pki::{Defect, KeyKind, Subject};
 use crate::world::{SECOND, host_name, within};
 
 /// The flags for which `?` is a valid value, or does not matter to a member that has data.
-const FREE_FORM: [&str; 12] = [
+const FREE_FORM: [&str; 14] = [
     "name",
     "data-dir",
     "wal-dir",
     "initial-cluster",
     "initial-cluster-token",
     "discovery-srv",
+    "discovery-srv-name",
     "metrics",
     "cors",
     "host-whitelist",
     "client-cert-allowed-hostname",
+    "peer-cert-allowed-hostname",
     "log-outputs",
     "pre-vote",
 ];
 
 impl Drill {
     /// Runs a command on the drilled member's machine, and returns its output or its error.
-    async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
+    pub(super) async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
         let ended = within(90 * SECOND, run_beside(&self.world, self.machine, arguments.clone())).await;
         ensure!(ended.is_some(), "`detcd {}` does not end", arguments.join(" "));
         or_retry(ended.flatten(), "a command")

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 
 use detcd::environment::{NameService, Srv};
 use detcd_sim::machine::MachineId;
@@ -9,6 +10,7 @@ use detcd_sim::prng::{nth, permille};
 
 use super::process::Process;
 use super::tcp::PEER_PORT;
+use crate::flags::srv_name;
 use crate::world::host_name;
 
 /// An address at which nothing answers.
@@ -25,6 +27,17 @@ impl Process {
             machine.looks_up_until = machine.looks_up_until.max(now + delay_ns);
             machine.dns_errors.first().copied()
         })?
+    }
+
+    /// Returns the contents of a file in `/proc/net`, from which a member learns the address of its default route.
+    pub(super) fn routing_table(&self, path: &Path) -> Option<String> {
+        let leaf = |address: IpAddr| format!("|-- {address}\n /32 host LOCAL\n");
+        let own = || self.world.lock().tcp.address_of(Some(self.owner.machine));
+        match path.to_str()? {
+            "/proc/net/route" => Some("eth0 00000000 00000000 0003 0 0 0 00000000\n".into()),
+            "/proc/net/fib_trie" => Some(leaf(Ipv4Addr::LOCALHOST.into()) + &leaf(own())),
+            _ => None,
+        }
     }
 }
 
@@ -54,7 +67,8 @@ impl NameService for Process {
         self.look_up();
         let ssl = if self.world.settings.has_tls { "-ssl" } else { "" };
         let record = |machine| Srv { priority: 0, target: host_name(machine), port: PEER_PORT };
-        let count = if name == format!("_etcd-server{ssl}._tcp.sim") { self.world.plan.founders } else { 0 };
+        let suffix = srv_name(&self.world).map(|name| format!("-{name}")).unwrap_or_default();
+        let count = if name == format!("_etcd-server{ssl}{suffix}._tcp.sim") { self.world.plan.founders } else { 0 };
         Ok(MachineId::first(count).map(record).collect())
     }
 }

@@ -76,11 +76,20 @@ pub(crate) struct Queues {
     pub lineage: Lineage,
     /// The number of tasks that work for clients, by process.
     pub client_tasks: BTreeMap<Owner, usize>,
+    /// The number of worlds whose tasks have run here.
+    worlds: u32,
 }
 
 impl Scheduler {
     pub fn lock(&self) -> MutexGuard<'_, Queues> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the number from which a new world counts its boots, so that its processes have owners of their own.
+    pub fn reserve_boots(&self) -> u32 {
+        let worlds = &mut self.lock().worlds;
+        *worlds += 1;
+        (*worlds - 1) << 20
     }
 
     /// Lets the tasks of processes that are no longer paused run again.

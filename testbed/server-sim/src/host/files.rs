@@ -84,7 +84,7 @@ impl FileSystem for Process {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        if let Some(text) = self.kernel_file(path) {
+        if let Some(text) = self.kernel_file(path).or_else(|| self.routing_table(path)) {
             return Ok(text.into());
         }
         let name = self.resolve(path, true)?;
@@ -150,6 +150,11 @@ impl FileSystem for Process {
             volume.durably(DiskAction::Sync { file: name.as_str().into() });
             Ok(())
         })
+    }
+
+    /// The disk has no hard links. In a scratch cluster a symlink stands in, which is the same while the original stays.
+    fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
+        if self.world.scratch.is_some() { self.symlink(original, link) } else { Err(ErrorKind::Unsupported.into()) }
     }
 
     fn read_link(&self, link: &Path) -> io::Result<PathBuf> {

@@ -1,13 +1,13 @@
 //! A simulated process, which is the [`Environment`] of the server code that runs in it.
 
 use std::cell::RefCell;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
 use detcd::driver::Step;
-use detcd::environment::{self, Environment, Interceptor, Limit, Listen, Socket};
+use detcd::environment::{self, Environment, FileSystem as _, Interceptor, Limit, Listen, LogRateLimits, Socket};
 use detcd_core::time::nanos;
 use detcd_core::{Input, Instant, NodeConfig};
 use detcd_sim::check::ViolationKind;
@@ -21,13 +21,17 @@ use super::cpu;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
 use crate::event::Event;
-use crate::overload;
 use crate::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
+use crate::{overload, scratch};
+
+/// The file with the system's CAs.
+pub(crate) const SYSTEM_CAS: &str = "system.crt";
 
 pub(crate) struct Process {
     pub world: Arc<World>,
     pub owner: Owner,
     this: Weak<Process>,
+    log_rate_limits: LogRateLimits,
 }
 
 /// How a process dies.
@@ -51,7 +55,12 @@ impl Process {
         host.boots += 1;
         let owner = Owner { machine, boot: host.boots };
         assert!(host.process.replace(owner).is_none(), "{machine} already runs a process");
-        let process = Arc::new_cyclic(|this| Process { world: Arc::clone(world), owner, this: this.clone() });
+        let process = Arc::new_cyclic(|this| Process {
+            world: Arc::clone(world),
+            owner,
+            this: this.clone(),
+            log_rate_limits: LogRateLimits::default(),
+        });
         (host.environment, host.disk_audit, host.has_heard) = (process.this.clone(), DiskAudit::default(), false);
         (host.cpu_debt, host.memory) = Default::default();
         state.tcp.power_on(machine);
@@ -189,12 +198,37 @@ impl Environment for Process {
 
     fn connect(&self, address: SocketAddr, user_timeout: Duration) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
         let (world, owner) = (Arc::clone(&self.world), self.owner);
+        world.scratch.iter().for_each(|scratch| scratch.lock().dials += 1);
         Box::pin(async move {
             Ok(Box::new(socket::connect(world, Some(owner), address, nanos(user_timeout)).await?) as Box<dyn Socket>)
         })
     }
 
+    fn observe_bind(&self, source: IpAddr) {
+        self.world.scratch.iter().for_each(|scratch| scratch.lock().binds.push(source));
+    }
+
+    /// The only program is `cat`, with a file in the root directory.
+    fn run_program(&self, words: &[String]) -> io::Result<Vec<u8>> {
+        match words {
+            [program, file] if program == "cat" => self.read(file.as_ref()),
+            _ => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    fn system_cas(&self) -> Vec<u8> {
+        self.read(SYSTEM_CAS.as_ref()).unwrap_or_default()
+    }
+
+    /// Only a scratch cluster has them. The trace of a run should have every line.
+    fn log_rate_limits(&self) -> Option<&LogRateLimits> {
+        self.world.scratch.as_ref().map(|_| &self.log_rate_limits)
+    }
+
     fn tune(&self, config: &mut NodeConfig) {
+        if self.world.scratch.is_some() {
+            return scratch::tune(config, self.world.lock().machines[self.owner.machine].version);
+        }
         let planned = &self.world.plan.nodes[self.owner.machine];
         macro_rules! check {
             ($($field:ident)+) => { $(if config.$field != planned.$field {
@@ -254,6 +288,10 @@ impl Environment for Process {
                 machine.cpu_debt += cpu::time_of(step, swept_records) * self.world.settings.cpu_slowdown;
                 machine.memory.observe(step);
             });
+        }
+        if let Some(scratch) = self.world.scratch.as_ref().filter(|_| !outputs.activity.applied.is_empty()) {
+            let took = std::mem::take(&mut scratch.lock().next_apply_ns);
+            self.on_machine(|machine| machine.clock.step(self.world.now(), took));
         }
         let Some(previous) = self.on_machine(|machine| machine.status.replace(**status)) else { return };
         // The status of a node that has halted has no ID.

@@ -17,7 +17,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CipherSuite, ClientConfig, RootCertStore};
 use time::OffsetDateTime;
 
 pub(crate) use self::keys::{Key, KeyKind, p521_pem, pem};
@@ -46,6 +46,7 @@ pub(crate) struct Subject {
     /// Selects the key and the serial number.
     pub number: u8,
     pub key: KeyKind,
+    /// Its host name or address. With an empty one, the certificate names none.
     pub host: String,
     /// The Common Name, which identifies a user.
     pub user: Option<String>,
@@ -217,7 +218,8 @@ impl Authority {
     }
 
     fn leaf_params(&self, subject: &Subject) -> CertificateParams {
-        let mut params = params(subject.number, vec![subject.host.clone()]);
+        let mut params =
+            params(subject.number, [subject.host.clone()].into_iter().filter(|host| !host.is_empty()).collect());
         subject.user.iter().for_each(|user| params.distinguished_name.push(DnType::CommonName, user.as_str()));
         if self.is_for_real_clients {
             (params.not_before, params.not_after) = this_century();
@@ -256,27 +258,41 @@ impl Authority {
 
     /// Returns the TLS configuration of a client that trusts this CA.
     pub fn client_config(&self, world: &Arc<World>, identity: Option<Identity>) -> ClientConfig {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.root.der().clone()).expect("a CA certificate");
-        #[expect(deprecated, reason = "the server uses the same provider")]
-        let mut provider = rustls::crypto::ring::default_provider();
-        // Offer only X25519, because the other key exchange groups would take most of the CPU time of a run.
-        provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
-        let keys = provider.key_provider;
-        let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock(Arc::clone(world))));
-        let builder =
-            builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
-        let mut config = match identity {
-            Some(Identity { chain, key }) => {
-                // Unlike `with_client_auth_cert`, this also takes defective certificates and foreign keys.
-                let key = keys.load_private_key(key.der).expect("ring supports the key");
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
-            }
-            None => builder.with_no_client_auth(),
-        };
-        config.resumption = Resumption::disabled();
-        config
+        client_config(world, self.certificate(), identity, None)
     }
+
+    pub fn certificate(&self) -> CertificateDer<'static> {
+        self.root.der().clone()
+    }
+}
+
+/// Returns the TLS configuration of a client that trusts `root`. With a `suite`, it offers only that one.
+pub(crate) fn client_config(
+    world: &Arc<World>,
+    root: CertificateDer<'_>,
+    identity: Option<Identity>,
+    suite: Option<CipherSuite>,
+) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    roots.add(root).expect("a CA certificate");
+    #[expect(deprecated, reason = "the server uses the same provider")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    // Offer only X25519, because the other key exchange groups would take most of the CPU time of a run.
+    provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+    provider.cipher_suites.retain(|it| suite.is_none_or(|suite| it.suite() == suite));
+    let keys = provider.key_provider;
+    let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock(Arc::clone(world))));
+    let builder = builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);
+    let mut config = match identity {
+        Some(Identity { chain, key }) => {
+            // Unlike `with_client_auth_cert`, this also takes defective certificates and foreign keys.
+            let key = keys.load_private_key(key.der).expect("ring supports the key");
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    config.resumption = Resumption::disabled();
+    config
 }
 
 struct WallClock(Arc<World>);

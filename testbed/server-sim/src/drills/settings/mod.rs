@@ -1,5 +1,43 @@
-//! Drills of flags, certificates, credentials and the lock services. They may restart a member.
+//! Drills of flags, certificates, credentials and the lock services. Most start members of their own.
+
+mod bootstrap;
+mod certificates;
+mod cluster;
+mod files;
+mod flags;
+mod locks;
+mod maintenance;
+mod signing;
 
 use super::Body;
 
-pub(super) const DRILLS: &[(&str, Body)] = drills![];
+pub(super) const DRILLS: &[(&str, Body)] = drills![
+    flags::flag_syntax,
+    flags::config_file,
+    flags::flag_numbers,
+    flags::etcd_flags,
+    flags::feature_gates,
+    flags::client_urls,
+    maintenance::quota_flag,
+    maintenance::compaction_flags,
+    maintenance::slow_requests,
+    maintenance::held_version,
+    maintenance::rejected_peer,
+    bootstrap::member_ids,
+    bootstrap::member_urls,
+    bootstrap::auto_promotion,
+    bootstrap::token_discovery,
+    bootstrap::forced_once,
+    locks::lock_calls,
+    locks::election_calls,
+    signing::password_errors,
+    signing::jwt_methods,
+    signing::jwt_options,
+    certificates::server_certificate,
+    certificates::client_certificates,
+    certificates::peer_names,
+    certificates::peer_cas,
+    certificates::cipher_suites,
+    files::key_command,
+    files::live_copy,
+];
