@@ -11,7 +11,7 @@ use crate::pki::{Defect, KeyKind, Subject};
 use crate::world::{SECOND, host_name, within};
 
 /// The flags for which `?` is a valid value, or does not matter to a member that has data.
-const FREE_FORM: [&str; 14] = [
+const FREE_FORM: [&str; 15] = [
     "name",
     "data-dir",
     "wal-dir",
@@ -26,6 +26,7 @@ const FREE_FORM: [&str; 14] = [
     "peer-cert-allowed-hostname",
     "log-outputs",
     "pre-vote",
+    "enable-pprof",
 ];
 
 impl Drill {
@@ -82,10 +83,11 @@ pub(super) async fn second_process(drill: &Drill) -> DrillResult {
 pub(super) async fn invalid_flags(drill: &Drill) -> DrillResult {
     for n in 0..4 {
         let mut flags = drill.flags_with(&[]);
-        let place = drill.pick(n, flags.len());
-        let name = flags[place][2..].split('=').next().unwrap_or_default().to_string();
+        let name = flags[drill.pick(n, flags.len())][2..].split('=').next().unwrap_or_default().to_string();
         if !FREE_FORM.contains(&&*name) {
-            flags[place] = format!("--{name}=?");
+            // A later value of the same flag would win.
+            flags.retain(|flag| flag[2..].split('=').next() != Some(&name));
+            flags.push(format!("--{name}=?"));
             let arguments = flags::in_any_form(&drill.world, drill.machine, flags);
             drill.check_refused(arguments, name.trim_start_matches("experimental-")).await?;
         }

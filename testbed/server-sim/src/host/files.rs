@@ -152,7 +152,7 @@ impl FileSystem for Process {
         })
     }
 
-    /// The disk has no hard links. In a scratch cluster a symlink stands in, which is the same while the original stays.
+    /// The disk has no hard links. In a scratch cluster a symlink stands in, which is alike while the original stays.
     fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
         if self.world.scratch.is_some() { self.symlink(original, link) } else { Err(ErrorKind::Unsupported.into()) }
     }

@@ -142,7 +142,7 @@ impl Volume {
         }
     }
 
-    /// Reads the entry `name` as a program that copies a directory does. Returns its name in the copy, and its contents.
+    /// Reads the entry `name` as a copy of its directory would. Returns its name in the copy, and its contents.
     pub fn copy_of(&mut self, name: &str) -> Option<(String, Bytes)> {
         let name = name.trim_end_matches(LINK);
         let source = if name.ends_with(DIR) { name.into() } else { self.resolve(name.as_ref(), true).ok()? };

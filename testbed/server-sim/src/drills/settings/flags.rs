@@ -93,7 +93,8 @@ pub(super) async fn config_file(drill: &Drill) -> DrillResult {
     members.rejects(LINE, 1, &["--config-file", "cannot read"])?;
     let text = "name: 01\nquota-backend-bytes: 8.589934592e+09\nenable-console: yes\nstrict-reconfig-check: off\n\
         corrupt-check-time: 7000000000\nno-such-key: 1\nlisten-client-urls: http://0.0.0.0:7\n\
-        client-transport-security:\n  cert-file: c\n  key-file: k\npeer-transport-security: {cert-file: p, key-file: k}\n";
+        client-transport-security:\n  cert-file: c\n  key-file: k\n\
+        peer-transport-security: {cert-file: p, key-file: k}\n";
     let utf16 = |bytes: fn(u16) -> [u8; 2]| format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
     let certificate = |tls: &TlsConfig| tls.identity.as_ref().map(|pair| pair.certificate.path.clone());
     let advertised = |config: &Config| config.advertise_client_urls.iter().map(ToString::to_string).collect::<String>();
