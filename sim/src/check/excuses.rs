@@ -24,36 +24,36 @@ macro_rules! excuses {
 }
 
 excuses! {
-    /// A response from an earlier term may refer to an entry that was overwritten after its fsync.
-    Excuses AcknowledgedThenOverwritten = "acknowledgements: overwritten since",
-    /// If no append shows the term of an acknowledged entry, only its index is checked.
-    Skips AcknowledgedTermUnknown = "acknowledgements: unknown term",
-    /// A durable index is not checked while a snapshot replaces the log.
-    Skips DurableWhileInstalling = "acknowledgements: during an installation",
-    /// A snapshot record in the WAL is taken as proof that its checkpoint is durable.
-    Trusts SnapshotRecord = "acknowledgements: snapshot record",
+    /// `acknowledgements` requires an earlier fsync of exactly that entry, as the contract does.
+    Retired AcknowledgedThenOverwritten = "acknowledgements: overwritten since",
+    /// `acknowledgements` knows the term of every entry.
+    Retired AcknowledgedTermUnknown = "acknowledgements: unknown term",
+    /// `acknowledgements` checks the durable index during an installation, too.
+    Retired DurableWhileInstalling = "acknowledgements: during an installation",
+    /// `storage` checks that the checkpoint is durable.
+    Retired SnapshotRecord = "acknowledgements: snapshot record",
 
-    /// "no space left on device" is accepted for a write while any member reports a full disk, and for an election
-    /// timeout afterwards. For a deletion, a compaction or a revocation, the leader must also have little WAL space or
-    /// unwritten entries.
+    /// "no space left on device" is accepted for a write while a member reports a full disk, and for an election
+    /// timeout afterwards while a leader may still believe that. For a deletion, a compaction or a revocation, the
+    /// leader must also have little WAL space or unwritten entries.
     Excuses DiskFull = "alarms: full disk",
-    /// "database space exceeded" is accepted for a put or a grant once any store has come within one request of the
-    /// smallest quota, or a member was low on memory before cluster version 5.
+    /// A member may raise NOSPACE if its store, with the most leases and the costliest request so far, reaches its
+    /// quota, or if a member was low on memory before cluster version 5.
     Excuses NoSpace = "alarms: quota",
     /// Once any member has been low on memory, "a member is low on memory" is accepted in a step that applies three
     /// entries or more, because these may raise and clear the alarm.
     Excuses NoMemory = "alarms: low memory",
-    /// An alarm's state stays unknown after a change with an unknown outcome.
-    Skips AlarmChangeUnknown = "alarms: unknown change",
+    /// `alarms` takes the state from the newest store.
+    Retired AlarmChangeUnknown = "alarms: unknown change",
 
-    /// A copy counts once it was fsynced, even if it was lost since.
-    Excuses LostCopyCommits = "commit-rule: lost copy",
-    /// The commit index, the term and the voters are those that the leader reports.
-    Trusts ReportedCommits = "commit-rule: reported commits",
+    /// `commit-rule` counts acknowledgements, each of which is compared with its disk.
+    Retired LostCopyCommits = "commit-rule: lost copy",
+    /// `reports` compares them with frames, WAL and store.
+    Retired ReportedCommits = "commit-rule: reported commits",
 
-    /// A period may be shorter by the largest clock skew and the sum of all clock steps in the run.
-    Excuses CompactionClockError = "compactions: clock error",
-    /// An auto-compaction is one that its proposer reports as such.
+    /// `compactions` uses the proposer's own clock.
+    Retired CompactionClockError = "compactions: clock error",
+    /// A leader has proposed an auto-compaction if it reports so.
     Trusts ReportedAutoCompactions = "compactions: reported proposals",
 
     /// Only a sample of the hashes and stores is compared with the history, and none once that exceeds 32 MiB.
@@ -62,82 +62,86 @@ excuses! {
     /// Nothing has to converge if the members that neither halted nor are in repair are no quorum, of the newest
     /// configuration or of any that they have applied.
     Excuses QuorumLost = "convergence: quorum lost",
-    /// Phases, indexes and digests are those that members report.
-    Trusts ReportedConvergence = "convergence: reported state",
-    /// Directory IDs need not be published in a run with a full disk.
+    /// `reports` compares them with the WAL and the store.
+    Retired ReportedConvergence = "convergence: reported state",
+    /// A member need not publish a directory ID if it has no ID file, and its own disk has refused an allocation.
     Skips DirectoryIdOnFullDisk = "convergence: full disk",
     /// An initial member that starts late does not count towards a quorum until it is bound or has published itself.
     Excuses LateStarter = "convergence: late starter",
 
-    /// A copy still counts after its disk was corrupted.
+    /// A copy of an entry still counts if it was in the WAL when that disk was corrupted or wiped.
     Excuses DamagedCopyCounts = "durability: damaged copy",
-    /// Durable indexes are those that members report. `acknowledgements` compares them with the disks.
-    Trusts ReportedDurableIndexes = "durability: reported indexes",
+    /// `durability` reads the WALs.
+    Retired ReportedDurableIndexes = "durability: reported indexes",
 
-    /// The terms of a member whose disk was wiped are ignored until the cluster has version 6.
-    Skips WipedMembersTerm = "elections: term after a wipe",
+    /// `elections` judges these terms like any others.
+    Retired WipedMembersTerm = "elections: term after a wipe",
     /// Before version 6, an added member that is wiped before all peers know its data directory may vote again.
     Excuses UndetectedWipe = "elections: undetected wipe",
-    /// Roles, terms and voters are those that members report.
-    Trusts ReportedRoles = "elections: reported roles",
+    /// `reports` compares them with frames and the WAL.
+    Retired ReportedRoles = "elections: reported roles",
 
     /// A write may fail with "too many requests" if a leader's entries in flight could reach a limit while it was
-    /// pending, each counted at the request size limit. One that compares ranges or keeps values may do so at any time.
+    /// pending, each counted at the request size limit. One that compares several ranges or values, or keeps a value in
+    /// a run with a quota, may do so at any time.
     Excuses LeaderBusy = "errors: busy leader",
-    /// A member whose role changes during a call may refuse it as a learner.
-    Excuses LearnerChanged = "errors: role changed",
-    /// A member's phase, and whether it is a learner, are those that it reports.
-    Trusts ReportedPhase = "errors: reported phase",
+    /// `errors` requires a learner in the step that refuses.
+    Retired LearnerChanged = "errors: role changed",
+    /// `responses` requires a cause for "server stopped", and `reports` checks configurations.
+    Retired ReportedPhase = "errors: reported phase",
 
-    /// A pending or indeterminate revocation lets that lease ID end at any time, also after a new grant.
-    Excuses RevocationUnknown = "leases: unknown revocation",
-    /// A lease may end early by the largest clock skew and the sum of all clock steps in the run.
-    Excuses LeaseClockError = "leases: clock error",
-    /// Renewals of a reused lease ID are not judged if its former lease ended while the new grant was open.
-    Skips LeaseIdReused = "leases: reused ID",
-    /// Lateness is not judged with over 200 leases, for a second after a postponed proposal, or on a removed leader.
+    /// `leases` lets a revocation end at most one lease.
+    Retired RevocationUnknown = "leases: unknown revocation",
+    /// `leases` uses the leaders' own clocks.
+    Retired LeaseClockError = "leases: clock error",
+    /// `leases` follows each lease from its grant to its end.
+    Retired LeaseIdReused = "leases: reused ID",
+    /// Lateness is not judged for a second after a leader had over 200 leases or postponed a proposal, or on a removed
+    /// leader.
     Skips LeaseLateness = "leases: rate limit",
-    /// The end of a lease, its checkpoints, and the time of a renewal are those that members report.
+    /// The time of a renewal, the proposals of a leader and the checkpoints of a lease are those that members report.
     Trusts ReportedLeases = "leases: reported leases",
 
-    /// An owner whose lease may have expired does not conflict with its successor.
-    Excuses OwnerMayHaveExpired = "locks: expired owner",
+    /// `locks` uses the true end of the lease.
+    Retired OwnerMayHaveExpired = "locks: expired owner",
     /// An observer may miss a short-lived leader, and values that a compaction removed.
     Excuses ObserverMisses = "locks: missed leader",
-    /// The end of a lease is the one that members report.
-    Trusts ReportedLeaseEnds = "locks: reported ends of leases",
+    /// `leases` compares them with the store and with requests.
+    Retired ReportedLeaseEnds = "locks: reported ends of leases",
 
-    /// A member may lose durable entries at the first start after its disk was corrupted or wiped.
-    Excuses LogLostToDamage = "log-matching: log lost to damage",
-    /// A crash during a snapshot installation may leave the snapshot or the old log.
-    Excuses InstallInterrupted = "log-matching: interrupted installation",
-    /// If the term of a new leader's entry is unknown, only the length of its log is checked.
-    Skips LeadersTermUnknown = "log-matching: unknown term",
-    /// The entries in a log are those that its member reports.
-    Trusts ReportedEntries = "log-matching: reported entries",
+    /// The contract requires this repair, and `reports` compares the remaining log with the WAL.
+    Retired LogLostToDamage = "log-matching: log lost to damage",
+    /// `log-matching` reads from the WAL which of the two is left.
+    Retired InstallInterrupted = "log-matching: interrupted installation",
+    /// `log-matching` knows the terms of a leader's whole log.
+    Retired LeadersTermUnknown = "log-matching: unknown term",
+    /// `reports` compares them with the WAL and with appends.
+    Retired ReportedEntries = "log-matching: reported entries",
 
-    /// Configurations are those that members report.
-    Trusts ReportedConfigurations = "members: reported configurations",
+    /// `reports` compares them with the store.
+    Retired ReportedConfigurations = "members: reported configurations",
 
-    /// A member may halt after an I/O error.
-    Excuses HaltAfterIoError = "no-halt: I/O error",
+    /// `no-halt` requires this halt, in the step of the error.
+    Retired HaltAfterIoError = "no-halt: I/O error",
     /// A corrupt member may refuse to start if its watermark is corrupt, or it was disturbed just before.
     Excuses RefusalInsteadOfRepair = "no-halt: refusal instead of repair",
-    /// A member with a wiped disk may halt.
+    /// A member with a wiped disk may halt until it has applied the entry that binds its new directory.
     Excuses HaltAfterWipe = "no-halt: wiped disk",
 
     /// A token's use does not count until its member has been undisturbed for long enough to report it.
     Excuses TokenUseDuringFault = "permissions: token use during a fault",
     /// A token may expire just after a use, before the report of that use is due.
     Excuses TokenUseUnreported = "permissions: unreported token use",
-    /// A token's use never counts if its member crashed before its report was due.
-    Excuses TokenUseBeforeCrash = "permissions: token use before a crash",
-    /// A request may be authorized by any state between its invocation and its return.
+    /// Section 1.6 of the contract allows exactly this.
+    Retired TokenUseBeforeCrash = "permissions: token use before a crash",
+    /// A request may be authorized by any state that its member had in the step that answers it. A keepalive,
+    /// TimeToLive, a compaction, HashKV, MoveLeader, Downgrade and a membership change may be by any state while they
+    /// are pending.
     Excuses AuthorizedByAnyState = "permissions: any state",
-    /// An error that reveals nothing about the store needs no permission.
-    Skips ErrorNeedsNoPermission = "permissions: harmless error",
-    /// Auth changes and their callers are taken from the log entries that members report.
-    Trusts ReportedAuthChanges = "permissions: reported changes",
+    /// `permissions` judges every error that follows the authorization.
+    Retired ErrorNeedsNoPermission = "permissions: harmless error",
+    /// `permissions` matches each change with a call.
+    Retired ReportedAuthChanges = "permissions: reported changes",
 
     /// Progress is required only under load, and under either partitions and crashes, or full disks. A very lossy
     /// `[[links]]` entry counts as a cut.
@@ -146,64 +150,65 @@ excuses! {
     Excuses NoWalSpace = "progress: no WAL space",
     /// A snapshot that the quorum needs may wait for bandwidth.
     Excuses SnapshotWaitsForBandwidth = "progress: bandwidth",
-    /// Progress is an increase of a commit index that a member reports, not a response to a client.
-    Trusts ReportedCommitIndexes = "progress: reported commits",
+    /// `commit-rule` checks each increase, and `requests` that applied writes are answered.
+    Retired ReportedCommitIndexes = "progress: reported commits",
 
-    /// The role, the term and the voters are those that the leader reports.
-    Trusts ReportedLeadership = "read-quorum: reported leadership",
+    /// `reports` compares them with frames, WAL and store.
+    Retired ReportedLeadership = "read-quorum: reported leadership",
 
     /// The strict check may refuse a change if a voter lagged, or a clock may have jumped, while it was pending.
     Excuses StrictCheckRefuses = "reconfiguration: strict check",
 
-    /// No new cluster is forced from a member that is damaged, alone, or not in its own committed member list.
+    /// `--force-new-cluster` may refuse a disk that was ever corrupted, and a member that has no data yet, is too old,
+    /// or may have been removed.
     Skips NotForced = "recovery: not forced",
-    /// A backup is compared with its member's store, and entries beyond the member's durable index may be lost.
-    Trusts BackupOfOwnStore = "recovery: own store",
+    /// `recovery` takes what must survive from the WAL.
+    Retired BackupOfOwnStore = "recovery: own store",
 
-    /// State digests are those that members report.
-    Trusts ReportedDigests = "replicas-agree: reported digests",
+    /// `reports` compares them with the stores, and `replicas-agree` compares the stores.
+    Retired ReportedDigests = "replicas-agree: reported digests",
 
     /// Timeouts and "no leader" are accepted at a call's deadline, whether or not a fault is active.
     Excuses TimeoutAtDeadline = "requests: timeout",
     /// A request that is pending during a change of leader or configuration is checked only against its deadline.
     Skips RequestDuringTransition = "requests: transition",
-    /// A physical compaction and HashKV may outlast their deadlines.
-    Skips RequestWithoutDeadline = "requests: no deadline",
+    /// `requests` lets them wait only for their sweep or their hash.
+    Retired RequestWithoutDeadline = "requests: no deadline",
     /// Any write that times out may fail with DeadlineExceeded.
     Excuses WriteMayBeUnsent = "requests: unsent write",
-    /// Roles, indexes, readiness and the authorization of a request are those that the member reports.
+    /// The rules for a pending request follow the readiness and the authorization that its member reports.
     Trusts ReportedReadiness = "requests: reported state",
 
-    /// A watch stream may time out in any step that installs a snapshot, or applies a change of users, roles or tokens.
+    /// A watch stream may time out in a step after which one of its watchers is denied, even if its member did not lag.
+    /// With 64 watchers, or several auth changes in the step, no denial is required.
     Excuses StreamEnds = "responses: stream ends",
-    /// A member reports no status after the step in which it halts, so its responses are not compared with one.
-    Skips LastStep = "responses: last step",
+    /// `responses` judges that step, too.
+    Retired LastStep = "responses: last step",
 
-    /// Header revisions may decrease across the restart of a member.
-    Excuses RevisionAcrossRestart = "revisions: restart",
+    /// The contract promises this only on one connection, and `lives` judges restarts.
+    Retired RevisionAcrossRestart = "revisions: restart",
 
-    /// An operation with an unknown outcome may take effect at any later time, or never.
-    Excuses UnknownOutcome = "serializability: unknown outcome",
-    /// "request is too large" is accepted from 1 KiB below the limit, and "not capable" for any request but those of
-    /// the KV and Lease services. A recorded history may have both for any request.
-    Excuses TooLargeOrNotCapable = "serializability: too large or not capable",
-    /// "has been compacted" is accepted once the compaction was requested, even if it is never applied. `responses`
-    /// judges reads exactly.
-    Excuses CompactionOnlyRequested = "serializability: compaction only requested",
-    /// "future revision" is accepted for any revision of a serializable read or a hash. `responses` judges it exactly.
-    Excuses FutureRevisionOfStaleRead = "serializability: future revision",
-    /// Any lease may exist while a grant without an ID is open or has an unknown outcome.
-    Excuses GrantWithoutId = "serializability: grant without an ID",
-    /// A revision that deletes exactly the keys of a lease needs no operation.
-    Excuses RevisionOfLeaseEnd = "serializability: end of a lease",
+    /// Section 2 of the contract allows exactly this.
+    Retired UnknownOutcome = "serializability: unknown outcome",
+    /// `responses` judges both errors exactly.
+    Retired TooLargeOrNotCapable = "serializability: too large or not capable",
+    /// `serializability` counts only applied compactions.
+    Retired CompactionOnlyRequested = "serializability: compaction only requested",
+    /// `responses` judges each executed read, and `errors` rejects the error elsewhere.
+    Retired FutureRevisionOfStaleRead = "serializability: future revision",
+    /// `serializability` knows the applied grants.
+    Retired GrantWithoutId = "serializability: grant without an ID",
+    /// `serializability` requires that the lease has ended, and `leases` judges the cause.
+    Retired RevisionOfLeaseEnd = "serializability: end of a lease",
     /// Responses older than the retained states are not compared with the model.
     Skips StateForgotten = "serializability: forgotten state",
 
     /// Files and due checkpoints are checked only while the disk is idle and has space, and no snapshot is arriving.
     Skips StorageNotAtRest = "storage: not at rest",
-    /// Rules that count bytes are suspended for a member that has applied an entry whose size is no longer known.
-    Skips EntrySizeUnknown = "storage: unknown size",
-    /// A member reports where its in-memory log begins, and when its checkpoints and snapshot transfers start and end.
+    /// `storage` keeps all sizes.
+    Retired EntrySizeUnknown = "storage: unknown size",
+    /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
+    /// end.
     Trusts ReportedLogBase = "storage: reported log",
     /// A member reports the compressed size of its store, and how much of it waits for compression.
     Trusts ReportedCompression = "storage: reported compression",
@@ -213,15 +218,16 @@ excuses! {
     /// A stopping leader need not transfer its leadership while any voter lacks a part of its log.
     Skips NoSuccessor = "timers: no successor",
 
-    /// A watcher that starts before the retained revisions is not judged.
-    Skips WatcherTooOld = "watches: old watcher",
-    /// Late responses are not judged while a member catches up after its start, or asks to be woken at once.
-    Skips WatchResponseLate = "watches: busy member",
+    /// `watches` requires that such a watcher is canceled.
+    Retired WatcherTooOld = "watches: old watcher",
+    /// `watches` judges what is owed at the first idle step.
+    Retired WatchResponseLate = "watches: busy member",
 
-    /// The events of a revision are those of the first member that applies it.
-    Trusts EventsOfFirstMember = "witness: first member",
+    /// `serializability` checks each event against its model, and `revisions` against the other members.
+    Retired EventsOfFirstMember = "witness: first member",
 
-    /// The numbers of scanned and deleted keys are those that members report. Other work is not counted.
+    /// The number of scanned keys, and the slices of a deletion, are those that members report. Other work is not
+    /// counted.
     Trusts ReportedWork = "work: reported work",
 
     /// `commit-rule` compares a follower's commit index with those of the leaders.
@@ -238,6 +244,13 @@ excuses! {
     Retired LeaseNotFound = "serializability: lease not found",
     /// `versions` checks the first rise like the others.
     Retired FirstVersionRise = "versions: first rise",
+
+    /// An alarm may change and change back within a step of several entries, if requests for both are open or unknown.
+    Skips AlarmChangedBack = "alarms: changed back",
+    /// A leader need not append a write during a possible leadership transfer, or once its removal was requested.
+    Skips AppendDuringTransfer = "requests: transfer",
+    /// A write may succeed beyond the quota during a sweep, or if the store has shrunk while it was pending.
+    Skips QuotaWhileShrinking = "responses: shrinking store",
 }
 
 impl Excuse {

@@ -72,7 +72,7 @@ fn the_manual_lists_the_excuses_of_the_code() {
 #[test]
 fn a_run_counts_the_excuses_that_it_uses() {
     let (mut counts, swarm) = (Excuses::default(), catalogue::one("swarm").expect("it is built in").scenario);
-    let expected = [Excuse::UnknownOutcome, Excuse::StorageNotAtRest, Excuse::AcknowledgedTermUnknown];
+    let expected = [Excuse::TimeoutAtDeadline, Excuse::StorageNotAtRest, Excuse::RequestDuringTransition];
     let is_complete = (0..20).any(|seed| {
         counts.merge(&run_counting_excuses(&swarm, seed, &RunOptions::default()).1);
         expected.iter().all(|excuse| counts.get(*excuse) > 0)
