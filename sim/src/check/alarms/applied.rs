@@ -36,11 +36,12 @@ impl Alarms {
             let known = self.known(alarm);
             let has_changed = is_on != known.on_since.is_some();
             let may_rise = raises_itself || known.activations.causes.may_apply();
-            // The step may have changed it and changed it back.
-            if has_changed || entries > 1 && may_rise && known.deactivations.causes.may_apply() {
+            let may_have_returned = entries > 1 && may_rise && known.deactivations.causes.may_apply();
+            if has_changed || may_have_returned {
                 (known.on_since, known.off_since) = (is_on.then_some(now + 1), (!is_on).then_some(now + 1));
             }
             if !has_changed {
+                self.excuses.count_if(may_have_returned, Excuse::AlarmChangedBack);
                 continue;
             }
             let changes = known.changes(is_on);

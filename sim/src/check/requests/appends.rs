@@ -7,6 +7,7 @@ use detcd_core::types::{CallId, LogIndex};
 use detcd_core::{Mark, Note};
 
 use super::{Cause, Path, Step};
+use crate::check::{Excuse, Excuses};
 
 #[derive(Debug, Default)]
 pub(super) struct Appends {
@@ -19,7 +20,12 @@ pub(super) struct Appends {
 
 impl Appends {
     /// `wants_transfer` returns whether a request may start a leadership transfer at any time.
-    pub fn check(&mut self, step: &Step<'_>, wants_transfer: impl Fn() -> bool) -> Result<(), &'static str> {
+    pub fn check(
+        &mut self,
+        step: &Step<'_>,
+        wants_transfer: impl Fn() -> bool,
+        excuses: &mut Excuses,
+    ) -> Result<(), &'static str> {
         if !step.is_leader() {
             self.waiting.clear();
             return Ok(());
@@ -38,8 +44,11 @@ impl Appends {
         let is_canceled = |call: CallId| matches!(step.cause, Cause::Cancel(canceled) if canceled == call);
         self.waiting.retain(|call| !is_canceled(*call) && step.answers().all(|(answered, _)| answered != *call));
         let is_idle = step.status.applied == self.last && step.wakeup > step.now && !step.is_transition;
-        if is_idle && !self.waiting.is_empty() && !self.may_transfer && step.stop.is_none() && !wants_transfer() {
-            return Err("does not append a write, although it has applied its whole log");
+        if is_idle && !self.waiting.is_empty() {
+            if !self.may_transfer && step.stop.is_none() && !wants_transfer() {
+                return Err("does not append a write, although it has applied its whole log");
+            }
+            excuses.count(Excuse::AppendDuringTransfer);
         }
         Ok(())
     }

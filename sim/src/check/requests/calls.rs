@@ -245,6 +245,7 @@ impl Calls {
         if is_timeout(error) && step.now < call.deadline {
             return fails("before its deadline");
         }
+        excuses.count_if(is_timeout(error), Excuse::TimeoutAtDeadline);
         // In a transition it is not known whether the timeout came before or after the change.
         if is_timeout(error) && !step.is_transition {
             let expected = self.expected_timeout(step, call);

@@ -248,7 +248,7 @@ impl Incarnation {
         self.calls.awaits_incarnation &= output.view.founding() == 0;
         self.calls.check(&step, output.view, excuses).map_err(|what| unserved(&what))?;
         self.reads.check(&step).map_err(unserved)?;
-        self.appends.check(&step, || self.may_be_removed || self.calls.has_transfer()).map_err(unserved)?;
+        self.appends.check(&step, || self.may_be_removed || self.calls.has_transfer(), excuses).map_err(unserved)?;
         self.forwards.check(&step).map_err(unserved)?;
         let timed = self.timers.check(&step, output, self.calls.is_empty(), excuses);
         timed.map_err(|what| Violation::liveness(TIMERS, at, format!("{machine} {what}")))

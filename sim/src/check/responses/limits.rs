@@ -104,7 +104,7 @@ fn cost_of(txn: &pb::TxnRequest) -> i64 {
 
 /// Returns whether a write reaches the quota for as long as no lease ends and nothing more is compacted.
 fn reaches_quota(quota_bytes: i64, view: &StoreView, cost_bytes: i64) -> bool {
-    if !(0..quota::DEFAULT_BYTES).contains(&quota_bytes) || view.is_sweeping() {
+    if !(0..quota::DEFAULT_BYTES).contains(&quota_bytes) {
         return false;
     }
     let bytes = view.logical_bytes().0 + view.leases().map(|_| LEASE_BYTES).sum::<i64>() + cost_bytes;

@@ -16,7 +16,6 @@ mod reads;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Caller, Request, Response, Status};
@@ -74,7 +73,12 @@ impl Responses {
 }
 
 impl Member {
-    fn record_input(&mut self, model: &MemberModel, &StepInput { input, view, .. }: &StepInput<'_>) {
+    fn record_input(
+        &mut self,
+        model: &MemberModel,
+        &StepInput { input, view, .. }: &StepInput<'_>,
+        excuses: &mut Excuses,
+    ) {
         match input {
             Input::CallBy { call, caller, request, .. } => {
                 let pending = match request {
@@ -86,7 +90,13 @@ impl Member {
                 };
                 self.calls.extend(pending.map(|it| (*call, it)));
                 let limited = model.config.as_ref().and_then(|config| Limited::of(config, view, caller, request));
-                self.limited.extend(limited.map(|it| (*call, it)));
+                if let Some(mut limited) = limited {
+                    excuses.count_if(
+                        view.is_sweeping() && std::mem::take(&mut limited.reaches_quota),
+                        Excuse::QuotaWhileShrinking,
+                    );
+                    self.limited.insert(*call, limited);
+                }
             }
             Input::Cancel { call } => _ = (self.calls.remove(call), self.limited.remove(call)),
             Input::Stop => self.is_asked_to_stop = true,
@@ -114,7 +124,7 @@ impl Member {
         excuses: &mut Excuses,
     ) -> Result<(), String> {
         let Some(config) = model.config.as_ref().filter(|_| model.has_recovered) else { return Ok(()) };
-        let (member, StepOutput { out, view, .. }) = (&*with_last_status(model, output), output);
+        let (member, StepOutput { out, view, .. }) = (model, output);
         for call in self.calls.values_mut() {
             if let Call::MoveLeader(transfer) = call {
                 transfer.record_step(member);
@@ -123,7 +133,9 @@ impl Member {
         let shrinks =
             |note: &Note| matches!(note, Note::Compacted { .. } | Note::LeaseGone { .. } | Note::Installed { .. });
         if !self.limited.is_empty() && out.notes.iter().any(shrinks) {
-            self.limited.values_mut().for_each(|call| call.reaches_quota = false);
+            for call in self.limited.values_mut() {
+                excuses.count_if(std::mem::take(&mut call.reaches_quota), Excuse::QuotaWhileShrinking);
+            }
         }
         let may_stop = self.is_asked_to_stop || member.is_removed || is_last(output);
         out.effects.iter().try_for_each(|effect| match effect {
@@ -160,21 +172,6 @@ impl Member {
 /// Returns whether the member stops or halts in this step.
 fn is_last(output: &StepOutput<'_>) -> bool {
     matches!(output.out.effects.last(), Some(Effect::Stopped | Effect::Halt(_)))
-}
-
-/// A member reports no status after its last step. That status follows from the previous one, the notes and the store.
-fn with_last_status<'a>(member: &'a MemberModel, output: &StepOutput<'_>) -> Cow<'a, MemberModel> {
-    if !is_last(output) {
-        return Cow::Borrowed(member);
-    }
-    let (mut last, before, applied) = (member.clone(), member.status_before, output.view.applied());
-    last.status = NodeStatus { phase: Phase::Halted, applied, commit: before.commit.max(applied), ..before };
-    for note in &output.out.notes {
-        if let Note::Role { role, term, leader } = *note {
-            last.status = NodeStatus { role, term, leader, ..last.status };
-        }
-    }
-    Cow::Owned(last)
 }
 
 impl Call {
@@ -293,7 +290,7 @@ impl Checker for Responses {
             ),
             Observation::Kernel(KernelEvent::Read(read)) => (read.machine, reads::check(cluster, read)),
             Observation::Kernel(KernelEvent::Input(input)) => {
-                self.members[input.machine].record_input(&cluster[input.machine], input);
+                self.members[input.machine].record_input(&cluster[input.machine], input, &mut self.excuses);
                 return Ok(());
             }
             Observation::Crashed { machine } => {
