@@ -16,6 +16,9 @@
 //! [`super::storage`] checks that the checkpoint of a snapshot record is durable. The checker does nothing
 //! without [`IoEvent`]s.
 
+// `acknowledgements` requires: 7 The WAL has etcd's format
+// `acknowledgements` forbids: 7 Ordering
+
 use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{Note, Phase};
 use raft::eraftpb::MessageType;

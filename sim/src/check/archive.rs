@@ -8,6 +8,9 @@
 //!
 //! Listings and restores are sampled, so that their cost stays proportional to what was archived.
 
+// `archive` requires: 7 An archive restores every revision
+// `archive` forbids: 7 An archive restores every revision
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -13,6 +13,8 @@
 //! The voters are those of a configuration that the leader had during the step. [`super::members`] checks that all
 //! members agree on the configurations. The checker does nothing without [`IoEvent`]s.
 
+// `commit-rule` forbids: 1.4 One change at a time; 7 Acknowledged writes are durable
+
 use detcd_core::Role;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};

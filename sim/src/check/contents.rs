@@ -10,6 +10,8 @@
 //! Each check reads the whole history, so they are sampled: their total cost is proportional to what was written. The
 //! checker does nothing without [`IoEvent`]s, because a recorded history may be incomplete.
 
+// `contents` requires: 1.5 Hash, HashKV
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

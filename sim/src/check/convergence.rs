@@ -10,6 +10,11 @@
 //! A run ends once that has held for a while. If it does not hold at the deadline, the run fails, unless corrupt disks
 //! have cost the quorum.
 
+// `convergence` requires: 1 Readiness; 1 Duration of a write or a linearizable read; 1.4 MemberList
+// `convergence` requires: 1.4 One change at a time; 1.5 NOMEMORY; 1.5 Full disk; 1.5 Downgrade; 1.7 Lock; 1.7 Campaign
+// `convergence` requires: 2 Unavailable; 7 Encryption at rest; 7 Corruption is never ignored
+// `convergence` requires: 7 An archive restores every revision
+
 use std::collections::VecDeque;
 
 use detcd_core::encryption::EncryptionState;

@@ -17,6 +17,8 @@
 //! In the simulator, the WALs show what is fsynced. Elsewhere, the durable indexes that members report stand in for
 //! them. [`super::revisions`] and [`super::replicas_agree`] check that a revision keeps its contents.
 
+// `durability` requires: 7 Acknowledged writes are durable
+
 use std::collections::BTreeMap;
 
 use detcd_core::api::Request;

@@ -18,6 +18,8 @@
 //!   change takes effect when it is applied).
 //! * It is legal for a candidate to learn of its victory late, after a newer term has begun elsewhere.
 
+// `elections` forbids: 1.4 One change at a time; 7 Ordering
+
 use std::collections::BTreeMap;
 
 use detcd_core::types::{NodeId, Term};

@@ -13,6 +13,10 @@
 //!
 //! The checker does nothing without [`IoEvent`]s.
 
+// `errors` requires: 1 Entries that are committed but not applied; 1 Pending requests; 1.4 Learners
+// `errors` requires: 2 FailedPrecondition; 2 Unknown; 2 Unavailable
+// `errors` forbids: 1 Pending requests; 1.4 Learners; 2 Unknown; 4 Signals; 8 Errors that are never returned
+
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status, validate};

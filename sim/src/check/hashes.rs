@@ -1,6 +1,8 @@
 //! The `hashes` checker: the same MVCC history has the same `HashKV` result on every member and in every incarnation,
 //! however far the deletion of compacted records has progressed (HASH; contract, section 1.5 `HashKV`).
 
+// `hashes` requires: 1.5 Hash, HashKV
+
 use std::collections::BTreeMap;
 
 use detcd_core::api::Response;

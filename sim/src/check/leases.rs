@@ -28,6 +28,11 @@
 //! Those rules see a lease from its clients' side, so they allow for clocks and for ambiguous responses. In a
 //! simulation, `lives.rs` and `deadlines.rs` judge the same cases exactly, by the log and by each leader's own clock.
 
+// `leases` requires: 1.1 Put; 1.3 Grant; 1.3 KeepAlive; 1.3 TimeToLive; 1.3 Revoke; 1.3 Expiry; 1.3 Leader change
+// `leases` requires: 2 NotFound; 6 Leases and compactions
+// `leases` forbids: 1.3 Grant; 1.3 KeepAlive; 1.3 TimeToLive; 1.3 Expiry; 1.3 Leader change; 2 FailedPrecondition
+// `leases` forbids: 2 Other errors mean no effect
+
 mod deadlines;
 mod lives;
 

@@ -22,6 +22,9 @@
 //! The checker keeps a shadow copy of each member's log, built from the appends that the member reports. After a crash,
 //! the part that was not durable is unknown until it is appended again or a check no longer needs it.
 
+// `log-matching` requires: 7 Acknowledged writes are durable
+// `log-matching` forbids: 7 Corruption is never ignored
+
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{Note, Phase, Role};

@@ -14,6 +14,8 @@
 //!
 //! [`super::reconfiguration`] reports a change that risks the quorum under this checker's name, too.
 
+// `members` forbids: 1.4 IDs; 1.4 One change at a time; 1.4 Promote; 1.4 --strict-reconfig-check
+
 use std::collections::BTreeSet;
 
 use detcd_core::log::ConfState;

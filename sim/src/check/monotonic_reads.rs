@@ -4,6 +4,8 @@
 //! restarted in between. An etcd member serves no client until it has re-applied what it had applied before (contract,
 //! section 1, "Ready"). A detcd member reports in its status when it has caught up.
 
+// `lives` forbids: 1 Readiness
+
 use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Readiness};
 

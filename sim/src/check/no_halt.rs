@@ -8,6 +8,8 @@
 //!   What counts is the last configuration that it applied. A repair without such peers discards the only copy of
 //!   data, so that violation has the name of [`super::durability`].
 
+// `no-halt` requires: 4 Signals; 7 Encryption at rest; 7 Corruption is never ignored; 7 Checkpoints
+
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::voters::Binding;

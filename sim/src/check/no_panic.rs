@@ -1,5 +1,8 @@
 //! The `no-panic` checker: no input makes a member panic.
 
+// `no-panic` requires: 1 Encoding; 7 Corruption is never ignored
+// `no-panic` forbids: 1 Encoding
+
 use super::{Checker, Interest, Violation};
 use crate::observe::{KernelEvent, Observation, Observed, Task};
 

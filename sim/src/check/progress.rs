@@ -22,6 +22,8 @@
 //! section 1.5 Full disk). That holds for an odd number of voters that are all up and connected, until the WALs of too
 //! many of them have used up the space that is reserved for deletions.
 
+// `progress` requires: 1 Duration of a write or a linearizable read; 1.5 Full disk; 2 Unavailable
+
 use std::collections::BTreeMap;
 
 use detcd_core::effect::FileName;

@@ -12,6 +12,8 @@
 //!
 //! The checker does nothing without [`IoEvent`]s.
 
+// `raft-messages` forbids: 7 Acknowledged writes are durable; 7 Ordering
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::activity::Event;

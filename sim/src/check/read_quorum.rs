@@ -18,6 +18,9 @@
 //! [`super::serializability`] checks the state from which the read is answered. The checker does nothing without
 //! [`IoEvent`]s.
 
+// `read-quorum` forbids: 1.1 serializable, and linearizable by default; 1.1 Read-only transactions; 1.3 KeepAlive
+// `read-quorum` forbids: 1.3 TimeToLive; 1.4 MemberList
+
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status};

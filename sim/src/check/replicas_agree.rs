@@ -14,6 +14,9 @@
 //! * After a restart a member may be arbitrarily far behind, because its last checkpoint is older than its applied
 //!   index.
 
+// `replicas-agree` requires: 1.5 CORRUPT; 7 Checkpoints
+// `replicas-agree` forbids: 7 Corruption is never ignored
+
 use detcd_core::digest::Digest;
 use detcd_core::state_machine::StoreView;
 use detcd_core::types::{LogIndex, Term};

@@ -13,6 +13,9 @@
 //!
 //! Harnesses for real clusters report a killed member as `Observation::Crashed`.
 
+// `revisions` requires: 1 Response headers; 1.1 One revision
+// `revisions` forbids: 6 Header revisions never decrease
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -11,6 +11,9 @@
 //! The checker does nothing without [`IoEvent`]s. The `convergence` checker requires that the version is raised in
 //! the end.
 
+// `versions` requires: 1.5 Downgrade; 2 FailedPrecondition
+// `versions` forbids: 1.5 Downgrade
+
 use std::collections::BTreeMap;
 
 use detcd_core::api::{Request, Status};

@@ -8,6 +8,8 @@
 //!   of the workload is unique, so such puts show in the history of revisions. Those in flight when the quota is
 //!   reached may add at most the quota (contract, section 1.5 NOSPACE).
 
+// `work` forbids: 1.1 Scans; 1.5 NOSPACE
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,5 +1,8 @@
 //! The checks after the faults have ended: `convergence`, `links` and `leaks`.
 
+// `leaks` requires: 1 Watch streams; 1 Client connections
+// `links` requires: 4 Bootstrap; 4 Peer certificates; 4 --cipher-suites
+
 use std::rc::Rc;
 
 use bytes::Bytes;

@@ -49,7 +49,7 @@ pub fn contract(args: &ContractArgs, mut to: impl Write) -> Result<u8, UsageErro
 fn rule_lines(table: &Table) -> Vec<String> {
     let mut rows = vec![["section", "rule", "must succeed", "must be refused", "not judged", "test"]];
     for section in &table.sections {
-        let number = section.heading.split(' ').next().unwrap_or_default().trim_end_matches('.');
+        let number = section.number();
         rows.extend(
             section.rules.iter().map(|rule| [number, &rule.name, &rule.succeeds, &rule.refused, &rule.gap, &rule.test]),
         );

@@ -1,12 +1,9 @@
-//! The contents of `scenarios/contract.toml`: the rules of the contract with their checkers.
+//! The rules of the contract from `scenarios/contract.toml`, with their checkers from `scenarios/rules.md`.
 
 use serde::Deserialize;
 
-/// The entry for a direction that no checker judges.
-pub(super) const NOT_JUDGED: &str = "not judged";
-
-/// The entry for a direction that a rule does not have.
-pub(super) const NOT_APPLICABLE: &str = "-";
+/// The entry for a direction without a checker.
+pub(super) const NONE: &str = "-";
 
 /// The whole file.
 #[derive(Debug, Deserialize)]
@@ -33,8 +30,10 @@ pub(super) struct Rule {
     pub name: String,
     /// The checkers that judge what must succeed and its result, separated by spaces. Those of the server level, and
     /// its drills, begin with `server:`.
+    #[serde(skip)]
     pub succeeds: String,
     /// The checkers that judge what must be refused or must not happen.
+    #[serde(skip)]
     pub refused: String,
     /// The part of the rule that those checkers do not judge. Empty if there is none.
     #[serde(default)]
@@ -55,7 +54,20 @@ pub(super) enum Extent {
 impl Table {
     /// Returns the table that is built into the program.
     pub fn built_in() -> Table {
-        toml::from_str(include_str!("../../../contract.toml")).expect("a test parses the table")
+        let mut table: Table = toml::from_str(include_str!("../../../contract.toml")).expect("a test parses it");
+        let rows = include_str!("../../../rules.md").lines().skip_while(|line| !line.starts_with("|---")).skip(1);
+        for (rule, row) in table.sections.iter_mut().flat_map(|section| &mut section.rules).zip(rows) {
+            let mut cells = row.split(" | ").skip(2).map(String::from);
+            (rule.succeeds, rule.refused) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
+        }
+        table
+    }
+}
+
+impl Section {
+    /// Returns the number in the heading.
+    pub fn number(&self) -> &str {
+        self.heading.split(' ').next().unwrap_or_default().trim_end_matches('.')
     }
 }
 
@@ -63,13 +75,13 @@ impl Rule {
     /// Returns the names of the checkers in both directions.
     pub fn checkers(&self) -> impl Iterator<Item = &str> {
         let directions = [self.succeeds.as_str(), self.refused.as_str()].into_iter();
-        directions.filter(|entry| ![NOT_JUDGED, NOT_APPLICABLE].contains(entry)).flat_map(str::split_whitespace)
+        directions.filter(|entry| *entry != NONE).flat_map(str::split_whitespace)
     }
 
     pub fn extent(&self) -> Extent {
         if self.checkers().next().is_none() {
             Extent::NotAtAll
-        } else if self.succeeds == NOT_JUDGED || self.refused == NOT_JUDGED || !self.gap.is_empty() {
+        } else if !self.gap.is_empty() {
             Extent::Partly
         } else {
             Extent::Fully

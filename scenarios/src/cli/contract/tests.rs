@@ -1,5 +1,8 @@
 //! Compares the table with the contract, and with the checkers that exist.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
 use detcd_sim::check;
 
 use super::*;
@@ -50,9 +53,47 @@ fn every_named_checker_exists_and_every_checker_is_named() {
     let named: Vec<&str> =
         rules.flat_map(|rule| rule.checkers()).filter(|name| !name.starts_with("server:")).chain(excused).collect();
     assert_eq!(named.iter().find(|name| !known.contains(name)), None, "there is no such checker");
-    assert_eq!(known.iter().find(|name| !named.contains(name)), None, "add it to scenarios/contract.toml");
+    assert_eq!(known.iter().find(|name| !named.contains(name)), None, "declare its rules in its source");
     let outside = table.sections.iter().filter(|section| !section.simulated).flat_map(|section| &section.rules);
     assert_eq!(outside.flat_map(|rule| rule.checkers()).next(), None);
+}
+
+/// The checkers and drills by rule, as `SECTION NAME`, and by direction.
+type Claims = BTreeMap<(String, &'static str), BTreeSet<String>>;
+
+/// Adds the claims in the sources at `path`, which are comments of the form "`NAME` requires: RULE; RULE".
+fn read_claims(path: &Path, level: &str, claims: &mut Claims) {
+    if let Ok(entries) = path.read_dir() {
+        return entries.for_each(|entry| read_claims(&entry.expect("it is listed").path(), level, claims));
+    }
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    for (line, direction) in text.lines().flat_map(|line| [(line, "requires"), (line, "forbids")]) {
+        let claim = line.strip_prefix("// `").and_then(|line| line.split_once(&format!("` {direction}: ")));
+        let Some((name, rules)) = claim else { continue };
+        let is_here = [format!("\"{name}\""), format!("fn {name}(")].iter().any(|it| text.contains(it));
+        assert!(is_here || name == check::drills::NAME, "{} does not have {name}", path.display());
+        for rule in rules.split("; ") {
+            claims.entry((rule.into(), direction)).or_default().insert(format!("{level}{name}"));
+        }
+    }
+}
+
+#[test]
+fn the_table_has_the_rules_that_the_checkers_of_both_levels_claim() {
+    let (root, mut claims, mut rows) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), Claims::new(), String::new());
+    read_claims(&root.join("sim/src/check"), "", &mut claims);
+    read_claims(&root.join("testbed/server-sim/src"), "server:", &mut claims);
+    for section in Table::built_in().sections {
+        for rule in &section.rules {
+            let [succeeds, refused] = ["requires", "forbids"].map(|direction| {
+                let names = claims.remove(&(format!("{} {}", section.number(), rule.name), direction));
+                names.map_or(table::NONE.into(), |names| Vec::from_iter(names).join(" "))
+            });
+            rows += &format!("| {} | {} | {succeeds} | {refused} | {} |\n", section.number(), rule.name, rule.gap);
+        }
+    }
+    assert_eq!(claims, Claims::new(), "scenarios/contract.toml has no such rules");
+    crate::doc_tables::check("scenarios/rules.md", "# Which checkers judge each rule", &rows);
 }
 
 #[test]

@@ -16,6 +16,11 @@
 //! In a simulation, `applied` takes the state of each alarm from the stores, and `resources` checks each refusal for a
 //! full disk or low memory at its member.
 
+// `alarms` requires: 1.5 Alarm; 1.5 NOSPACE; 1.5 NOMEMORY; 1.5 Full disk; 1.5 CORRUPT; 2 ResourceExhausted; 2 DataLoss
+// `alarms` requires: 7 Disk space is reserved
+// `alarms` forbids: 1.5 Alarm; 1.5 NOSPACE; 1.5 NOMEMORY; 1.5 Full disk; 1.5 CORRUPT; 2 ResourceExhausted; 2 DataLoss
+// `alarms` forbids: 2 Other errors mean no effect
+
 mod applied;
 mod disk_space;
 mod quota;

@@ -20,6 +20,9 @@
 //! Times are those of the member's own clock. If that is not seen, as for an earlier release, a period may be as short
 //! as the fastest legal clock makes it.
 
+// `compactions` requires: 1.1 Compact; 4 Auto-compaction
+// `compactions` forbids: 2 Other errors mean no effect; 4 Auto-compaction
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! Auto-compaction keeps neither less nor much more than its retention (contract, section 4). A physical compaction
 //! waits for the removal, and the hashes of the last ten compactions stay available (sections 1.1 and 1.5).
 
+// `drills` requires: 1.1 Compact; 4 Auto-compaction
+// `drills` forbids: 4 Auto-compaction
+
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::config::AutoCompaction;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,6 +1,9 @@
 //! The corruption checks run when they are due and not more often, and name exactly the members whose data differs
 //! from a quorum's (contract, section 1.5 CORRUPT).
 
+// `drills` requires: 1.5 CORRUPT
+// `drills` forbids: 1.5 CORRUPT
+
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::id;

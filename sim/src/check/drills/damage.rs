@@ -5,6 +5,9 @@
 //! ID and every acknowledged write.
 //! `detcd verify` must report any loss, and save a past state that lacks little of what precedes the damage.
 
+// `drills` requires: 7 Corruption is never ignored
+// `drills` forbids: 7 Corruption is never ignored
+
 use bytes::Bytes;
 use detcd_core::api::{ReadRequest, Request, Response, read};
 use detcd_core::backup::inspect;

@@ -1,5 +1,8 @@
 //! Leases report their time exactly, and expire at a limited rate (contract, section 1.3).
 
+// `drills` requires: 1.3 Grant; 1.3 KeepAlive; 1.3 TimeToLive; 1.3 Leases; 1.3 Expiry
+// `drills` forbids: 1.3 KeepAlive; 1.3 Expiry
+
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 

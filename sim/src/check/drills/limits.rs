@@ -1,6 +1,9 @@
 //! The quota and the scan limit refuse the smallest request that exceeds them, and accept the largest that does not
 //! (contract, sections 1.1 Scans and 1.5 NOSPACE).
 
+// `drills` requires: 1.1 Scans; 1.5 NOSPACE; 4 --quota-backend-bytes
+// `drills` forbids: 1.1 Scans; 1.5 NOSPACE
+
 use bytes::Bytes;
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;

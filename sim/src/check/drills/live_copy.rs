@@ -3,6 +3,9 @@
 //! It must have every write that was acknowledged before the copy began. The same bytes without the evidence of a copy
 //! are a disk that has lost fsynced writes, and must be refused.
 
+// `drills` requires: 7 A sole member starts on a copy of its files
+// `drills` forbids: 7 A sole member starts on a copy of its files
+
 use detcd_core::RecoveryOutcome;
 use detcd_core::api::Request;
 use detcd_core::testing::disk::Files;

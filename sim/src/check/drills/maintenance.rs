@@ -1,5 +1,9 @@
 //! An operator's calls succeed, and have exactly their results (contract, sections 1, 1.4 and 1.5).
 
+// `drills` requires: 1 Response headers; 1.4 MemberList; 1.4 --strict-reconfig-check; 1.5 Status; 1.5 Hash, HashKV
+// `drills` requires: 1.5 Defragment; 1.5 MoveLeader; 1.5 Downgrade; 2 Unimplemented
+// `drills` forbids: 1.4 --strict-reconfig-check; 1.5 Hash, HashKV; 1.5 MoveLeader; 1.5 Downgrade; 2 Unimplemented
+
 use detcd_core::Role;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};

@@ -1,6 +1,9 @@
 //! The NOMEMORY alarm comes and goes at its thresholds (contract, section 1.5 NOMEMORY), and a restart keeps only the
 //! end of a long WAL in memory.
 
+// `drills` requires: 1.5 NOMEMORY
+// `drills` forbids: 1.5 NOMEMORY
+
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::testing::cluster::id;

@@ -1,6 +1,9 @@
 //! A costly entry is applied in slices. It delays no renewal that it cannot affect, and only a limited number of
 //! entries may queue behind it (contract, sections 1 and 1.3 KeepAlive). A large response is left to the driver.
 
+// `drills` requires: 1 Entries that are committed but not applied
+// `drills` forbids: 1 Entries that are committed but not applied
+
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;

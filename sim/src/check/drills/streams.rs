@@ -1,6 +1,9 @@
 //! The chunks of a `RangeStream` have their sizes, and a rejected watcher leaves its stream open (contract,
 //! sections 1.1 and 1.2).
 
+// `drills` requires: 1.1 RangeStream; 1.2 Rejected create
+// `drills` forbids: 1.2 Rejected create
+
 use detcd_core::api::Request;
 use detcd_core::api::read_stream::RangeChunks;
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion};

@@ -1,6 +1,9 @@
 //! Simple tokens expire on time and cost few entries, and a lagging member does not act on one that has ended
 //! (contract, section 1.6).
 
+// `drills` requires: 1.6 Simple tokens
+// `drills` forbids: 1.6 Simple tokens
+
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 

@@ -1,6 +1,10 @@
 //! Invalid requests fail with their own errors and change nothing, and the limits of the flags are exact (contract,
 //! sections 1, 1.1, 1.3, 1.4 and 1.6). No fault affects these rules, so the workload spends no operations on them.
 
+// `drills` requires: 1 Size of a write, encoded as a log entry; 1.1 Size; 2 InvalidArgument
+// `drills` forbids: 1 Size of a write, encoded as a log entry; 1.1 Size; 1.3 Grant; 2 InvalidArgument
+// `drills` forbids: 2 FailedPrecondition
+
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;

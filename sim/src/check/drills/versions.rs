@@ -1,6 +1,9 @@
 //! An initial member that starts after the others have agreed on a version that it lacks halts, and says why
 //! (ARCHITECTURE.md, "Member identity"). Users need cluster version 4 (contract, section 1.6).
 
+// `drills` requires: 1.6 Not capable before all members support users
+// `drills` forbids: 1.6 Not capable before all members support users
+
 use detcd_core::HaltReason;
 use detcd_core::api::{Request, Status};
 use detcd_core::config::CLUSTER_VERSION;

@@ -1,6 +1,9 @@
 //! The WAL has etcd's format, is written and fsynced in the promised order, and keeps space for deletions (contract,
 //! section 7). The parser here follows that section, and shares no code with the core.
 
+// `drills` requires: 7 Ordering; 7 The WAL has etcd's format; 7 Disk space is reserved
+// `drills` forbids: 7 Ordering
+
 use detcd_core::NodeConfig;
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -4,6 +4,9 @@
 //! at increasing offsets, and each message must open with its offset in the nonce. `at_rest` reads the whole disk when
 //! a member reports a complete rewrite.
 
+// `encryption` requires: 7 Encryption at rest
+// `encryption` forbids: 7 Encryption at rest
+
 mod at_rest;
 mod format;
 

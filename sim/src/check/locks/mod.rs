@@ -29,6 +29,11 @@
 //! [`super::leases`] and [`super::serializability`] check that a contender's key is deleted with its lease and not
 //! before.
 
+// `locks` requires: 1.7 The oldest key owns the lock; 1.7 Lock; 1.7 Campaign; 1.7 Proclaim, Resign; 1.7 Leader
+// `locks` requires: 1.7 Observe
+// `locks` forbids: 1.7 The oldest key owns the lock; 1.7 Lock; 1.7 Campaign; 1.7 Proclaim, Resign; 1.7 Leader
+// `locks` forbids: 1.7 Observe; 1.7 A waiter that disconnects loses its key; 1.7 Fencing; 2 Unknown
+
 mod leading;
 mod resigning;
 

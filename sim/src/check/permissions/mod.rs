@@ -18,6 +18,15 @@
 //! * No token expires within its TTL of a client's last use, or of the last entry that reports a use. No entry reports
 //!   a use that no client made. `token_uses.rs` says which uses a fault may lose.
 
+// `permissions` requires: 0 AuthStatus; 1.2 Permissions of a watcher; 1.6 Enable; 1.6 Root-only calls; 1.6 Permissions
+// `permissions` requires: 1.6 Time of the check; 1.6 Simple tokens; 1.6 jwt; 1.6 --client-cert-auth
+// `permissions` requires: 1.6 Protection of root; 2 InvalidArgument; 2 FailedPrecondition; 2 PermissionDenied
+// `permissions` requires: 2 Unauthenticated
+// `permissions` forbids: 1.2 Permissions of a watcher; 1.6 Enable; 1.6 Root-only calls; 1.6 Permissions
+// `permissions` forbids: 1.6 Time of the check; 1.6 Simple tokens; 1.6 jwt; 1.6 --client-cert-auth
+// `permissions` forbids: 1.6 Protection of root; 2 InvalidArgument; 2 FailedPrecondition; 2 PermissionDenied
+// `permissions` forbids: 2 Unauthenticated; 2 Other errors mean no effect
+
 mod changes;
 mod model;
 #[cfg(test)]

@@ -15,6 +15,13 @@
 //!
 //! The checker does nothing without [`IoEvent`]s. It assumes `--strict-reconfig-check`.
 
+// `reconfiguration` requires: 1.4 MemberList; 1.4 One change at a time; 1.4 Add, Update; 1.4 Remove, Update, Promote
+// `reconfiguration` requires: 1.4 Promote; 1.4 Learners; 1.4 --strict-reconfig-check; 2 NotFound; 2 FailedPrecondition
+// `reconfiguration` requires: 2 Unknown; 2 Unavailable
+// `reconfiguration` forbids: 1.4 MemberList; 1.4 Add, Update; 1.4 Remove, Update, Promote; 1.4 Promote; 1.4 Learners
+// `reconfiguration` forbids: 1.4 --strict-reconfig-check; 2 InvalidArgument; 2 NotFound; 2 FailedPrecondition
+// `reconfiguration` forbids: 2 Unavailable
+
 mod change;
 mod strict;
 #[cfg(test)]

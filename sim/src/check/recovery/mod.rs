@@ -8,6 +8,8 @@
 //!   Only a disk that is corrupt, or whose member may have been removed or is too old, may be refused.
 //! * After either, and another power loss, the member elects itself and commits an entry.
 
+// `recovery` requires: 1.5 Snapshot; 4 --force-new-cluster
+
 mod procedures;
 
 use std::collections::VecDeque;

@@ -5,6 +5,13 @@
 //! rule needs an allowance for pauses, clock faults, slow disks or lost messages, and a lost wakeup is reported even
 //! though the next Raft tick would hide it.
 
+// `requests` requires: 1 Readiness; 1 Duration of a write or a linearizable read
+// `requests` requires: 1.1 serializable, and linearizable by default; 1.1 Compact; 1.1 Read-only transactions
+// `requests` requires: 1.5 Defragment; 2 Unavailable; 2 DeadlineExceeded; 4 Signals
+// `requests` forbids: 1 Readiness; 1 Duration of a write or a linearizable read; 1.1 Compact; 2 Unavailable
+// `requests` forbids: 2 DeadlineExceeded; 4 Signals
+// `timers` requires: 1.6 Simple tokens; 4 Signals
+
 mod appends;
 mod calls;
 mod forwards;

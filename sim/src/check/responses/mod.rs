@@ -10,6 +10,12 @@
 //!
 //! `reads`, `limits` and `maintenance` have further rules. The checker does nothing outside the core level.
 
+// `responses` requires: 0 Reported versions; 1 Response headers; 1 Size of a write, encoded as a log entry
+// `responses` requires: 1.1 Revision; 1.3 Grant; 1.3 KeepAlive; 1.3 TimeToLive; 1.3 Leases; 1.4 MemberList; 1.5 Status
+// `responses` requires: 1.5 Defragment; 1.5 MoveLeader; 2 FailedPrecondition; 6 Leases and compactions
+// `responses` forbids: 1 End of a stream; 1 Size of a write, encoded as a log entry; 1.1 Revision; 1.3 Leases
+// `responses` forbids: 1.5 NOSPACE; 1.5 Hash, HashKV; 1.5 MoveLeader; 2 FailedPrecondition
+
 mod limits;
 mod maintenance;
 mod reads;

@@ -34,6 +34,20 @@
 //! operation whose response fits no position; or two that claim the same revision, or whose order contradicts real
 //! time; or, for an unacknowledged revision, the operations that could have made it but are needed for other revisions.
 
+// `serializability` requires: 1 Encoding; 1 Response headers; 1.1 Empty key; 1.1 range_end; 1.1 Revision; 1.1 Header
+// `serializability` requires: 1.1 count; 1.1 limit; 1.1 keys_only; 1.1 min_ and max_ revisions; 1.1 Sort
+// `serializability` requires: 1.1 serializable, and linearizable by default; 1.1 RangeStream; 1.1 Put
+// `serializability` requires: 1.1 ignore_value, ignore_lease; 1.1 DeleteRange; 1.1 Compact; 1.1 Transactions; 1.1 Size
+// `serializability` requires: 1.1 One write per key; 1.1 Compares; 1.1 Atomicity; 1.1 One revision
+// `serializability` requires: 1.1 Read-only transactions; 1.3 Grant; 1.3 TimeToLive; 1.3 Revoke; 1.7 Unlock
+// `serializability` requires: 1.7 Fencing; 2 InvalidArgument; 2 OutOfRange; 2 NotFound; 2 FailedPrecondition
+// `serializability` requires: 6 Prefix ranges and transactions; 6 Leases and compactions
+// `serializability` forbids: 1.1 Empty key; 1.1 Revision; 1.1 Sort; 1.1 serializable, and linearizable by default
+// `serializability` forbids: 1.1 Put; 1.1 ignore_value, ignore_lease; 1.1 Compact; 1.1 Size; 1.1 One write per key
+// `serializability` forbids: 1.1 Atomicity; 1.1 Read-only transactions; 1.3 Grant; 1.3 Leases; 1.3 Revoke
+// `serializability` forbids: 1.5 Hash, HashKV; 2 InvalidArgument; 2 OutOfRange; 2 NotFound; 2 DeadlineExceeded
+// `serializability` forbids: 2 Other errors mean no effect; 6 Prefix ranges and transactions; 6 Leases and compactions
+
 mod lease_keys;
 mod leases;
 mod operation;

@@ -8,6 +8,9 @@
 //! checked when the member is *at rest*: it has no disk operation in flight, is not receiving a snapshot, and has had
 //! time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
 
+// `storage` requires: 7 Checkpoints; 7 Disk space is reserved
+// `storage` forbids: 7 Corruption is never ignored
+
 mod checkpoints;
 mod compression;
 mod files;

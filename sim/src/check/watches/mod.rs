@@ -24,6 +24,12 @@
 //! starts before them must be canceled. There, `streams.rs` also checks each stream at its member: promptness, flow
 //! control and sizes.
 
+// `watches` requires: 1.2 Create; 1.2 Rejected create; 1.2 start_revision; 1.2 Compacted start revision; 1.2 Events
+// `watches` requires: 1.2 Delete events; 1.2 prev_kv; 1.2 Filters; 1.2 fragment; 1.2 progress_notify
+// `watches` requires: 1.2 Progress request; 1.2 Cancel; 6 Watches
+// `watches` forbids: 1.2 Rejected create; 1.2 start_revision; 1.2 Compacted start revision; 1.2 Events; 1.2 prev_kv
+// `watches` forbids: 1.2 Filters; 1.2 fragment; 1.2 progress_notify; 1.2 Progress request; 1.2 Cancel; 6 Watches
+
 mod streams;
 #[cfg(test)]
 mod tests;

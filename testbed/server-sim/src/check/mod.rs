@@ -6,6 +6,9 @@
 //! operator, `promises` replaces the checkers that assume one cluster. Under overload, the checkers are with the loads
 //! in `overload`; the history is not kept, because it would pin every record.
 
+// `locks` requires: 1 v3lockpb.Lock, v3electionpb.Election; 1.7 A waiter that disconnects loses its key
+// `readiness` forbids: 1 Readiness; 3 /health; 3 /readyz
+
 mod encounters;
 mod mistakes;
 pub(crate) mod promises;

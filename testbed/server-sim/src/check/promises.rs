@@ -6,6 +6,11 @@
 //!   or restored one. No link is ever cut, so they have met once the younger one serves.
 //! - `procedures`: a ready member of the cluster that was last forced or restored passes its liveness probe.
 
+// `procedures` requires: 3 /livez; 4 Bootstrap; 4 --force-new-cluster; 7 The data directory is locked
+// `procedures` forbids: 4 --force-new-cluster
+// `promised-data` requires: 4 Bootstrap; 4 --force-new-cluster
+// `split-brain` forbids: 4 Bootstrap
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_sim::check::Violation;

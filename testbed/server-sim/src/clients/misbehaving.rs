@@ -1,5 +1,8 @@
 //! Clients that are broken or must not be served, with the checkers `admission` and `memory`.
 
+// `admission` forbids: 1.6 jwt; 4 Client certificates; 4 Peer certificates
+// `memory` forbids: 1 Memory for incomplete requests and unread responses, shared by all connections
+
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Range streams and backups, which clients may read slowly. The `streams` checker: one that ends with OK is complete.
 
+// `streams` requires: 0 KV.RangeStream; 1 Slow readers; 1.1 RangeStream; 1.5 Snapshot
+// `streams` forbids: 1 End of a stream
+
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;

@@ -1,5 +1,13 @@
 //! Drills in which an operator runs `detcd` beside a running member.
 
+// `check_certs` requires: 4 Server certificate
+// `flag_limits` requires: 0 Flags that 3.7 removed (--experimental-...); 4 Syntax; 4 Numbers; 4 Other etcd flags
+// `flag_limits` requires: 4 --election-timeout; 4 --quota-backend-bytes; 4 --feature-gates
+// `flag_limits` forbids: 4 Syntax; 4 Numbers; 4 --auth-token; 4 --election-timeout; 4 --feature-gates
+// `flag_limits` forbids: 4 --cipher-suites
+// `invalid_flags` forbids: 4 Syntax; 4 Configuration file; 4 Other etcd flags
+// `second_process` forbids: 4 --force-new-cluster; 7 The data directory is locked
+
 use detcd_sim::prng::nth;
 
 use super::{Drill, DrillResult, or_retry, skip_unless};

@@ -1,5 +1,16 @@
 //! Drills of the limits on a connection (contract, section 1).
 
+// `keepalive` requires: 1 Idle time
+// `keepalive` forbids: 1 Idle time
+// `metadata` requires: 1 Metadata of a call
+// `metadata` forbids: 1 Metadata of a call
+// `pings` requires: 1 Concurrent calls and streams; 1 Client pings; 4 Numbers; 4 --max-concurrent-streams
+// `pings` forbids: 1 Client pings
+// `stalls` requires: 1 Client TLS handshakes in progress
+// `stalls` requires: 1 Time to send the connection preface, a call's metadata, or the rest of a frame
+// `stalls` forbids: 1 Client TLS handshakes in progress
+// `stalls` forbids: 1 Time to send the connection preface, a call's metadata, or the rest of a frame
+
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::history::Nanos;
 use http::StatusCode;

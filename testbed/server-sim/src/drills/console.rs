@@ -1,5 +1,8 @@
 //! The drill of the console's calls.
 
+// `pages` requires: 3 Browser access
+// `pages` forbids: 3 Browser access
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,5 +1,13 @@
 //! Drills of what a member's ports serve: the gRPC methods, and the plain HTTP paths (contract, sections 0, 1, 3, 8).
 
+// `gateway` requires: 0 Reported versions; 3 JSON gateway; 3 Browser access
+// `gateway` forbids: 0 KV.RangeStream; 3 Browser access
+// `methods` requires: 0 KV.RangeStream; 1 etcdserverpb.KV, Watch, Lease, Cluster, Auth; 1 etcdserverpb.Maintenance
+// `methods` requires: 1 v3lockpb.Lock, v3electionpb.Election; 1 grpc.health.v1.Health
+// `methods` forbids: 1 Protocols of a client port; 1.1 RangeStream
+// `plain_paths` requires: 0 Reported versions; 3 /health; 3 /version; 3 /livez; 3 /readyz
+// `plain_paths` forbids: 8 /debug
+
 use bytes::Bytes;
 use detcd_core::api::Code;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,5 +1,13 @@
 //! Drills with large messages.
 
+// `flow_control` requires: 1 Protocols of a client port; 1 Calls cancelled by the client
+// `large_values` requires: 1 Protocols of a client port; 1 Encoding
+// `large_values` requires: 1 Memory for incomplete requests and unread responses, shared by all connections
+// `large_values` requires: 1 Compression and grpc-timeout; 3 JSON gateway
+// `size_limits` requires: 1 Size of a client message
+// `size_limits` requires: 1 Memory for incomplete requests and unread responses, shared by all connections
+// `size_limits` forbids: 1 Size of a client message; 1 Size of a write, encoded as a log entry; 3 JSON gateway
+
 use bytes::Bytes;
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,5 +1,12 @@
 //! Drills in which a member loses its peers or is stopped.
 
+// `encrypted_files` requires: 7 Encryption at rest
+// `encrypted_files` forbids: 7 Encryption at rest
+// `no_leader` requires: 1 Metadata; 3 /health; 3 /livez; 6 Watches
+// `no_leader` forbids: 1 Metadata; 1 Compression and grpc-timeout; 3 /health
+// `shutdown` requires: 4 Signals
+// `shutdown` forbids: 1 End of a stream; 4 Signals
+
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::prng::nth;

@@ -1,5 +1,12 @@
 //! Drills of the peer transport.
 
+// `defective_certificate` requires: 4 Server certificate
+// `defective_certificate` forbids: 4 Peer certificates
+// `delivery` requires: 4 Peer certificates
+// `handshakes` requires: 1.4 IDs
+// `new_learner` requires: 1.4 Add, Update
+// `new_url` requires: 1.4 Add, Update
+
 use detcd_core::time::nanos;
 use detcd_core::types::NodeId;
 use detcd_sim::machine::MachineId;

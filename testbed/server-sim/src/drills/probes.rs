@@ -1,5 +1,11 @@
 //! Drills of the health endpoints and the metrics.
 
+// `alarms` requires: 1.5 CORRUPT; 3 /health; 3 /livez; 3 /readyz
+// `alarms` forbids: 3 /health; 3 /readyz
+// `low_memory` requires: 1.5 NOMEMORY
+// `low_memory` forbids: 3 /health
+// `metrics` requires: 3 /metrics
+
 use detcd_core::Role;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};

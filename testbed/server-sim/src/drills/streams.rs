@@ -1,5 +1,11 @@
 //! Drills of streaming calls.
 
+// `abandoned_calls` requires: 1 Slow readers; 1 Concurrent RangeStream calls; 1 Calls cancelled by the client
+// `abandoned_calls` requires: 1.5 Snapshot
+// `backup` requires: 1.5 Snapshot
+// `keep_alives` requires: 1 End of a stream; 1.3 KeepAlive
+// `watchers` requires: 1 Encoding; 1 Watch streams; 3 WebSocket; 6 Watches
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

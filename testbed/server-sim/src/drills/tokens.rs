@@ -1,5 +1,13 @@
 //! Drills of passwords, tokens and client certificates.
 
+// `certified_users` requires: 1.6 --client-cert-auth; 4 Client certificates
+// `certified_users` forbids: 1.6 --client-cert-auth
+// `credentials` requires: 1 Metadata; 1.6 Simple tokens; 1.6 jwt; 3 WebSocket; 4 --auth-token
+// `credentials` forbids: 1.6 Simple tokens; 1.6 jwt; 3 WebSocket
+// `passwords` requires: 1.6 Passwords
+// `passwords` forbids: 1.6 Passwords; 2 InvalidArgument
+// `permissions` forbids: 1.6 Permissions
+
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;

@@ -2,6 +2,8 @@
 //! had its effect on the disk. `links`: a node receives only frames that their sender addressed to it, and the
 //! transport's notice of a removal that some member has applied.
 
+// `disk-actions` requires: 7 Acknowledged writes are durable
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;

@@ -1,5 +1,8 @@
 //! A simulated process, which is the [`Environment`] of the server code that runs in it.
 
+// `flags` requires: 0 Flags that 3.7 removed (--experimental-...); 4 Syntax; 4 Configuration file; 4 --election-timeout
+// `flags` requires: 4 --feature-gates
+
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Once, Weak};

@@ -3,6 +3,8 @@
 //! - `fairness`: its calls succeed within [`LATENCY_MAX`], its lease stays alive, and its idle watcher stays open.
 //! - `alarm-exit`: only a load that fills the memory makes it see NOMEMORY, and for at most [`ALARM_TIME_MAX`].
 
+// `fairness` requires: 1 Large reads; 1 CPU; 1 Overload
+
 use std::rc::Rc;
 
 use detcd_core::api::{Request, Response, Status};

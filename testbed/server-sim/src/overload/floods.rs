@@ -1,5 +1,7 @@
 //! Open-loop writes above the capacity of the cluster.
 
+// `backlog` requires: 1 Overload
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 

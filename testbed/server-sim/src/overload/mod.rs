@@ -4,6 +4,12 @@
 //! The checkers judge only what clients see. `fairness` and `alarm-exit` are in `bystander`. Each load states its own
 //! promise, which belongs to `backlog`, `refusals`, `alarm-exit` or `goodput`.
 
+// `alarm-exit` requires: 1.5 NOMEMORY
+// `alarm-exit` forbids: 1 Slow readers
+// `goodput` requires: 1 Overload
+// `refusals` requires: 1 Beyond the limits
+// `refusals` forbids: 1 Overload
+
 mod bystander;
 mod floods;
 mod followers;

@@ -1,5 +1,5 @@
 //! Checks that `docs/reference/contract.md` has every section that the sources cite, and lists each error under its
-//! code, and that `scenarios/contract.toml` names what exists in other crates.
+//! code, and that `scenarios/contract.toml` names tests that exist.
 
 use std::collections::BTreeSet;
 
@@ -104,33 +104,20 @@ fn what_the_contract_lacks_is_found() {
     assert_eq!(unnamed_errors(&tree[0], &errors), ["docs/reference/contract.md: Unknown: no key"]);
 }
 
-/// Returns the entries of `scenarios/contract.toml` that name no test, and no checker or drill of the server level.
-fn unknown_judges(tree: &[Source]) -> Vec<String> {
-    let text_below = |folder: &str| -> String {
-        tree.iter().filter(|it| it.is_rust() && it.path.starts_with(folder)).map(|it| &*it.text).collect()
-    };
-    let (all, server) = (text_below(""), text_below("testbed/server-sim/src/"));
+/// Returns the tests that `scenarios/contract.toml` names, and that do not exist.
+fn unknown_tests(tree: &[Source]) -> Vec<String> {
+    let all: String = tree.iter().filter(|it| it.is_rust()).map(|it| &*it.text).collect();
     let table = tree.iter().find(|source| source.path == "scenarios/contract.toml").expect("there is a table");
     let table: toml::Table = table.text.parse().expect("it is TOML");
-    let sections = table["section"].as_array().into_iter().flatten();
-    let mut unknown = Vec::new();
-    for rule in sections.flat_map(|section| section["rules"].as_array()).flatten() {
-        let field = |number: usize| rule.get(number).and_then(toml::Value::as_str).unwrap_or_default();
-        let of_server = [field(1), field(2)].into_iter().flat_map(str::split_whitespace);
-        let exists = |name: &&str| server.contains(&format!("\"{name}\"")) || server.contains(&format!("::{name},\n"));
-        unknown
-            .extend(of_server.filter_map(|it| it.strip_prefix("server:")).filter(|it| !exists(it)).map(String::from));
-        unknown.extend(
-            Some(field(4)).filter(|it| !it.is_empty() && !all.contains(&format!("fn {it}("))).map(String::from),
-        );
-    }
-    unknown
+    let rules = table["section"].as_array().into_iter().flatten().flat_map(|section| section["rules"].as_array());
+    let tests = rules.flatten().filter_map(|rule| rule.get(2)?.as_str());
+    tests.filter(|name| !all.contains(&format!("fn {name}("))).map(String::from).collect()
 }
 
 #[test]
-fn the_table_of_rules_names_checkers_drills_and_tests_that_exist() {
-    let table = "[[section]]\nrules = [['a', 'server:links server:top', 'server:gone', '', 'no_test']]";
-    let server = Source::new("testbed/server-sim/src/a.rs", "fail(\"links\");\ncommands::top,\n");
-    assert_eq!(unknown_judges(&[Source::new("scenarios/contract.toml", table), server]), ["gone", "no_test"]);
-    expect_none("names in scenarios/contract.toml that do not exist", &unknown_judges(&tree()));
+fn the_table_of_rules_names_tests_that_exist() {
+    let table = "[[section]]\nrules = [['a'], ['b', 'gap', 'no_test'], ['c', 'gap', 'a_test']]";
+    let sample = [Source::new("scenarios/contract.toml", table), Source::new("tests/a.rs", "fn a_test() {}\n")];
+    assert_eq!(unknown_tests(&sample), ["no_test"]);
+    expect_none("tests in scenarios/contract.toml that do not exist", &unknown_tests(&tree()));
 }

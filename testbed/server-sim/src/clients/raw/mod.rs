@@ -2,6 +2,10 @@
 //! `etcd-client`, it shows each message and the end of a stream. Its JSON is that of history files, so it does not come
 //! from the gateway's own translation.
 
+// `protocol` requires: 1 Protocols of a client port; 1 Compression and grpc-timeout; 3 JSON gateway; 3 WebSocket
+// `protocol` forbids: 1 grpc.health.v1.Health; 1 Encoding; 1 Compression and grpc-timeout; 3 JSON gateway; 3 WebSocket
+// `protocol` forbids: 3 Browser access
+
 mod grpc;
 mod json;
 pub(crate) mod websocket;

@@ -1,5 +1,11 @@
 //! Drills of the header fields and deadlines of calls, and of the queues in which they wait (contract, section 1).
 
+// `deadlines` requires: 1 Compression and grpc-timeout
+// `deadlines` forbids: 1 Compression and grpc-timeout
+// `lenient_calls` requires: 1 Compression and grpc-timeout
+// `queue_shares` requires: 1 Overload
+// `queue_shares` forbids: 1 Overload
+
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;
 use http::Method;

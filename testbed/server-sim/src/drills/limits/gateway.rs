@@ -1,5 +1,15 @@
 //! Drills of the timeouts and the memory of the JSON gateway, and of how WebSockets close (contract, section 3).
 
+// `close_codes` requires: 3 WebSocket
+// `close_codes` forbids: 3 WebSocket
+// `cut_off_responses` forbids: 3 JSON gateway; 3 WebSocket
+// `gateway_memory` requires: 3 JSON gateway
+// `gateway_memory` forbids: 3 JSON gateway; 3 WebSocket
+// `gateway_timeouts` requires: 3 JSON gateway
+// `gateway_timeouts` forbids: 3 JSON gateway
+// `lingering` requires: 3 WebSocket
+// `lingering` forbids: 3 WebSocket
+
 use detcd::usual_limits::TEXT_BYTES_MIN;
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;

@@ -1,6 +1,21 @@
 //! Drills of the limits on streams, header blocks and pings (contract, section 1), with a client that writes its own
 //! HTTP/2 frames.
 
+// `anonymous_watch_streams` requires: 1 Watch streams
+// `anonymous_watch_streams` forbids: 1 Watch streams
+// `cancellations` requires: 1 Calls cancelled by the client
+// `cancellations` forbids: 1 Calls cancelled by the client
+// `header_blocks` requires: 1 Metadata of a call
+// `header_blocks` forbids: 1 Metadata of a call
+// `idle_hours` requires: 1 Client pings; 1 Idle time
+// `idle_hours` forbids: 1 Client pings; 1 Idle time
+// `ping_intervals` requires: 1 Client pings
+// `ping_intervals` forbids: 1 Client pings
+// `stream_limit` requires: 1 Concurrent calls and streams
+// `stream_limit` forbids: 1 Concurrent calls and streams
+// `watch_streams` requires: 1 Watch streams
+// `watch_streams` forbids: 1 Watch streams
+
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::history::Nanos;

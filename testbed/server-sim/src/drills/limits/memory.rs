@@ -1,5 +1,14 @@
 //! Drills of the memory for large reads and unread responses (contract, section 1).
 
+// `large_reads` requires: 1 Large reads; 1 Beyond the limits
+// `large_reads` forbids: 1 Large reads; 1 Beyond the limits
+// `oversized_responses` requires: 1 Beyond the limits
+// `oversized_responses` forbids: 1 Beyond the limits
+// `shared_read_memory` requires: 1 Beyond the limits
+// `shared_read_memory` forbids: 1 Slow readers
+// `unread_responses` requires: 1 Memory for incomplete requests and unread responses, shared by all connections
+// `unread_responses` forbids: 1 Memory for incomplete requests and unread responses, shared by all connections
+
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_sim::history::Nanos;

@@ -1,5 +1,9 @@
 //! Drills of the limits of members, connections and the gateway. None of them restarts a member.
 
+// `usual_limits` requires: 1 Large reads; 1 Concurrent RangeStream calls; 1 Client connections
+// `usual_limits` requires: 1 Memory for incomplete requests and unread responses, shared by all connections
+// `usual_limits` requires: 3 JSON gateway
+
 mod calls;
 mod gateway;
 mod http2;

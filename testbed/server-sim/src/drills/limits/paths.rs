@@ -1,5 +1,12 @@
 //! Drills of the plain HTTP paths that depend on a member's place in its cluster (contract, section 3).
 
+// `full_disk` requires: 3 /health; 3 /readyz
+// `full_disk` forbids: 3 /health; 3 /readyz
+// `identity_paths` requires: 3 /version; 3 /detcd/history
+// `isolated_health` requires: 3 /readyz
+// `isolated_health` forbids: 3 /health
+// `learner_readiness` forbids: 3 /readyz
+
 use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 

@@ -1,5 +1,12 @@
 //! Drills of streams whose clients stop reading (contract, section 1, "Slow readers", and section 1.5).
 
+// `backup_slots` requires: 1 Slow readers; 1.5 Snapshot
+// `backup_slots` forbids: 1 Slow readers; 1.5 Snapshot
+// `compacted_readers` requires: 1 Slow readers
+// `compacted_readers` forbids: 1 Slow readers
+// `range_stream_slots` requires: 1 Slow readers; 1 Concurrent RangeStream calls
+// `range_stream_slots` forbids: 1 Slow readers; 1 Concurrent RangeStream calls
+
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_sim::history::Nanos;

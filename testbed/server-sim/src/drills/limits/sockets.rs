@@ -1,5 +1,10 @@
 //! Drills of the limits on a member's connections and TLS handshakes (contract, section 1).
 
+// `connection_limit` requires: 1 Client connections
+// `connection_limit` forbids: 1 Client connections
+// `handshake_limit` requires: 1 Client TLS handshakes in progress
+// `handshake_limit` forbids: 1 Client TLS handshakes in progress
+
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::io::AsyncReadExt as _;

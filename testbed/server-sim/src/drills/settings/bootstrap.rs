@@ -1,5 +1,15 @@
 //! Drills of how clusters begin and grow (contract, sections 1.4 and 4).
 
+// `auto_promotion` requires: 1.4 Promote
+// `auto_promotion` forbids: 1.4 Promote
+// `forced_once` requires: 4 --force-new-cluster
+// `forced_once` forbids: 4 --force-new-cluster
+// `member_ids` requires: 1.4 IDs; 4 Bootstrap
+// `member_urls` requires: 1.4 Add, Update
+// `member_urls` forbids: 1.4 Add, Update
+// `token_discovery` requires: 1.4 IDs; 4 Other etcd flags; 4 Bootstrap
+// `token_discovery` forbids: 4 Bootstrap
+
 use detcd_core::api::Code;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::machine::MachineId;

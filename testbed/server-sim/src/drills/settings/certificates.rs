@@ -1,5 +1,16 @@
 //! Drills of the TLS flags (contract, section 4).
 
+// `cipher_suites` requires: 4 --cipher-suites
+// `cipher_suites` forbids: 4 --cipher-suites
+// `client_certificates` requires: 4 Client certificates
+// `client_certificates` forbids: 4 Client certificates
+// `peer_cas` requires: 4 Peer certificates
+// `peer_cas` forbids: 4 Peer certificates
+// `peer_names` requires: 4 Peer certificates
+// `peer_names` forbids: 4 Peer certificates
+// `server_certificate` requires: 4 Server certificate
+// `server_certificate` forbids: 4 Server certificate
+
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject as _;

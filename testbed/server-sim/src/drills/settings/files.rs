@@ -1,5 +1,10 @@
 //! Drills of a member's files (contract, section 7).
 
+// `key_command` requires: 7 Encryption at rest
+// `key_command` forbids: 7 Encryption at rest
+// `live_copy` requires: 7 A sole member starts on a copy of its files
+// `live_copy` forbids: 7 A sole member starts on a copy of its files
+
 use bytes::Bytes;
 use detcd_core::wal::is_marks_link;
 use detcd_sim::key_file::key_bytes;

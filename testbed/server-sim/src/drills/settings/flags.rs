@@ -1,5 +1,18 @@
 //! Drills of how flags are read (contract, sections 0 and 4).
 
+// `client_urls` requires: 4 Client URLs
+// `client_urls` forbids: 4 Client URLs
+// `config_file` requires: 4 Configuration file
+// `config_file` forbids: 4 Configuration file
+// `etcd_flags` requires: 0 Flags that 3.7 removed (--experimental-...); 4 Other etcd flags
+// `etcd_flags` forbids: 4 Other etcd flags
+// `feature_gates` requires: 4 --feature-gates
+// `feature_gates` forbids: 4 --feature-gates
+// `flag_numbers` requires: 4 Numbers
+// `flag_numbers` forbids: 4 Numbers
+// `flag_syntax` requires: 0 Reported versions; 4 Syntax
+// `flag_syntax` forbids: 4 Syntax
+
 use std::time::Duration;
 
 use detcd::config::Config;

@@ -1,5 +1,10 @@
 //! Drills of the Lock and Election services, by users other than root (contract, sections 1.6 and 1.7).
 
+// `election_calls` requires: 1.6 Permissions; 1.7 The oldest key owns the lock; 1.7 Campaign; 1.7 Proclaim, Resign
+// `election_calls` forbids: 1.6 Permissions; 1.7 Campaign; 1.7 Proclaim, Resign; 2 Unknown
+// `lock_calls` requires: 1.6 Permissions; 1.7 The oldest key owns the lock; 1.7 Lock
+// `lock_calls` forbids: 1.6 Permissions; 1.7 Lock; 2 Unknown
+
 use bytes::Bytes;
 use detcd_core::api::Code;
 use detcd_core::proto::v3electionpb::{self as election, LeaderKey};

@@ -1,5 +1,14 @@
 //! Drills of the flags for quotas, compaction and slow requests, and of `Status` (contract, sections 1.5 and 4).
 
+// `compaction_flags` requires: 4 Auto-compaction
+// `compaction_flags` forbids: 4 Auto-compaction
+// `held_version` requires: 1.5 Status
+// `quota_flag` requires: 1.5 Status; 4 --quota-backend-bytes
+// `quota_flag` forbids: 4 --quota-backend-bytes
+// `rejected_peer` requires: 1.5 Status
+// `slow_requests` requires: 4 Slow requests
+// `slow_requests` forbids: 4 Slow requests
+
 use std::time::Duration;
 
 use detcd_core::api::Code;

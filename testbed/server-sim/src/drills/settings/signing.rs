@@ -1,5 +1,12 @@
 //! Drills of the errors of logins, and of JWTs (contract, sections 1.6, 2 and 4).
 
+// `jwt_methods` requires: 1.6 jwt; 4 --auth-token
+// `jwt_methods` forbids: 1.6 jwt; 2 Unknown
+// `jwt_options` requires: 4 --auth-token
+// `jwt_options` forbids: 4 --auth-token
+// `password_errors` requires: 1.6 Passwords; 2 Unknown
+// `password_errors` forbids: 1.6 Passwords; 2 Unknown
+
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use detcd_core::api::Code;
 use detcd_core::proto::etcdserverpb as pb;
