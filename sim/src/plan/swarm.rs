@@ -88,7 +88,7 @@ impl Scenario {
                 heartbeat_interval_ms: Some(Span::new(50, 100)),
                 election_timeout_ms: Some(Span::new(500, 1_000)),
                 wal_segment_bytes: drawn.wal_segment_bytes.or(Some(Span::fixed(1 << 20))),
-                // This level draws the flag.
+                // It would rule out the drills.
                 request_bytes_max: None,
                 ..drawn
             }

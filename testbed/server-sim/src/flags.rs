@@ -84,7 +84,8 @@ pub(crate) fn server(world: &World, machine: MachineId) -> Vec<String> {
         format!("--metrics={}", if has(1, 300) { "extensive" } else { "basic" }),
         "--bcrypt-cost=4".into(),
     ];
-    flags.extend(world.settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
+    let request_bytes_max = world.settings.request_bytes_max.map(u64::from).or(planned_request_limit(world));
+    flags.extend(request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
     let (checks_at_start, checks_compactions) = (node.compares_itself, node.compaction_check_interval.is_some());
     flags.extend(node.compaction_check_interval.map(|time| format!("--compact-hash-check-time={}ms", ms(time))));
     if has(5, 500) {
@@ -218,4 +219,9 @@ fn yaml<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
         sections[section] += &format!("{}{name}: {value}\n", if section > 0 { "  " } else { "" });
     }
     sections.concat()
+}
+
+/// Returns the knob `request_bytes_max`, if the scenario sets it.
+pub(crate) fn planned_request_limit(world: &World) -> Option<u64> {
+    world.plan.knobs().get("request_bytes_max").map(|span| span.min)
 }

@@ -150,11 +150,12 @@ struct Drill {
     prefix: String,
 }
 
-/// Runs the drills that the seed draws. A run with a small quota has none, because it may refuse every write.
+/// Runs the drills that the seed draws. A run with a small quota or request limit has none, because it may refuse
+/// their writes.
 pub(crate) async fn run(clients: &Rc<Clients>) {
     let world = clients.world();
-    for (number, (mark, body)) in
-        (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !world.plan.has_quota())
+    let may_refuse = world.plan.has_quota() || crate::flags::planned_request_limit(world).is_some();
+    for (number, (mark, body)) in (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !may_refuse)
     {
         let (draw, voters) = (nth(nth(world.settings.draw, 19), number), voters(world));
         if !permille(draw, world.settings.spec.drills_permille.into()) {
