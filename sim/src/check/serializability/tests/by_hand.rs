@@ -6,9 +6,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 
 use super::{check_as, judge};
+use crate::check::RevisionSource;
 use crate::check::observations::{answered, bytes, failed, header, invoke, put_answered, unknown};
-use crate::check::serializability::Serializability;
-use crate::check::{CheckConfig, RevisionSource};
 use crate::history::HistoryEvent;
 
 fn put(op: u64, key: &str, value: &str) -> HistoryEvent {
