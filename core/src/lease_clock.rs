@@ -260,28 +260,29 @@ impl LeaseClock {
     /// Loads the next slice of the leases that existed when the leadership began, if any remain.
     ///
     /// `after` must return the applied state's leases after the given ID, in ID order, with their TTLs.
-    pub fn adopt_some<I>(&mut self, now: Instant, after: impl FnOnce(Option<LeaseId>) -> I)
+    pub fn adopt_some<I>(&mut self, after: impl FnOnce(Option<LeaseId>) -> I)
     where
         I: Iterator<Item = (LeaseId, LeaseTime)>,
     {
         let Some(adopting) = self.adopting else { return };
         let (mut last, mut count) = (None, 0);
         for (id, time) in after(adopting.after).take(self.leases_per_step) {
-            self.adopt(id, time, now);
+            self.adopt(id, time);
             (last, count) = (Some(id), count + 1);
         }
         self.adopting = (count == self.leases_per_step).then_some(Adopting { after: last, ..adopting });
     }
 
     /// Loads one existing lease ahead of its slice, because a request needs it. Does nothing if it is already loaded.
-    pub fn adopt(&mut self, id: LeaseId, time: LeaseTime, now: Instant) {
+    /// Its deadline and its next checkpoint count from the start of the leadership, whenever it is loaded.
+    pub fn adopt(&mut self, id: LeaseId, time: LeaseTime) {
         if let Some(Adopting { since, .. }) = self.adopting
             && !self.leases.contains_key(&id)
         {
             let is_resumed = time.remaining_s > 0;
             let left_s = if is_resumed { time.remaining_s } else { time.ttl_s };
             let checkpoint = Checkpoint { is_applied: is_resumed, is_resumed, ..Checkpoint::default() };
-            self.set(id, time.ttl_s, deadline(since, left_s) + self.extension, checkpoint, now);
+            self.set(id, time.ttl_s, deadline(since, left_s) + self.extension, checkpoint, since);
         }
     }
 

@@ -22,7 +22,7 @@ fn full(ttl_s: i64) -> LeaseTime {
 /// Starts a leadership, and loads all `leases` in one slice.
 fn lead(clock: &mut LeaseClock, now: Instant, leases: impl Iterator<Item = (LeaseId, i64)>) {
     clock.lead(now);
-    clock.adopt_some(now, |after| {
+    clock.adopt_some(|after| {
         assert_eq!(after, None);
         leases.map(|(id, ttl_s)| (id, full(ttl_s)))
     });
@@ -33,7 +33,7 @@ fn leading(leases: &[(i64, i64)]) -> LeaseClock {
     let leases: BTreeMap<LeaseId, i64> = leases.iter().map(|&(id, ttl_s)| (LeaseId(id), ttl_s)).collect();
     clock.lead(at_s(0));
     while clock.has_work() {
-        clock.adopt_some(at_s(0), |after| {
+        clock.adopt_some(|after| {
             let start = after.map_or(Bound::Unbounded, Bound::Excluded);
             leases.range((start, Bound::Unbounded)).map(|(id, ttl_s)| (*id, full(*ttl_s)))
         });
@@ -270,16 +270,16 @@ fn a_new_leader_loads_leases_in_slices_and_requested_ones_on_demand() {
     let last = 2 * crate::config::leases_per_step() as i64 + 1;
     let leases = |after: Option<LeaseId>| (after.map_or(1, |id| id.0 + 1)..=last).map(|id| (LeaseId(id), full(5)));
     clock.lead(at_s(10));
-    clock.adopt_some(at_s(10), leases);
+    clock.adopt_some(leases);
     assert_eq!(clock.leases.len(), crate::config::leases_per_step());
     assert_eq!(clock.renew(LeaseId(last), at_s(11)), Renewal::Unknown);
-    clock.adopt(LeaseId(last), full(5), at_s(11));
+    clock.adopt(LeaseId(last), full(5));
     assert_eq!(clock.remaining(LeaseId(last), at_s(11)), Remaining::Seconds(5), "counted from the beginning");
     assert_eq!(clock.renew(LeaseId(last), at_s(12)), Renewal::Renewed { ttl_s: 5 });
     clock.granted(LeaseId(last - 1), 100, at_s(12));
-    clock.adopt_some(at_s(12), leases);
+    clock.adopt_some(leases);
     assert!(clock.has_work());
-    clock.adopt_some(at_s(12), leases);
+    clock.adopt_some(leases);
     assert!(!clock.has_work());
     assert_eq!(clock.leases.len(), last as usize);
     assert_eq!(clock.remaining(LeaseId(last), at_s(12)), Remaining::Seconds(5), "what was renewed stays renewed");
@@ -300,7 +300,7 @@ fn a_new_leader_loads_leases_in_slices_and_requested_ones_on_demand() {
 fn checkpointing(leases: &[(i64, LeaseTime)]) -> LeaseClock {
     let mut clock = LeaseClock::new(Duration::ZERO, Duration::from_secs(1));
     clock.lead(at_s(0));
-    clock.adopt_some(at_s(0), |_| leases.iter().map(|&(id, time)| (LeaseId(id), time)));
+    clock.adopt_some(|_| leases.iter().map(|&(id, time)| (LeaseId(id), time)));
     clock
 }
 
@@ -338,7 +338,7 @@ fn a_leader_goes_on_with_the_remaining_time_of_a_checkpoint_and_the_extension() 
     let mut clock = LeaseClock::new(Duration::from_secs(1), NO_CHECKPOINTS);
     clock.lead(at_s(10));
     let leases = [(LeaseId(1), LeaseTime { ttl_s: 60, remaining_s: 3 }), (LeaseId(2), full(60))];
-    clock.adopt_some(at_s(12), |_| leases.into_iter());
+    clock.adopt_some(|_| leases.into_iter());
     assert!(clock.is_resumed(LeaseId(1)) && !clock.is_resumed(LeaseId(2)));
     assert!(expired(&mut clock, Instant::from_millis(13_999)).is_empty());
     assert_eq!(expired(&mut clock, at_s(14)), [1]);
@@ -505,7 +505,7 @@ impl Leaders {
         }
         self.clock.lead(self.now);
         let leases = self.leases.iter().map(|(id, (time, _))| (LeaseId(*id), *time));
-        self.clock.adopt_some(self.now, |_| leases);
+        self.clock.adopt_some(|_| leases);
     }
 
     fn renew(&mut self, id: i64) {

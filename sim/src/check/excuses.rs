@@ -96,8 +96,8 @@ excuses! {
     Retired LeaseClockError = "leases: clock error",
     /// `leases` follows each lease from its grant to its end.
     Retired LeaseIdReused = "leases: reused ID",
-    /// Lateness is not judged for a second after a leader had over 200 leases or postponed a proposal, or on a removed
-    /// leader.
+    /// Lateness is not judged for a second after a leader had over 200 leases or postponed a proposal, while a new
+    /// leader loads its leases in slices, or on a removed leader.
     Skips LeaseLateness = "leases: rate limit",
     /// The time of a renewal, the proposals of a leader and the checkpoints of a lease are those that members report.
     Trusts ReportedLeases = "leases: reported leases",

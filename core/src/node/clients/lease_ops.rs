@@ -61,7 +61,7 @@ impl Clients {
         if !self.calls.is_pending(call) {
             return;
         }
-        store.adopt_lease(ctx, op.lease());
+        store.adopt_lease(op.lease());
         match op {
             LeaseOp::KeepAlive { lease, revision } => {
                 let caller = self.identify(store, call);
@@ -101,7 +101,7 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let id = op.lease();
-        store.adopt_lease(ctx, id);
+        store.adopt_lease(id);
         let mut state = pb::LeaseState { read_index: store.applied().0, ..Default::default() };
         match op {
             LeaseOp::KeepAlive { .. }

@@ -34,7 +34,7 @@ impl Member {
                 break;
             }
         }
-        self.store.leases.adopt_some(self.ctx.now, |after| self.store.state.as_view().leases_after(after));
+        self.store.leases.adopt_some(|after| self.store.state.as_view().leases_after(after));
         self.store.leases.release_some();
         let header = self.store.header(&self.ctx, &self.log);
         self.store.watches.pump_unless_behind(self.store.state.as_view(), &header, self.ctx.now, out);

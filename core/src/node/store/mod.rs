@@ -112,9 +112,9 @@ impl Store {
 
     /// Ensures that the lease clock tracks the lease `id`, if it exists, even while a new leader is still loading
     /// leases.
-    pub(crate) fn adopt_lease(&mut self, ctx: &NodeContext, id: LeaseId) {
+    pub(crate) fn adopt_lease(&mut self, id: LeaseId) {
         if let Some(time) = self.state.as_view().lease_time(id) {
-            self.leases.adopt(id, time, ctx.now);
+            self.leases.adopt(id, time);
         }
     }
 

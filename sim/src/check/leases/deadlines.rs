@@ -11,6 +11,7 @@
 //! * A time-to-live response has the granted TTL and the whole seconds that some leader had left during the call.
 //!
 //! Lateness is not judged while a rate limit may apply: with many leases, or after a proposal had to be postponed.
+//! Nor is it until a new leader that loads its leases in several steps is idle for the first time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -72,6 +73,8 @@ struct Leadership {
     in_flight: BTreeMap<LeaseId, u64>,
     /// No proposal is due before this time.
     next_due: Instant,
+    /// Whether it began with more leases than one step loads, and the leader has not been idle since.
+    is_loading: bool,
 }
 
 #[derive(Debug)]
@@ -182,10 +185,11 @@ impl Member {
             self.record_asks(now, shared);
         }
         let Some(leadership) = &mut self.leadership else { return Ok(()) };
+        leadership.is_loading &= wakeup <= now;
         if leadership.leases.len() > FEW_LEASES {
             self.excused_until = self.excused_until.max(now + SECOND);
         }
-        let is_excused = now < self.excused_until || self.is_leaving;
+        let is_excused = now < self.excused_until || self.is_leaving || leadership.is_loading;
         excuses.count_if(is_excused, Excuse::LeaseLateness);
         if self.phase != Phase::Serving || is_excused || matches!(out.effects.last(), Some(Effect::Halt(_))) {
             return Ok(());
@@ -215,6 +219,7 @@ impl Member {
             lease.schedule(now, self.checkpoint_interval(now));
             leadership.leases.insert(id, lease);
         }
+        leadership.is_loading = leadership.leases.len() > self.config.leases_per_step;
         (self.elected_in, self.leadership) = (None, Some(leadership));
     }
 
@@ -231,7 +236,7 @@ impl Member {
         shared: &mut Shared,
     ) -> Result<(), String> {
         let interval = self.checkpoint_interval(now);
-        let Some(Leadership { leases, in_flight, next_due }) = &mut self.leadership else { return Ok(()) };
+        let Some(Leadership { leases, in_flight, next_due, .. }) = &mut self.leadership else { return Ok(()) };
         let id = match *note {
             Note::LeaseGranted { lease: id, .. } => {
                 let ttl_s = view.lease_ttl_s(id).unwrap_or(UNKNOWN_TTL);
