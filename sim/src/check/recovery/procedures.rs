@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use detcd_core::backup::{BackupWriter, Revisions, Survivor, restore, write_member};
 use detcd_core::encryption::Encryption;
 use detcd_core::types::{LogIndex, Term};
-use detcd_core::{DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, Outputs, StoreView};
+use detcd_core::{
+    DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, NodeStatus, Outputs, Role, StoreView,
+};
 
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
 use crate::key_file::KeyFile;
@@ -41,8 +43,8 @@ pub(super) fn back_up_and_restore(
         .map_err(|why| why.to_string())?;
     disk.crash(POWER_LOSS, nth(draw, 0));
     start_alone(config, keys.encryption(nth(draw, 4)), &mut disk)
-        .map(|(recovered, _)| recovered)
         .map_err(after_power_loss)
+        .and_then(|(recovered, _)| sole(recovered))
 }
 
 /// Forces a new cluster, with a power loss during the first attempt and after the second, and returns the store that
@@ -81,8 +83,12 @@ pub(super) fn force_new_cluster(
     }
     let (recovered, caught_up) =
         start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map_err(after_power_loss)?;
-    // Nothing was forced on a sole member, so it commits the end of its log only when it leads.
-    Ok(Some(if was_alone { caught_up } else { recovered }))
+    // Nothing was forced on a sole member, so it still has to apply the end of its log, which may remove the others.
+    sole(if was_alone { caught_up } else { recovered }).map(Some)
+}
+
+fn sole(view: StoreView) -> Result<StoreView, String> {
+    if view.members().count() == 1 { Ok(view) } else { Err("it starts with other members".into()) }
 }
 
 fn after_power_loss(why: String) -> String {
@@ -101,9 +107,8 @@ fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> R
             // A sole voter appends the first entry of its term in the step that ends recovery.
             let first = || (node.view(), LogIndex(node.status().last.0.saturating_sub(1)).max(node.status().applied));
             let (recovered, last) = recovered.get_or_insert_with(first);
-            if recovered.members().count() != 1 {
-                return Err("it starts with other members".into());
-            } else if node.status().applied > *last {
+            let NodeStatus { role, applied, last: end, .. } = node.status();
+            if applied > *last && applied == end && role == Role::Leader {
                 return Ok((recovered.clone(), node.view()));
             }
         }
