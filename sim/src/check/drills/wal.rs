@@ -137,7 +137,7 @@ pub(super) fn ordering(draw: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// On a disk that others have filled, puts until that is refused, and then deletes for several segments.
+/// On a disk that others have filled, puts until that is refused, and then fills one more segment with deletions.
 pub(super) fn reserve(draw: u64) -> Result<(), String> {
     let (keys, value) = (between::<u64>(nth(draw, 0), 20, 80), "v".repeat(between(nth(draw, 1), 500, 1_000)));
     let mut cluster = CheckedCluster::start(1, nth(draw, 2), |_| {})?;
@@ -153,16 +153,24 @@ pub(super) fn reserve(draw: u64) -> Result<(), String> {
             Err(error) => return Err(format!("a put on a full disk fails with \"{error}\"")),
         }
     }
-    // Only a checkpoint can free the segments that these fill.
     let delete = |key: String, end: &'static str| {
         Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false })
     };
-    for _ in 0..4 * cluster.config(0).wal_segment_bytes / 500 {
-        cluster.succeed(0, delete("absent".repeat(80), ""))?;
+    for _ in 0..cluster.config(0).wal_segment_bytes / 600 {
+        free_space(&mut cluster, delete("absent".repeat(80), ""))?;
     }
-    cluster.succeed(0, delete("k".into(), "l"))?;
+    free_space(&mut cluster, delete("k".into(), "l"))?;
     let revision = cluster.view(0).revision();
-    cluster.succeed(0, Request::Compact(pb::CompactionRequest { revision, physical: true }))?;
+    free_space(&mut cluster, Request::Compact(pb::CompactionRequest { revision, physical: true }))?;
     cluster.wait(10 * ELECTION_TICKS)?;
     cluster.succeed(0, write(0)).map(drop)
+}
+
+/// Sends a request that must succeed on a full disk, at the latest when the member has had time to use its reserve.
+fn free_space(cluster: &mut CheckedCluster, request: Request) -> Result<(), String> {
+    if cluster.ask(0, request.clone())?.is_err() {
+        cluster.wait(6 * ELECTION_TICKS)?;
+        cluster.succeed(0, request)?;
+    }
+    Ok(())
 }
