@@ -86,7 +86,11 @@ impl Tree {
         let line = |(name, entry): (&String, &Entry)| match entry {
             Entry::Dir => format!("{name}/\n"),
             Entry::Symlink(target) => format!("{name} -> {target}\n"),
-            Entry::File { size_bytes, head } => format!("{name}: {size_bytes} bytes, zeros from {}\n", head.len()),
+            Entry::File { size_bytes, head } => format!(
+                "{name}: {size_bytes} bytes, zeros from {}, {:?}\n",
+                head.len(),
+                detcd_core::digest::Digest::of(head)
+            ),
         };
         self.0.iter().map(line).collect()
     }
