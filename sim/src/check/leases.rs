@@ -26,7 +26,7 @@
 //!   The first is checked at once, without waiting for a leader change to expose it.
 //!
 //! Those rules see a lease from its clients' side, so they allow for clocks and for ambiguous responses. In a
-//! simulation, `lives.rs` and `deadlines.rs` judge the same cases exactly, by the log and by each leader's own clock.
+//! simulation, `lifetimes.rs` and `deadlines.rs` judge those cases exactly, by the log and the leaders' own clocks.
 
 // `leases` requires: 1.1 Put; 1.3 Grant; 1.3 KeepAlive; 1.3 TimeToLive; 1.3 Revoke; 1.3 Expiry; 1.3 Leader change
 // `leases` requires: 2 NotFound; 6 Leases and compactions
@@ -34,7 +34,7 @@
 // `leases` forbids: 2 Other errors mean no effect
 
 mod deadlines;
-mod lives;
+mod lifetimes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,7 +46,7 @@ use detcd_core::types::{LeaseId, LogIndex, NodeId, Term};
 use detcd_core::{Note, Role, StoreView};
 
 use self::deadlines::Deadlines;
-use self::lives::Lives;
+use self::lifetimes::Lifetimes;
 use super::serializability::leases_of;
 use super::{CheckConfig, Checker, Excuses, Interest, RevisionSource, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
@@ -126,7 +126,7 @@ pub struct Leases {
     open: BTreeMap<OpId, Open>,
     incarnations: BTreeMap<i64, LeaseIncarnation>,
     is_simulated: bool,
-    lives: Lives,
+    lifetimes: Lifetimes,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
     /// Leases in the order of their ends, to be forgotten.
@@ -159,7 +159,7 @@ impl Leases {
             open: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             is_simulated: config.is_simulated(),
-            lives: Lives::default(),
+            lifetimes: Lifetimes::default(),
             gone_index: LogIndex(0),
             ended: VecDeque::new(),
             attached: BTreeMap::new(),
@@ -186,7 +186,7 @@ impl Leases {
     }
 
     fn invoked(&mut self, op: OpId, at: Nanos, request: &Request) {
-        self.lives.invoked(request);
+        self.lifetimes.invoked(request);
         let mut promised = 0;
         match request {
             // In etcd, a deposed leader may answer it.
@@ -218,7 +218,7 @@ impl Leases {
     fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), String> {
         let Some(open) = self.open.remove(&op) else { return Ok(()) };
         if self.is_simulated {
-            self.lives.returned(open.at, &open.request, outcome)?;
+            self.lifetimes.returned(open.at, &open.request, outcome)?;
         }
         self.deadlines.answered(op, outcome)?;
         match (&open.request, outcome) {
@@ -273,8 +273,8 @@ impl Leases {
         let earliest = from.saturating_add(self.shortest(ttl_s));
         let before = self.incarnations.entry(lease).or_default();
         match (before.renewed, before.gone) {
-            (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.lives.is_reused(lease)) => {
-                // The responses do not show which of two leases ended while the grant was pending. `Lives` checks them.
+            (renewed, Some(gone)) if gone.at >= from && (renewed.is_some() || self.lifetimes.is_reused(lease)) => {
+                // Responses do not show which of two leases ended during the grant. `Lifetimes` checks them.
                 self.incarnations.remove(&lease);
                 return Ok(());
             }
@@ -305,7 +305,7 @@ impl Leases {
 
     /// Checks that a new leader, which starts from the lease's checkpoint, would not expire it early.
     fn check_checkpoint(&self, lease: i64) -> Result<(), String> {
-        let incarnation = self.incarnations.get(&lease).filter(|_| !self.lives.is_reused(lease));
+        let incarnation = self.incarnations.get(&lease).filter(|_| !self.lifetimes.is_reused(lease));
         let Some((incarnation, (at, remaining_s))) =
             incarnation.and_then(|incarnation| Some((incarnation, incarnation.checkpoint?)))
         else {
@@ -329,7 +329,8 @@ impl Leases {
         lease: i64,
         response: &LeaseTimeToLiveResponse,
     ) -> Result<(), String> {
-        let incarnation = self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.lives.is_reused(lease));
+        let incarnation =
+            self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.lifetimes.is_reused(lease));
         let Some(incarnation) = incarnation else { return Ok(()) };
         if (response.ttl, response.granted_ttl) == (-1, 0) {
             return self.check_reported_gone(op, lease, open.at, at, "was answered with TTL -1");
@@ -374,7 +375,7 @@ impl Leases {
     /// observed.
     fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
         let incarnation =
-            self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.lives.is_reused(lease));
+            self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.lifetimes.is_reused(lease));
         if incarnation.is_some_and(|incarnation| {
             incarnation.gone.is_none() && incarnation.renewed.is_some_and(|renewed| renewed < from)
         }) {
@@ -430,9 +431,10 @@ impl Leases {
                 .is_some_and(|gone| gone.index == index)
         {
             self.incarnations.remove(&old);
-            self.lives.forget(old);
+            self.lifetimes.forget(old);
         }
-        if let Some((granted_at, ttl_s)) = self.lives.expired(lease.0).filter(|_| self.lives.is_reused(lease.0)) {
+        if let Some((granted_at, ttl_s)) = self.lifetimes.expired(lease.0).filter(|_| self.lifetimes.is_reused(lease.0))
+        {
             let earliest = granted_at.saturating_add(self.shortest(ttl_s));
             if at < earliest {
                 let (lease, early) = (lease.0, (earliest - at) / 1_000_000);
@@ -500,7 +502,8 @@ impl Leases {
             Observation::Stepped { machine, notes, status, view } => {
                 self.deadlines.stepped(machine, status);
                 if self.is_simulated && !notes.with_rare().is_empty() {
-                    self.lives.stepped(seen.at, notes.all(), view, |id| self.deadlines.counted_from(machine, id))?;
+                    self.lifetimes
+                        .stepped(seen.at, notes.all(), view, |id| self.deadlines.counted_from(machine, id))?;
                 }
                 notes.with_rare().iter().try_for_each(|note| self.note(seen.at, note))?;
                 self.stepped(seen.at, machine, notes.all(), view);
@@ -533,7 +536,8 @@ impl Leases {
                 Request::LeaseGrant(grant) => grant.id == *lease,
                 _ => false,
             });
-            if incarnation.gone.is_some() || self.lives.has_ended(*lease) || renewals_open || incarnation.excused() {
+            if incarnation.gone.is_some() || self.lifetimes.has_ended(*lease) || renewals_open || incarnation.excused()
+            {
                 return None;
             }
             let after_change_s = if incarnation.remaining_s > 0 { incarnation.remaining_s } else { incarnation.ttl_s };

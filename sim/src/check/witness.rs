@@ -6,6 +6,8 @@
 //! Nothing rests on that member being right. [`super::serializability`] checks each event against a sequential model
 //! and the operation that caused it, and [`super::revisions`] against every other member.
 
+// `witness` forbids: 1.1 Compact
+
 use detcd_core::types::Revision;
 
 use super::{Checker, Interest, Violation};

@@ -57,7 +57,7 @@ impl Table {
         let mut table: Table = toml::from_str(include_str!("../../../contract.toml")).expect("a test parses it");
         let rows = include_str!("../../../rules.md").lines().skip_while(|line| !line.starts_with("|---")).skip(1);
         for (rule, row) in table.sections.iter_mut().flat_map(|section| &mut section.rules).zip(rows) {
-            let mut cells = row.split(" | ").skip(2).map(String::from);
+            let mut cells = row.split(" | ").skip(2).map(|cell| cell.trim_matches('`').to_string());
             (rule.succeeds, rule.refused) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
         }
         table

@@ -87,7 +87,7 @@ fn the_table_has_the_rules_that_the_checkers_of_both_levels_claim() {
         for rule in &section.rules {
             let [succeeds, refused] = ["requires", "forbids"].map(|direction| {
                 let names = claims.remove(&(format!("{} {}", section.number(), rule.name), direction));
-                names.map_or(table::NONE.into(), |names| Vec::from_iter(names).join(" "))
+                names.map_or(table::NONE.into(), |names| format!("`{}`", Vec::from_iter(names).join(" ")))
             });
             rows += &format!("| {} | {} | {succeeds} | {refused} | {} |\n", section.number(), rule.name, rule.gap);
         }

@@ -21,7 +21,7 @@ use crate::runtime::environment::Limit;
 
 /// The memory budget for the JSON of all clients: incomplete request objects, and responses that are not read yet.
 pub const TEXT_BYTES_MAX: usize = 512 << 20;
-/// A simulator's smaller budget still has room for the longest text that the default flags allow.
+/// A simulator's smaller budget still holds the longest text that the default flags allow.
 pub const TEXT_BYTES_MIN: usize = 4 << 20;
 /// How long a client may take to complete a JSON object once it has started it.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(30);

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::types::{CallId, NodeId, Revision, StreamId, Term};
-use detcd_core::{Effect, Input, NodeConfig, NodeStatus, Note, Phase, Readiness, StreamOp};
+use detcd_core::{Effect, Input, NodeConfig, Note, Readiness, StreamOp};
 
 use self::limits::Limited;
 pub(super) use self::limits::entry_of;

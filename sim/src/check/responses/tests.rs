@@ -1,5 +1,6 @@
 use detcd_core::api::ReadRequest;
 use detcd_core::{Instant, Outputs, Role, StoreView};
+use detcd_core::{NodeStatus, Phase};
 
 use super::*;
 use crate::check::observations::{Replica, Script};

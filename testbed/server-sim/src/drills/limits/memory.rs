@@ -192,7 +192,7 @@ fn too_many_requests() -> End {
 pub(super) async fn shared_read_memory(drill: &Drill) -> DrillResult {
     let shared_bytes = drill.world.settings.memory_budget_bytes / 4 * 3;
     let (mut first, bytes, began) = Hoard::half(drill).await?;
-    // The read must have room to wait.
+    // The read must have memory to wait with.
     if shared_bytes % bytes >= REQUEST_BYTES_MAX {
         let _second = Hoard::new(drill, shared_bytes / bytes - first.reads.len()).await?;
         drill.sleep_after(began, STALL_MAX / 2).await;

@@ -1,4 +1,4 @@
-//! Follows each lease from its applied grant to its applied end, so leases that share an ID are told apart.
+//! Follows each lease from its applied grant to its applied end, which separates leases that share an ID.
 //!
 //! These rules hold in a simulation, and need no allowance for clocks (contract, sections 1.3 and 2):
 //! * Each grant and each revocation has a request of its own that did not fail, and an acknowledged grant was applied.
@@ -18,7 +18,7 @@ use crate::history::{Nanos, Outcome};
 
 /// All leases of a run, by ID. ID 0 has the grants that leave the choice to the member.
 #[derive(Debug, Default)]
-pub(super) struct Lives {
+pub(super) struct Lifetimes {
     ids: BTreeMap<i64, Id>,
     /// The index of the newest grant or end.
     index: LogIndex,
@@ -33,11 +33,11 @@ struct Id {
     grants: Causes,
     revocations: Causes,
     /// The leases with this ID, the newest last.
-    lives: Vec<Life>,
+    lifetimes: Vec<Lifetime>,
 }
 
 #[derive(Debug)]
-struct Life {
+struct Lifetime {
     index: LogIndex,
     granted_at: Nanos,
     /// `None` if it ended in the step that granted it.
@@ -50,7 +50,7 @@ struct Life {
     end: Option<(Nanos, Nanos)>,
 }
 
-impl Lives {
+impl Lifetimes {
     pub fn invoked(&mut self, request: &Request) {
         match request {
             Request::LeaseGrant(grant) => {
@@ -75,7 +75,7 @@ impl Lives {
         };
         let id = self.ids.entry(lease).or_default();
         let (what, causes) = if is_grant { ("grant", &mut id.grants) } else { ("revocation", &mut id.revocations) };
-        let has_ended = id.lives.iter().rev().find_map(|life| life.end).is_some_and(|(at, _)| at >= from);
+        let has_ended = id.lifetimes.iter().rev().find_map(|lifetime| lifetime.end).is_some_and(|(at, _)| at >= from);
         match outcome {
             // An end for which an expiry was proposed too counts as that expiry.
             Outcome::Ok(_) if !(causes.acknowledged() || !is_grant && has_ended) => {
@@ -90,15 +90,16 @@ impl Lives {
 
     /// Checks that some lease with this ID got its whole TTL after `from`, or can still get it.
     fn renewed(&mut self, lease: i64, from: Nanos, ttl_s: i64) -> Result<(), String> {
-        let lives = self.ids.get_mut(&lease).into_iter().flat_map(|id| id.lives.iter_mut().rev());
-        let met = lives.take_while(|life| life.end.is_none_or(|(at, _)| at >= from));
-        let fits = |life: &&mut Life| {
-            life.ttl_s.is_none_or(|it| it == ttl_s) && life.end.is_none_or(|(_, counted_from)| counted_from >= from)
+        let lifetimes = self.ids.get_mut(&lease).into_iter().flat_map(|id| id.lifetimes.iter_mut().rev());
+        let met = lifetimes.take_while(|lifetime| lifetime.end.is_none_or(|(at, _)| at >= from));
+        let fits = |lifetime: &&mut Lifetime| {
+            lifetime.ttl_s.is_none_or(|it| it == ttl_s)
+                && lifetime.end.is_none_or(|(_, counted_from)| counted_from >= from)
         };
-        let Some(life) = met.filter(fits).last() else {
+        let Some(lifetime) = met.filter(fits).last() else {
             return Err(format!("a keepalive was promised {ttl_s} s, which no lease {lease:x} has got"));
         };
-        life.renewed_from = life.renewed_from.max(from);
+        lifetime.renewed_from = lifetime.renewed_from.max(from);
         Ok(())
     }
 
@@ -118,9 +119,9 @@ impl Lives {
                 Note::Applied { index, term: of, .. } => (applied, term) = (index, of),
                 Note::LeaseExpired { lease, term } => {
                     // A deposed leader may mean an earlier lease with this ID.
-                    let life = self.ids.get_mut(&lease.0).and_then(|id| id.lives.last_mut());
-                    if let Some(life) = life.filter(|life| life.index <= applied) {
-                        life.expiries.entry(term).or_insert_with(|| counted_from(lease));
+                    let lifetime = self.ids.get_mut(&lease.0).and_then(|id| id.lifetimes.last_mut());
+                    if let Some(lifetime) = lifetime.filter(|lifetime| lifetime.index <= applied) {
+                        lifetime.expiries.entry(term).or_insert_with(|| counted_from(lease));
                     }
                 }
                 Note::LeaseGranted { lease, index } if index > self.index => {
@@ -141,22 +142,29 @@ impl Lives {
         if ![lease, 0].iter().any(|id| self.ids.get_mut(id).is_some_and(|id| id.grants.apply())) {
             return Err(format!("entry {index} granted lease {lease:x}, which no request explains"));
         }
-        let lives = &mut self.ids.entry(lease).or_default().lives;
-        if lives.last().is_some_and(|life| life.end.is_none()) {
+        let lifetimes = &mut self.ids.entry(lease).or_default().lifetimes;
+        if lifetimes.last().is_some_and(|lifetime| lifetime.end.is_none()) {
             return Err(format!("entry {index} granted lease {lease:x}, which exists"));
         }
-        lives.push(Life { index, granted_at: at, ttl_s, renewed_from: 0, expiries: BTreeMap::new(), end: None });
+        lifetimes.push(Lifetime {
+            index,
+            granted_at: at,
+            ttl_s,
+            renewed_from: 0,
+            expiries: BTreeMap::new(),
+            end: None,
+        });
         (self.index, self.alive) = (index, self.alive + 1);
         Ok(())
     }
 
     fn ended(&mut self, at: Nanos, lease: i64, index: LogIndex, term: Term) -> Result<(), String> {
-        let Id { lives, revocations, .. } = self.ids.entry(lease).or_default();
-        let Some(life) = lives.last_mut().filter(|life| life.end.is_none()) else {
+        let Id { lifetimes, revocations, .. } = self.ids.entry(lease).or_default();
+        let Some(lifetime) = lifetimes.last_mut().filter(|lifetime| lifetime.end.is_none()) else {
             return Err(format!("entry {index} ended lease {lease:x}, which does not exist"));
         };
-        let expiry = std::mem::take(&mut life.expiries).remove(&term);
-        let counted_from = match expiry.filter(|from| *from >= life.renewed_from) {
+        let expiry = std::mem::take(&mut lifetime.expiries).remove(&term);
+        let counted_from = match expiry.filter(|from| *from >= lifetime.renewed_from) {
             Some(from) if !revocations.may_apply() => from,
             Some(_) => Nanos::MAX,
             None if revocations.apply() => Nanos::MAX,
@@ -165,8 +173,8 @@ impl Lives {
                 return Err(format!("entry {index} ended lease {lease:x} {why}, and no revocation explains that"));
             }
         };
-        life.end = Some((at, counted_from));
-        life.ttl_s.take_if(|_| life.granted_at == at);
+        lifetime.end = Some((at, counted_from));
+        lifetime.ttl_s.take_if(|_| lifetime.granted_at == at);
         (self.index, self.alive) = (index, self.alive - 1);
         Ok(())
     }
@@ -193,8 +201,8 @@ impl Lives {
     /// Returns the time of the grant and the TTL, if the last lease with this ID has ended without a revocation.
     pub fn expired(&self, lease: i64) -> Option<(Nanos, i64)> {
         let id = self.ids.get(&lease).filter(|id| id.revocations == Causes::default())?;
-        let life = id.lives.last().filter(|life| life.end.is_some())?;
-        Some((life.granted_at, life.ttl_s?))
+        let lifetime = id.lifetimes.last().filter(|lifetime| lifetime.end.is_some())?;
+        Some((lifetime.granted_at, lifetime.ttl_s?))
     }
 
     /// Returns whether more than one grant of the ID was requested.
@@ -204,7 +212,7 @@ impl Lives {
 
     /// Returns whether the last lease with this ID has ended.
     pub fn has_ended(&self, lease: i64) -> bool {
-        self.ids.get(&lease).and_then(|id| id.lives.last()).is_some_and(|life| life.end.is_some())
+        self.ids.get(&lease).and_then(|id| id.lifetimes.last()).is_some_and(|lifetime| lifetime.end.is_some())
     }
 
     /// Forgets an ID whose last lease ended long ago, unless a request for it is open.
@@ -225,38 +233,39 @@ mod tests {
 
     const GRANT: Request = Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 10 });
 
-    fn grant(lives: &mut Lives, at: Nanos) {
-        lives.invoked(&GRANT);
-        lives.granted(at, 7, LogIndex(at), Some(10)).expect("it was requested");
+    fn grant(lifetimes: &mut Lifetimes, at: Nanos) {
+        lifetimes.invoked(&GRANT);
+        lifetimes.granted(at, 7, LogIndex(at), Some(10)).expect("it was requested");
     }
 
     #[test]
     fn a_grant_needs_a_request_that_did_not_fail() {
-        let mut lives = Lives::default();
-        assert!(lives.granted(1, 7, LogIndex(1), Some(10)).is_err());
-        grant(&mut lives, 2);
-        assert!(lives.returned(0, &GRANT, &Outcome::Failed(Status::NoSpace)).is_err());
+        let mut lifetimes = Lifetimes::default();
+        assert!(lifetimes.granted(1, 7, LogIndex(1), Some(10)).is_err());
+        grant(&mut lifetimes, 2);
+        assert!(lifetimes.returned(0, &GRANT, &Outcome::Failed(Status::NoSpace)).is_err());
     }
 
     #[test]
     fn an_unknown_revocation_ends_only_one_lease() {
-        let mut lives = Lives::default();
-        lives.invoked(&Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 }));
+        let mut lifetimes = Lifetimes::default();
+        lifetimes.invoked(&Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 }));
         for (at, is_allowed) in [(1, true), (3, false)] {
-            grant(&mut lives, at);
-            assert_eq!(lives.ended(at + 1, 7, LogIndex(at + 1), Term(1)).is_ok(), is_allowed);
+            grant(&mut lifetimes, at);
+            assert_eq!(lifetimes.ended(at + 1, 7, LogIndex(at + 1), Term(1)).is_ok(), is_allowed);
         }
     }
 
     #[test]
     fn an_expiry_counts_from_the_last_acknowledged_keepalive() {
         for (counted_from, is_allowed) in [(4, false), (5, true)] {
-            let (mut lives, expired) = (Lives::default(), Note::LeaseExpired { lease: LeaseId(7), term: Term(1) });
-            grant(&mut lives, 0);
-            lives.renewed(7, 5, 10).expect("it exists");
-            lives.stepped(9, &[expired], &StoreView::default(), |_| counted_from).expect("a proposal");
-            assert_eq!(lives.ended(10, 7, LogIndex(2), Term(1)).is_ok(), is_allowed);
-            assert!(!is_allowed || lives.renewed(7, 6, 10).is_err(), "a late response is judged too");
+            let (mut lifetimes, expired) =
+                (Lifetimes::default(), Note::LeaseExpired { lease: LeaseId(7), term: Term(1) });
+            grant(&mut lifetimes, 0);
+            lifetimes.renewed(7, 5, 10).expect("it exists");
+            lifetimes.stepped(9, &[expired], &StoreView::default(), |_| counted_from).expect("a proposal");
+            assert_eq!(lifetimes.ended(10, 7, LogIndex(2), Term(1)).is_ok(), is_allowed);
+            assert!(!is_allowed || lifetimes.renewed(7, 6, 10).is_err(), "a late response is judged too");
         }
     }
 }
