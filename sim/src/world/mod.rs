@@ -199,7 +199,11 @@ impl<'a> World<'a> {
             Event::Wake { machine, token } => self.wake(machine, token),
             Event::Frame { from, to, frame } => self.frame_arrives(from, to, frame),
             Event::MemoryDue { machine, boot } => self.measure_memory(machine, boot),
-            Event::Idle { machine } => self.cluster.take_deferred(&mut self.run, machine),
+            Event::Idle { machine } => {
+                if let Some(event) = self.cluster.take_deferred(&mut self.run, machine) {
+                    self.happen(event);
+                }
+            }
             Event::KeysDue { machine } => self.reload_keys(machine),
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),

@@ -70,6 +70,17 @@ fn a_member_that_is_woken_late_is_woken_in_bursts_and_in_time_afterwards() {
 }
 
 #[test]
+fn a_slow_member_takes_few_steps_and_works_off_its_queue_when_the_fault_ends() {
+    let (report, lines) =
+        one_fault("kind = \"slow-member\"\nplace = \"follower\"\nduration_ms = 4_000\nstrength = 400_000");
+    assert_eq!(report.faults.get("slow-member"), Some(&1));
+    let victim = Some(struck(&lines));
+    let steps = |times: std::ops::Range<u64>| lines.iter().filter(|it| it.1 == victim && times.contains(&it.0)).count();
+    assert!((10..60).contains(&steps(3_100..7_000)), "{}", steps(3_100..7_000));
+    assert!(steps(7_000..7_001) > 30, "{}", steps(7_000..7_001));
+}
+
+#[test]
 fn a_clock_that_jumps_wakes_its_member_for_everything_that_it_jumped_over() {
     let (report, lines) = one_fault("kind = \"clock-step\"\nplace = \"follower\"\nstrength = 60_000");
     assert_eq!(report.faults.get("clock-step"), Some(&1));

@@ -104,15 +104,13 @@ impl Cluster {
         }
     }
 
-    /// Schedules the oldest deferred event of a member that is no longer busy, and then looks for the next.
-    pub fn take_deferred(&mut self, run: &mut Run<'_>, machine: MachineId) {
+    /// Takes the oldest deferred event of a member that is no longer busy, and schedules a look for the next. The event
+    /// must happen at once: if it were scheduled, it could be deferred again, behind younger ones.
+    pub fn take_deferred(&mut self, run: &mut Run<'_>, machine: MachineId) -> Option<Event> {
         let faults = &mut self[machine].faults;
-        if !faults.is_blocked(run.now())
-            && let Some(event) = faults.deferred.pop_front()
-        {
-            run.at(run.now(), event);
-            run.at(run.now(), Event::Idle { machine });
-        }
+        let event = if faults.is_blocked(run.now()) { None } else { faults.deferred.pop_front() }?;
+        run.at(run.now(), Event::Idle { machine });
+        Some(event)
     }
 
     /// Schedules the events that were deferred while the member was paused.
