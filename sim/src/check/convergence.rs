@@ -160,7 +160,7 @@ impl Convergence {
 
     /// Returns whether each intact running member has applied a configuration whose quorum needs a member that refuses
     /// to start, is in repair or lacks its bound directory. That happens if only a lost disk knew that the last
-    /// membership change was committed.
+    /// membership change was committed. A member that this change removed may have exited meanwhile.
     fn has_lost_applied_quorums(&self, survey: &Survey<'_>) -> bool {
         let is_damaged = |host: &HostState<'_>| host.has_started && host.is_lost();
         let views = survey.hosts.iter().filter(|host| !is_damaged(host)).flat_map(|host| &host.view);
@@ -174,8 +174,14 @@ impl Convergence {
                     is_damaged(host)
                         || view.binds() && view.directory_of(NodeId(voter.id)) != host.drive.disk.directory_id()
                 };
-                let lost = view.members().filter(|it| voters.contains(&NodeId(it.id))).filter(is_lost).count();
-                lost > 0 && 2 * lost >= voters.len()
+                let has_left = |voter: &&pb::Member| {
+                    let host = self.host_of(survey, voter);
+                    host.view.is_none() && !survey.listed.contains(&host.machine) && !is_lost(voter)
+                };
+                let members = || view.members().filter(|it| voters.contains(&NodeId(it.id)));
+                let (lost, left) = (members().filter(is_lost).count(), members().filter(has_left).count());
+                // Exits alone must never cost the quorum.
+                2 * (lost + if 2 * left < voters.len() { left } else { 0 }) >= voters.len().max(1)
             })
     }
 
