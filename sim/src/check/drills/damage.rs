@@ -88,7 +88,8 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
             RecoveryOutcome::Halts(why) if !why.to_string().contains("nothing was written") => {
                 return Err(format!("{what}, a member halts for another reason: {why}"));
             }
-            RecoveryOutcome::Halts(why) if damage == Damage::Flipped => {
+            // The other slot of the watermark may name a deleted segment, which is then reported instead.
+            RecoveryOutcome::Halts(why) if damage == Damage::Flipped && file != MARKS_FILE => {
                 check_location(&why, &file, (&intact[&file], &files[&file])).map_err(|why| format!("{what}, {why}"))?;
             }
             RecoveryOutcome::Halts(_) => {}
