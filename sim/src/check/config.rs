@@ -75,6 +75,8 @@ pub struct SimulationConfig {
     pub(super) put_weight: u64,
     /// Whether clients delete keys.
     pub(super) has_deletions: bool,
+    /// Whether some members may run the previous release, whose reads are not executed by the kernel.
+    pub(super) has_previous_release: bool,
     /// When all faults have ended.
     pub(super) heal_at: Nanos,
     /// How long the cluster may take to converge after that.
@@ -164,6 +166,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             ops_per_second: plan.workload.ops_per_second,
             put_weight: plan.workload.mix.put.into(),
             has_deletions: plan.workload.mix.delete > 0,
+            has_previous_release: plan.rollout.releases.is_some(),
             heal_at: plan.heal_at,
             converge_within: plan.converge_within_ns,
             late_starter: plan.rollout.late_start.map(|(machine, _)| machine),

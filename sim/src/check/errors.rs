@@ -79,6 +79,7 @@ struct Call {
 pub struct Errors {
     own_model: OwnModel,
     has_users: bool,
+    has_previous_release: bool,
     /// The pending calls of each member.
     calls: PerMachine<BTreeMap<CallId, Call>>,
     has_quota: bool,
@@ -95,6 +96,7 @@ impl Errors {
         Errors {
             own_model: OwnModel::new(&config.members),
             has_users: config.token_ttl.is_some(),
+            has_previous_release: config.simulation.has_previous_release,
             calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
             has_quota: config.has_quota,
             is_listed_learner: PerMachine::new(config.members.count(), |_| [false; 2]),
@@ -146,6 +148,8 @@ impl Errors {
         };
         let has_cause = match error {
             Status::NotForLearner => call.kind != CallKind::ForLearners && self.was_learner(machine, member),
+            // Its reads are answered like writes, and only `serializability` judges them.
+            Status::FutureRevision | Status::Compacted if self.has_previous_release => true,
             Status::FutureRevision => call.is_write,
             Status::Compacted => call.is_write || call.kind == CallKind::HashKv,
             Status::MemberNotFound
