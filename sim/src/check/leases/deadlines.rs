@@ -137,6 +137,10 @@ impl Deadlines {
             Observation::Crashed { machine } => (self.members[machine], self.shows_clock[machine]) = (None, false),
             Observation::Kernel(KernelEvent::Output(step @ &StepOutput { machine, .. })) => {
                 self.shows_clock[machine] = true;
+                if self.has_unseen_clock {
+                    // An earlier release may have proposed the same checkpoint again, after a renewal.
+                    self.shared.checkpoints.clear();
+                }
                 if let Some(member) = self.members[machine].as_mut().filter(|it| it.leads || it.leadership.is_some()) {
                     let checked = member.finished(seen.at, step, &mut self.shared, excuses);
                     return checked.map_err(|what| format!("{machine} {what}"));
