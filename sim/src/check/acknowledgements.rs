@@ -10,6 +10,8 @@
 //! * A member takes part in an election only with all committed entries that it has ever fsynced, unless its disk was
 //!   wiped. After corruption it must therefore stay in repair until it has them again.
 //! * No Raft message is sent before its term is durable. Pre-votes are exempt, because they carry a future term.
+//! * A member applies a change of its configuration only after it has fsynced a commit index that covers it. Otherwise
+//!   it would count the former voters again after a crash.
 //! * The index, term and vote that a member reports as durable are on its disk, and the entry at that index is the one
 //!   in its current log. The index stays as it is while a snapshot replaces that log.
 //!
@@ -40,6 +42,8 @@ struct Member {
     /// The votes in its WAL, oldest first.
     votes: Vec<(Term, NodeId)>,
     fsynced: FsyncedTerms,
+    /// The highest commit index or snapshot index in its WAL.
+    commit: LogIndex,
     /// The end of the log that its durable index refers to. A snapshot replaces that once it is installed.
     log_end: Option<Position>,
     /// The durable index that it reported last.
@@ -63,11 +67,12 @@ impl Member {
     fn fsynced(&mut self, records: &[WalRecord]) {
         self.fsynced.add(records);
         for record in records {
-            if let WalRecord::HardState(term, vote) = *record
-                && vote != NodeId(0)
-                && self.votes.last() != Some(&(term, vote))
-            {
-                self.votes.push((term, vote));
+            match *record {
+                WalRecord::HardState(term, vote) if vote != NodeId(0) && self.votes.last() != Some(&(term, vote)) => {
+                    self.votes.push((term, vote));
+                }
+                WalRecord::Commit(index) | WalRecord::Snapshot(index, _) => self.commit = self.commit.max(index),
+                _ => {}
             }
         }
     }
@@ -110,6 +115,12 @@ impl Member {
                         return Err(format!("reports term {term} and its vote as durable, but its disk lacks them"));
                     }
                     self.check_durable_index(logs, model, index)?;
+                }
+                Note::Configured { index, ref conf }
+                    if index > self.commit && model.confs_of_step().first().is_some_and(|before| before != conf) =>
+                {
+                    let commit = self.commit;
+                    return Err(format!("applies membership change {index}, but has fsynced commit index {commit}"));
                 }
                 _ => {}
             }
@@ -211,7 +222,7 @@ impl Checker for Acknowledgements {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::observations::{Script, appended, entry_record, judge};
+    use crate::check::observations::{Script, appended, configured, entry_record, judge};
     use crate::machine::{M1, M2};
 
     /// m2 is in term 2, and has fsynced that term and the entries 1 and 2 of term 1.
@@ -282,6 +293,17 @@ mod tests {
                 if votes { run.send(M2, M1, grant) } else { run }
             });
             assert_eq!(verdict, is_allowed);
+        }
+    }
+
+    #[test]
+    fn a_membership_change_is_applied_only_after_its_commit_index_is_fsynced() {
+        for commit in [1, 2] {
+            let verdict = passes(|run| {
+                run.notes(M2, &[configured(0, &[1, 2, 3], &[])]).fsync(M2, &[WalRecord::Commit(LogIndex(commit))]);
+                run.notes(M2, &[configured(2, &[1, 2], &[])])
+            });
+            assert_eq!(verdict, commit == 2);
         }
     }
 

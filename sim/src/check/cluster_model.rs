@@ -321,6 +321,7 @@ impl MemberModel {
             WalRecord::Snapshot(index, term) if logs.has(self.disk_end, (index, term)) => {}
             WalRecord::Snapshot(index, term) => self.disk_end = (index, term),
             WalRecord::HardState(term, _) => self.disk_term = term,
+            WalRecord::Commit(_) => {}
         }
     }
 

@@ -21,6 +21,8 @@ pub enum WalRecord {
     Entry(LogIndex, Term),
     /// The current term and the vote in it, which is 0 if there is none.
     HardState(Term, NodeId),
+    /// The commit index in the preceding hard state.
+    Commit(LogIndex),
     /// The index and term of a checkpoint. It replaces the log unless the log has this entry.
     Snapshot(LogIndex, Term),
 }
@@ -80,7 +82,12 @@ impl WalReader {
                 rest
             };
             let Some(bytes) = frame_bytes(head) else { return };
-            self.records.extend(decode(&head[8..bytes.min(head.len())]).map(|(record, _)| record));
+            if let Some((record, commit)) = decode(&head[8..bytes.min(head.len())]) {
+                self.records.push(record);
+                if matches!(record, WalRecord::HardState(..)) {
+                    self.records.push(WalRecord::Commit(LogIndex(commit)));
+                }
+            }
             self.offset += bytes as u64;
             rest = rest.get(bytes..).unwrap_or_default();
         }
@@ -105,14 +112,15 @@ fn frame_bytes(bytes: &[u8]) -> Option<usize> {
     usize::try_from(8 + length.next_multiple_of(8)).ok().filter(|_| length > 0)
 }
 
-/// Decodes the start of a record, with the size of an entry's data. The WAL writes all fields, in tag order.
+/// Decodes the start of a record, with the size of an entry's data or the commit index of a hard state. The WAL writes
+/// all fields, in tag order.
 fn decode(mut record: &[u8]) -> Option<(WalRecord, u64)> {
     let mut field = |key: u8| (*record.split_off_first()? == key).then(|| decode_varint(&mut record).ok())?;
     let (kind, _checksum, _data_bytes) = (field(0x08)?, field(0x10)?, field(0x1a)?);
     let (first, second) = (field(0x08)?, field(0x10)?);
     match kind {
         2 => Some((WalRecord::Entry(LogIndex(field(0x18)?), Term(second)), field(0x22).unwrap_or(0))),
-        3 => Some((WalRecord::HardState(Term(first), NodeId(second)), 0)),
+        3 => Some((WalRecord::HardState(Term(first), NodeId(second)), field(0x18)?)),
         5 if first > 0 => Some((WalRecord::Snapshot(LogIndex(first), Term(second)), 0)),
         _ => None,
     }

@@ -248,7 +248,7 @@ impl Storage {
                         files::check_snapshot_record(index, term, disk)?;
                         running.iter_mut().for_each(|running| running.files.snapshot_recorded(file, index));
                     }
-                    (WalRecord::HardState(..), _) => {}
+                    (WalRecord::HardState(..) | WalRecord::Commit(_), _) => {}
                 }
             }
         }
