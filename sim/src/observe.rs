@@ -345,6 +345,13 @@ pub enum LockEvent<'a> {
         /// The response, or `None` if there is no leader.
         leader: Option<&'a LeaderResponse>,
     },
+    /// The member cancelled a watcher that serves a call of a worker, because a compaction has overtaken it.
+    Overtaken {
+        /// The client that the member uses to serve this call.
+        worker: ClientId,
+        /// The compaction revision.
+        compacted: Revision,
+    },
     /// The run has converged, and the worker's `Observe` stream is still open.
     StillObserves {
         /// The lock.

@@ -104,7 +104,7 @@ excuses! {
 
     /// `locks` uses the true end of the lease.
     Retired OwnerMayHaveExpired = "locks: expired owner",
-    /// An observer may miss a short-lived leader, and values that a compaction removed.
+    /// An observer may miss a short-lived leader, and values after a compaction has cancelled its own watcher.
     Excuses ObserverMisses = "locks: missed leader",
     /// `leases` compares them with the store and with requests.
     Retired ReportedLeaseEnds = "locks: reported ends of leases",

@@ -43,8 +43,17 @@ pub(super) struct Leading {
     is_cut: bool,
     /// The responses to observers that have skipped a state, since the checker last took this count.
     pub misses: u64,
-    /// When each client invoked its call, and the create and mod revisions of the last leader that it received.
-    callers: BTreeMap<ClientId, (Nanos, Option<(Revision, Revision)>)>,
+    callers: BTreeMap<ClientId, Call>,
+}
+
+/// A `Leader` or `Observe` call.
+#[derive(Debug)]
+struct Call {
+    invoked_at: Nanos,
+    /// The create and mod revisions of the last leader that it returned.
+    last: Option<(Revision, Revision)>,
+    /// The last compaction revision that has overtaken its watcher, or 0.
+    compacted: Revision,
 }
 
 impl Leading {
@@ -67,7 +76,12 @@ impl Leading {
 
     /// Records that a client invoked `Leader` or `Observe`.
     pub fn asks(&mut self, at: Nanos, who: ClientId) {
-        self.callers.insert(who, (at, None));
+        self.callers.insert(who, Call { invoked_at: at, last: None, compacted: 0 });
+    }
+
+    /// Records that a compaction at `compacted` has cancelled the watcher that serves `who`.
+    pub fn overtaken(&mut self, who: ClientId, compacted: Revision) {
+        self.callers.entry(who).and_modify(|call| call.compacted = call.compacted.max(compacted));
     }
 
     /// Checks the response to a `Leader` call. `leader` is `None` if it reported no leader.
@@ -75,18 +89,18 @@ impl Leading {
     /// # Errors
     /// Describes the violation.
     pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), String> {
-        let asked = self.callers.remove(&who).map_or(at, |(asked, _)| asked);
+        let asked = self.callers.remove(&who).map_or(at, |call| call.invoked_at);
         match leader {
             Some(response) => self.check_answer(asked, response),
             None => self.check_vacancy(asked),
         }
     }
 
-    /// Checks a response on an `Observe` stream. `compacted` is the current compaction revision.
+    /// Checks a response on an `Observe` stream.
     ///
     /// # Errors
     /// Describes the violation.
-    pub fn observed(&mut self, who: ClientId, leader: &LeaderResponse, compacted: Revision) -> Result<(), String> {
+    pub fn observed(&mut self, who: ClientId, leader: &LeaderResponse) -> Result<(), String> {
         let (revision, kv) = parts_of(leader)?;
         let state = self.states.iter().rposition(|state| state.leader.as_ref() == Some(kv));
         match state.map(|place| self.states[place].from) {
@@ -96,10 +110,11 @@ impl Leading {
             None if !self.is_cut => return Err(format!("it is told of {}, who never led", describe(kv))),
             Some(_) | None => {}
         }
-        let Some((asked, last)) = self.callers.get_mut(&who) else { return Ok(()) };
-        match (last.replace((kv.create_revision, kv.mod_revision)), *asked) {
-            (Some(before), _) => self.check_missed(before, kv, compacted),
-            (None, asked) => self.check_age(state, asked, kv),
+        let Some(call) = self.callers.get_mut(&who) else { return Ok(()) };
+        let Call { invoked_at, compacted, .. } = *call;
+        match call.last.replace((kv.create_revision, kv.mod_revision)) {
+            Some(before) => self.check_missed(before, kv, compacted),
+            None => self.check_age(state, invoked_at, kv),
         }
     }
 
@@ -170,7 +185,7 @@ impl Leading {
     /// Describes what the observer has missed.
     pub fn knows(&self, at: Nanos, who: ClientId, settle: Nanos) -> Result<(), String> {
         let Some(State { leader: Some(kv), at: since, .. }) = self.states.back() else { return Ok(()) };
-        let received = self.callers.get(&who).and_then(|(_, received)| *received);
+        let received = self.callers.get(&who).and_then(|call| call.last);
         if received == Some((kv.create_revision, kv.mod_revision)) || at < since + settle {
             return Ok(());
         }
@@ -222,14 +237,16 @@ mod tests {
         LeaderResponse { header, kv: Some(kv) }
     }
 
-    /// Checks these responses to an observer, each with its header revision, in a store that is compacted at
-    /// `compacted`.
+    /// Checks these responses to an observer, each with its header revision, after a compaction at
+    /// `compacted` has overtaken its watcher.
     fn observed(compacted: Revision, responses: &[(Revision, KeyValue)]) -> Result<(), String> {
         let mut leading = two_lead();
         leading.asks(0, WHO);
+        leading.overtaken(WHO, compacted);
+        leading.overtaken(ClientId(8), 9);
         responses.iter().try_for_each(|(revision, kv)| {
             let response = response(*revision, kv.clone());
-            leading.observed(WHO, &response, compacted)
+            leading.observed(WHO, &response)
         })
     }
 
@@ -256,7 +273,7 @@ mod tests {
             let mut leading = two_lead();
             leading.asks(asked, WHO);
             let response = response(5, kv("a", 2, 5));
-            (leading.observed(WHO, &response, 0), leading.answered(at(9), WHO, Some(&response)))
+            (leading.observed(WHO, &response), leading.answered(at(9), WHO, Some(&response)))
         };
         assert_eq!(checked(at(6)), (Ok(()), Ok(())), "it may have been so");
         let (observed, answered) = checked(at(6) + 2 * MS);
@@ -314,7 +331,7 @@ mod tests {
         assert_eq!(leading.knows(at(9) + 2_499 * MS, WHO, SETTLE), Ok(()), "that is news");
         let knows = |leading: &Leading| leading.knows(at(9) + 2_500 * MS, WHO, SETTLE);
         assert!(knows(&leading).expect_err("c leads").contains("has not been told of \"c\""));
-        leading.observed(WHO, &response(8, kv("c", 8, 8)), 0).expect("right");
+        leading.observed(WHO, &response(8, kv("c", 8, 8))).expect("right");
         assert_eq!(knows(&leading), Ok(()));
     }
 }

@@ -126,8 +126,6 @@ pub struct Locks {
     writing: BTreeMap<OpId, (Bytes, Bytes)>,
     /// The keys that a contender has asked to delete, and that have not been deleted since.
     cleanups: BTreeSet<Bytes>,
-    /// The compacted revision.
-    compacted: Revision,
     /// When each lock worker, and each service call for one, last invoked an operation.
     asked: BTreeMap<ClientId, Nanos>,
     excuses: Excuses,
@@ -150,7 +148,6 @@ impl Locks {
             next_write: None,
             writing: BTreeMap::new(),
             cleanups: BTreeSet::new(),
-            compacted: 0,
             asked: BTreeMap::new(),
             excuses: Excuses::default(),
         }
@@ -195,10 +192,14 @@ impl Locks {
                 self.locks.entry(mutex.prefix.clone()).or_default().leading.asks(seen.at, *worker);
                 Ok(())
             }
+            Observation::Lock(LockEvent::Overtaken { worker, compacted }) => {
+                self.locks.values_mut().for_each(|lock| lock.leading.overtaken(*worker, *compacted));
+                Ok(())
+            }
             Observation::Lock(LockEvent::ToldLeader { mutex, worker, how, leader }) => {
                 let leading = &mut self.locks.entry(mutex.prefix.clone()).or_default().leading;
                 let checked = match (how, leader) {
-                    (LooksOn::Observes, Some(leader)) => leading.observed(*worker, leader, self.compacted),
+                    (LooksOn::Observes, Some(leader)) => leading.observed(*worker, leader),
                     (LooksOn::Asks, _) | (_, None) => leading.answered(seen.at, *worker, *leader),
                 };
                 self.excuses.add(Excuse::ObserverMisses, std::mem::take(&mut leading.misses));
@@ -242,7 +243,6 @@ impl Locks {
             HistoryEvent::Invoke { op, client, request } => self.invoked(at, *op, *client, request),
             HistoryEvent::Return { op, outcome } => self.returned(*op, outcome),
             HistoryEvent::Revision { revision, events } => return self.revision(at, *revision, events),
-            HistoryEvent::Compaction { revision } => self.compacted = self.compacted.max(*revision),
             _ => {}
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::facts::Io;
 use crate::history::{HistoryEvent, MS, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{CallerRequest, Observation};
+use crate::observe::{CallerRequest, LockEvent, Observation};
 use crate::prng::{Domain, below};
 use crate::tag;
 use crate::world::World;
@@ -235,7 +235,13 @@ impl World<'_> {
             let Some(talk) = self.talk(machine, number).filter(|talk| talk.stream == Some(stream)) else { return };
             let State::Held(held) = &mut talk.state else { return };
             bytes += message.encoded_len() as u64;
-            if let Some(ask) = held.watched(message.into_response()) {
+            let response = message.into_response();
+            let (worker, compacted) = (client_of(number), response.compact_revision);
+            let ask = held.watched(response);
+            if compacted > 0 {
+                self.run.observe(Observation::Lock(LockEvent::Overtaken { worker, compacted }));
+            }
+            if let Some(ask) = ask {
                 self.stop_watching(machine, number);
                 return self.conversation_asks(machine, number, ask);
             }
