@@ -109,7 +109,8 @@ pub enum Outcome {
 }
 
 /// Returns whether `status` guarantees that the request had no effect. The outcome of a write is indeterminate after
-/// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`.
+/// `Unavailable` (contract, section 2), `DeadlineExceeded`, `Cancelled` and `Internal`, except for "unhealthy cluster".
 pub fn says_nothing_was_done(status: Status) -> bool {
-    !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal)
+    status == Status::Unhealthy
+        || !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal)
 }

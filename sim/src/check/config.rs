@@ -61,8 +61,8 @@ pub struct SimulationConfig {
     pub(super) quota_bytes: Option<u64>,
     /// The smallest quota of any member, if a member may raise NOSPACE.
     pub(super) quota_bytes_min: Option<i64>,
-    /// The smallest request size limit of any member, if that is known.
-    pub(super) request_bytes_max: Option<usize>,
+    /// See [`CheckConfig::is_simulated`].
+    pub(super) is_core_level: bool,
     /// The longest time that a write and its fsync take on a disk without faults.
     pub(super) durable_within: Nanos,
     /// The election timeout.
@@ -114,7 +114,7 @@ impl CheckConfig {
 
     /// Returns whether the run is simulated at the core level, where the checkers see every step of every member.
     pub(super) fn is_simulated(&self) -> bool {
-        self.simulation.request_bytes_max.is_some()
+        self.simulation.is_core_level
     }
 }
 
@@ -159,7 +159,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             keys_max: plan.keys_max(),
             quota_bytes: plan.workload.quota_bytes,
             quota_bytes_min: quotas.min().filter(|_| plan.has_quota() || plan.has_low_memory()),
-            request_bytes_max: plan.nodes.iter().map(|config| config.request_bytes_max).min(),
+            is_core_level: true,
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
             election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),
             client_timeout: plan.workload.timeout_ns,

@@ -27,7 +27,7 @@ use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
 use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
 use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, Observation, Observed};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
 
 /// The checker's name.
 pub const NAME: &str = "errors";
@@ -80,6 +80,8 @@ pub struct Errors {
     own_model: OwnModel,
     has_users: bool,
     has_previous_release: bool,
+    /// Whether each member may run the previous release, because the kernel has shown no step of this incarnation.
+    may_be_previous: PerMachine<bool>,
     /// The pending calls of each member.
     calls: PerMachine<BTreeMap<CallId, Call>>,
     has_quota: bool,
@@ -97,6 +99,7 @@ impl Errors {
             own_model: OwnModel::new(&config.members),
             has_users: config.token_ttl.is_some(),
             has_previous_release: config.simulation.has_previous_release,
+            may_be_previous: PerMachine::new(config.members.count(), |_| false),
             calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
             has_quota: config.has_quota,
             is_listed_learner: PerMachine::new(config.members.count(), |_| [false; 2]),
@@ -149,7 +152,7 @@ impl Errors {
         let has_cause = match error {
             Status::NotForLearner => call.kind != CallKind::ForLearners && self.was_learner(machine, member),
             // Its reads are answered like writes, and only `serializability` judges them.
-            Status::FutureRevision | Status::Compacted if self.has_previous_release => true,
+            Status::FutureRevision | Status::Compacted if self.may_be_previous[machine] => true,
             Status::FutureRevision => call.is_write,
             Status::Compacted => call.is_write || call.kind == CallKind::HashKv,
             Status::MemberNotFound
@@ -240,7 +243,8 @@ impl Checker for Errors {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS)
+        let interest = Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS);
+        if self.has_previous_release { interest.and(Interest::KERNEL_STEPS) } else { interest }
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -261,7 +265,11 @@ impl Checker for Errors {
             Observation::Stepped { machine, notes, view, .. } => {
                 self.stepped(machine, &cluster[machine], notes.with_rare(), view)
             }
-            Observation::Opened { machine } => self.calls[machine].clear(),
+            Observation::Opened { machine } => {
+                self.calls[machine].clear();
+                self.may_be_previous[machine] = self.has_previous_release;
+            }
+            Observation::Kernel(KernelEvent::Output(step)) => self.may_be_previous[step.machine] = false,
             _ => {}
         }
         Ok(())

@@ -12,7 +12,7 @@
 //!
 //! The checker does nothing without [`IoEvent`]s.
 
-// `raft-messages` forbids: 7 Acknowledged writes are durable; 7 Ordering
+// `raft-messages` forbids: 7 Acknowledged writes are durable
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +69,7 @@ struct Member {
     /// The end of its log after the last step.
     log_end: Position,
     pre_votes: BTreeSet<NodeId>,
-    /// Whether it was offered a snapshot. It drops all messages before it installs one.
+    /// Whether it was offered a snapshot since it last began to install one. It drops all messages while it installs.
     may_install: bool,
     tenure: Tenure,
     step: Step,
@@ -188,6 +188,8 @@ impl Member {
         has_full_disks: bool,
     ) -> Result<(), String> {
         let (step, status, before) = (std::mem::take(&mut self.step), &model.status, &model.status_before);
+        let may_install = self.may_install || model.is_installing;
+        self.may_install &= !end.notes.iter().any(|note| matches!(note, Note::Installing { .. }));
         let tenure = &mut self.tenure;
         tenure.responded_at.extend(step.response_from.map(|peer| (peer, end.now)));
         // It drops the frames of a rejected peer, those for an earlier data directory, and all until its abstention is
@@ -212,7 +214,7 @@ impl Member {
             tenure.heartbeat_at = Some(end.now);
         } else if tenure.heartbeat_at.is_some_and(|at| end.now >= at + config.heartbeat_interval) {
             return Err(format!("leads term {}, and lets a heartbeat interval pass in silence", status.term));
-        } else if step.owes_heartbeat_response && !self.may_install {
+        } else if step.owes_heartbeat_response && !may_install {
             return Err(format!("does not answer a heartbeat of term {} at once", status.term));
         }
         Ok(())

@@ -16,9 +16,6 @@
 //! [`super::elections`], [`super::commit_rule`] and [`super::acknowledgements`] check that a member claims no more than
 //! votes, acknowledgements and its disk allow. The checker does nothing without [`IoEvent`]s.
 
-// `reports` requires: 7 Acknowledged writes are durable
-// `reports` forbids: 7 Ordering
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use detcd_core::digest::Digest;

@@ -35,10 +35,11 @@ use detcd_core::types::{LogIndex, NodeId, Revision};
 use detcd_core::{Note, StoreView};
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
+use prost::Message as _;
 
 pub(super) use self::disk_space::DELETION_BYTES_MAX;
 use self::quota::QuotaUse;
-pub(super) use self::quota::{LEASE_BYTES, put_bytes};
+pub(super) use self::quota::{LEASE_BYTES, PUT_BYTES, put_bytes};
 use self::resources::Resources;
 use super::cluster_model::{ClusterModel, OwnModel};
 use super::model::Causes;
@@ -74,6 +75,7 @@ impl Demand {
             Request::DeleteRange(_) | Request::Compact(_) | Request::LeaseRevoke(_) => Demand::Relief,
             _ if is_costly(request) => Demand::Data,
             Request::Txn(_) if !is_write(request) => Demand::Nothing,
+            Request::Txn(txn) if txn.encoded_len() as u64 <= DELETION_BYTES_MAX / 4 => Demand::Relief,
             _ if request.is_write() => Demand::Entry,
             _ => Demand::Nothing,
         }

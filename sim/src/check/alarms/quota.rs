@@ -8,7 +8,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_core::{Note, StoreView};
 
 /// What a put costs beside its key and value.
-const PUT_BYTES: i64 = 256;
+pub(in crate::check) const PUT_BYTES: i64 = 256;
 /// What a lease costs.
 pub(in crate::check) const LEASE_BYTES: i64 = 64;
 

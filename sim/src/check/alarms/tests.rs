@@ -228,7 +228,7 @@ fn in_a_simulation_the_store_settles_an_unknown_change() {
         (false, put_answered(2, 5), true),
     ] {
         let mut config = CheckConfig::new(1);
-        config.simulation.request_bytes_max = Some(1 << 20);
+        config.simulation.is_core_level = true;
         let verdict = observations::judge(Alarms::new(&config), |run| {
             let mut replica = observations::Replica::new();
             let alarm = pb::AlarmRequest { action: AlarmAction::Activate.into(), member_id: 7, alarm: NOSPACE };

@@ -11,12 +11,10 @@ use detcd_core::testing::cluster::id;
 use pb::request_op::Request as Op;
 
 use super::checked_cluster::{CheckedCluster, between, put, txn};
+use crate::check::alarms::{LEASE_BYTES, PUT_BYTES};
 use crate::check::contents::RECORD_BYTES;
 use crate::prng::{below, nth, permille};
 
-/// What a put and a lease count against the quota, beside keys and values.
-const PUT_BYTES: i64 = 256;
-const LEASE_BYTES: i64 = 64;
 /// The node reads a transaction's ranges itself only if this many such transactions fit into the scan limit.
 const SHORT_TXNS_PER_STEP: u64 = 1_000;
 

@@ -12,6 +12,7 @@ use prost::Message as _;
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
 use super::damage::key;
+use crate::check::encryption::is_zero;
 use crate::faults::swarm::one_of;
 use crate::prng::nth;
 
@@ -66,10 +67,6 @@ pub(super) fn frames(segment: &[u8]) -> Result<Vec<Frame>, String> {
     }
     ensure!(is_zero(&segment[offset..]), "a segment has data after its last record");
     Ok(frames)
-}
-
-fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
 }
 
 /// Writes several segments, with a restart in between, and parses them.

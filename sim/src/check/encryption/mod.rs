@@ -207,7 +207,7 @@ impl Encryption {
 }
 
 /// Unlike `all`, this is vectorized.
-fn is_zero(bytes: &[u8]) -> bool {
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().fold(0, |any, byte| any | byte) == 0
 }
 

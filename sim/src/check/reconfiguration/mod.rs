@@ -298,7 +298,7 @@ impl Reconfiguration {
             return Err(format!("{machine} refuses {change} with \"{error}\", which nothing explains"));
         }
         self.excuses.count_if(matches!(error, Status::LearnerNotReady | Status::Unhealthy), Excuse::StrictCheckRefuses);
-        if (says_nothing_was_done(error) || error == Status::Unhealthy)
+        if says_nothing_was_done(error)
             && let Some(place) = self.requested.iter().position(|other| other == change)
         {
             self.requested.swap_remove(place);
