@@ -24,6 +24,10 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     if nodes >= 3 && permille(nth(draw, 4), 200) {
         specs.extend(quorum_flip(nth(draw, 5), None));
     }
+    // Short crashes test recovery, and take little time from the other faults.
+    if permille(nth(draw, 6), 400) {
+        specs.push(FaultSpec { duration_ms: Some(Span::new(10, 200)), ..template(FaultKind::Crash, nth(draw, 7)) });
+    }
     specs
 }
 
@@ -114,10 +118,11 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
 
 /// Moves the corruption of disks to the last two seconds of the faults. In a cluster that can spare no member, it would
 /// otherwise end the run before the other faults have tested anything.
-pub(crate) fn corrupt_last(specs: &mut [FaultSpec], draw: u64) {
+pub(crate) fn corrupt_last(specs: &mut [FaultSpec], faults_ms: u64, draw: u64) {
+    let at_ms = (faults_ms + below(draw, 1_500)).saturating_sub(2_000).min(faults_ms - 1);
     let is_fatal = |spec: &&mut FaultSpec| spec.kind.damage().is_some() && spec.kind != FaultKind::Wipe;
     for spec in specs.iter_mut().filter(is_fatal).filter(|spec| spec.per_minute.is_some()) {
-        *spec = timed(spec.kind, spec.place.clone(), &[28_000 + below(draw, 1_500)], Span::new(10, 500));
+        *spec = timed(spec.kind, spec.place.clone(), &[at_ms], Span::new(10, 500));
     }
 }
 

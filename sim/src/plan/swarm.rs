@@ -30,7 +30,7 @@ impl Scenario {
                 let is_low = has_alarms(prng) && focus != Focus::FullDisks && permille(draw, 600);
                 let mut faults = focus.faults(prng, nodes);
                 if nodes < 3 && permille(nth(draw, 3), 750) {
-                    swarm_faults::corrupt_last(&mut faults, nth(draw, 4));
+                    swarm_faults::corrupt_last(&mut faults, self.phases.faults_ms.min, nth(draw, 4));
                 }
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
                 let is_encrypted = self.releases.is_none() && permille(nth(draw, 1), 330);
@@ -256,9 +256,9 @@ fn swarm_members(prng: Prng) -> Option<MemberSpec> {
     permille(nth(draw, 0), 333).then_some(spec)
 }
 
-/// A fifth of a swarm's runs has users.
+/// Draws users for three runs in ten.
 fn swarm_users(prng: Prng) -> Option<UserSpec> {
-    permille(prng.choose(Choice::SwarmUsers, []), 200).then(UserSpec::default)
+    permille(prng.choose(Choice::SwarmUsers, []), 300).then(UserSpec::default)
 }
 
 fn swarm_network(prng: Prng) -> NetworkSpec {
@@ -342,14 +342,14 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
         spec.mix.alarm = 2;
         // Without compactions, a store that has reached its quota would stay there.
         spec.mix.compact = spec.mix.compact.max(2);
-    } else if permille(nth(draw, 100), 400) {
+    } else if permille(nth(draw, 100), 500) {
         spec.locks = Some(LockSpec {
             workers: Span::new(2, 5),
             locks: Span::new(1, 2),
             session_ms: Span::new(1_000, 9_000),
             hold_ms: Span::new(50, 3_000),
             pause_permille: one_of(nth(draw, 102), &[150, 400]),
-            service_permille: one_of(nth(draw, 101), &[0, 300, 600, 1_000]),
+            service_permille: one_of(nth(draw, 101), &[0, 500, 800, 1_000]),
         });
     }
     spec
@@ -361,5 +361,8 @@ fn swarm_knobs(prng: Prng, workload: &WorkloadSpec) -> KnobSpec {
     let drawn = KnobSpec::of_swarm(prng);
     let scale = if workload.mix.extreme > 0 { 500 } else { 1 };
     let apply_slice_keys = drawn.apply_slice_keys.map(|span| Span::new(span.min * scale, span.max * scale));
-    KnobSpec { apply_slice_keys, ..drawn }
+    // The network reorders a burst of appends, and the leader resends all that follow the first gap. With hundreds of
+    // small ones in flight, a few runs would take a quarter of a campaign's time.
+    let appends_in_flight_max = drawn.appends_in_flight_max.or(drawn.append_bytes_max.map(|_| Span::new(8, 32)));
+    KnobSpec { apply_slice_keys, appends_in_flight_max, ..drawn }
 }

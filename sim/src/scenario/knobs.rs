@@ -134,9 +134,9 @@ knobs! {
     sweep_interval_ms in sweep_interval: 1..=HOUR_MS, Member(15), Small(13, [1, 5], [1, 1_000]);
     /// Enables periodic auto-compaction with this retention. With `auto_compaction_revisions`, it is instead the
     /// interval between compactions.
-    auto_compaction_ms in auto_compaction: 1..=DAY_MS, Member(22), Sometimes(31, 250, [500, 10_000]);
+    auto_compaction_ms in auto_compaction: 1..=DAY_MS, Member(22), Sometimes(31, 400, [500, 10_000]);
     /// Enables auto-compaction by revision, and sets how many revisions are retained. Requires `auto_compaction_ms`.
-    auto_compaction_revisions in auto_compaction as Kept: 0..=u64::MAX, Member(23), Among(31, 125, [1, 300]);
+    auto_compaction_revisions in auto_compaction as Kept: 0..=u64::MAX, Member(23), Among(31, 200, [1, 300]);
     /// If 1, a starting member compares its data with that of its peers before it serves clients.
     initial_corrupt_check in compares_itself: 0..=1, Member(30), Sometimes(35, 300, [0, 1]);
     /// The interval at which the leader compares the KV hashes of all members. Disabled if omitted.

@@ -49,7 +49,7 @@ pub fn request(op: &PlannedOp, load: &Workload, seen: &mut Seen) -> Request {
         OpKind::ManyRanges => Request::Txn(extreme::many_ranges(put(op, load, 0), op.draw)),
         OpKind::LargeValues => Request::Txn(extreme::large_values(op.id, load)),
         OpKind::KeepValues => Request::Txn(extreme::keep_values(put(op, load, 0))),
-        OpKind::LeaseAttach { lease } => Request::Put(pb::PutRequest { lease, ..put(op, load, 0) }),
+        OpKind::LeaseAttach { lease } => wrapped(pb::PutRequest { lease, ..put(op, load, 0) }, nth(op.draw, 8)),
         OpKind::LeaseKeepAlive { lease } => Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: lease }),
         OpKind::LeaseTimeToLive { lease } => {
             Request::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: lease, keys: permille(nth(op.draw, 1), 500) })
@@ -196,6 +196,16 @@ fn put(op: &PlannedOp, load: &Workload, place: u64) -> pb::PutRequest {
     let mut key = Bytes::from(text);
     let value = key.split_off(key_bytes);
     pb::PutRequest { key, value, prev_kv: permille(nth(op.draw, 16 * place + 1), 200), ..Default::default() }
+}
+
+/// Returns `put` as a request of its own, or in one or two levels of transactions.
+fn wrapped(put: pb::PutRequest, draw: u64) -> Request {
+    let txn = |op| pb::TxnRequest { success: vec![op_of(op)], ..Default::default() };
+    match below(draw, 6) {
+        0 => Request::Txn(txn(Op::RequestTxn(txn(Op::RequestPut(put))))),
+        1 | 2 => Request::Txn(txn(Op::RequestPut(put))),
+        _ => Request::Put(put),
+    }
 }
 
 /// Occasionally makes a put keep the key's value or lease, and rarely makes it invalid.
@@ -408,8 +418,12 @@ fn failing_op(written: Bytes, value: Bytes, draw: u64, load: &Workload, seen: &S
 
 /// Draws a transaction with another transaction in one of its branches.
 fn nested_txn(op: &PlannedOp, load: &Workload, seen: &Seen) -> pb::TxnRequest {
-    let inner = multi_txn(op, load, seen, 1);
+    let mut inner = multi_txn(op, load, seen, 1);
     let outer_key = Bytes::from(wide_key(nth(op.draw, 0)));
+    // Compares see the state before the outer transaction, whatever that writes.
+    if permille(nth(op.draw, 4), 300) {
+        inner.compare = vec![compare_mod(outer_key.clone(), seen.modified(&outer_key))];
+    }
     let put = pb::PutRequest { key: outer_key, value: value(op.id, 0, load), ..Default::default() };
     let key = key(nth(op.draw, 1), load);
     let last = seen.modified(&key);

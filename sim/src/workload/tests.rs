@@ -84,9 +84,10 @@ fn no_two_writes_have_the_same_value() {
     let mut values = BTreeSet::new();
     let keeps = |put: &pb::PutRequest| put.ignore_value;
     for op in ops(4).iter().filter(|op| matches!(op.kind, OpKind::Put | OpKind::LeaseAttach { .. })) {
-        let Request::Put(put) = request(op, &workload(Mix::default()), &mut Seen::default()) else { panic!("a put") };
+        let Request::Put(put) = request(op, &workload(Mix::default()), &mut Seen::default()) else { continue };
         assert!(keeps(&put) || values.insert(put.value));
     }
+    assert!(values.len() > 100, "{}", values.len());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::history::HistoryEvent;
 #[derive(Debug)]
 pub(super) struct ReferenceWatcher {
     /// The newest revision.
-    reported: Revision,
+    pub reported: Revision,
     /// How far any member's store was compacted.
     pub compacted: Revision,
     /// The newest users and roles of any member. Only the simulated operators use them, and no checker.

@@ -46,7 +46,8 @@ impl ClientSide<'_, '_> {
             _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };
         let (compacted, permissions) = (self.run.reference.compacted, &self.clients.permissions);
-        Boundaries { compacted, permissions }.aim(&mut request, nth(op.draw, 202));
+        Boundaries { revision: self.run.reference.reported, compacted, permissions }
+            .aim(&mut request, nth(op.draw, 202));
         let caller = self.caller_of(op);
         let (id, draw) = (OpId(op.id), op.draw);
         if permille(nth(draw, 200), 20) {

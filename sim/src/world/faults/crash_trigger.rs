@@ -3,6 +3,7 @@
 
 use detcd_core::DiskAction;
 
+use crate::disk::SECTOR_BYTES;
 use crate::faults::Strike;
 use crate::faults::swarm::one_of;
 use crate::history::MS;
@@ -31,6 +32,8 @@ pub(in crate::world) struct CrashTrigger {
 enum Moment {
     /// A write or an fsync of the WAL.
     Log,
+    /// A write of the WAL that spans sectors, so that the crash can tear it.
+    LongWrite,
     /// A rename, a removal, or an fsync of a directory.
     Name,
     /// Any change to a checkpoint or its directory.
@@ -49,6 +52,11 @@ impl Moment {
         };
         match self {
             Moment::Log => !names && file.ends_with(".wal"),
+            Moment::LongWrite => {
+                let is_long = |offset: u64, len: usize| offset % SECTOR_BYTES + len as u64 > SECTOR_BYTES;
+                file.ends_with(".wal")
+                    && matches!(action, DiskAction::Append { offset, bytes, .. } if is_long(*offset, bytes.len()))
+            }
             Moment::Name => names,
             Moment::Snapshot => file.starts_with("member/snap"),
         }
@@ -63,12 +71,12 @@ impl World<'_> {
         if !is_crash || fault.is_timed || !permille(nth(fault.draw, 2), 600) || !self.cluster[machine].is_up() {
             return false;
         }
-        let moment = one_of(nth(fault.draw, 3), &[Moment::Log, Moment::Name, Moment::Snapshot]);
+        let moment = one_of(nth(fault.draw, 3), &[Moment::Log, Moment::LongWrite, Moment::Name, Moment::Snapshot]);
         let skips = below(nth(fault.draw, 5), if moment == Moment::Snapshot { 20 } else { 4 });
         self.cluster[machine].faults.trigger = Some(CrashTrigger { number, moment, skips, draw: nth(fault.draw, 4) });
         self.nemesis.delayed.insert(number, strike.clone());
         let action = match moment {
-            Moment::Log => "writes its WAL",
+            Moment::Log | Moment::LongWrite => "writes its WAL",
             Moment::Name => "changes a directory",
             Moment::Snapshot => "writes a checkpoint",
         };
@@ -91,8 +99,9 @@ impl World<'_> {
         }
         let trigger = *trigger;
         self.cluster[machine].faults.trigger = None;
-        // The crash comes during this operation or the next one.
-        let within_ns = 2 * (self.run.plan.disk.sync_ns + self.run.plan.disk.access_ns) + 1;
+        // The crash comes during this operation or the next one. A write can be torn only until its fsync completes.
+        let operation_ns = self.run.plan.disk.sync_ns + self.run.plan.disk.access_ns;
+        let within_ns = if trigger.moment == Moment::LongWrite { operation_ns / 2 } else { 2 * operation_ns } + 1;
         let at = self.run.now() + below(nth(trigger.draw, self.run.now()), within_ns);
         let at = at.min(self.run.plan.heal_at - 1).max(self.run.now());
         self.run.at(at, Event::DelayedCrash { number: trigger.number });
@@ -124,5 +133,7 @@ mod tests {
         assert_eq!(met(&rename), [false, true, true]);
         assert_eq!(met(&DiskAction::SyncDir { dir: "member/wal".into() }), [false, true, false]);
         assert_eq!(met(&DiskAction::Read { file: wal.into(), offset: 0, len: 1 }), [false; 3]);
+        let write = |offset| DiskAction::Append { file: wal.into(), offset, bytes: "8 bytes.".into() };
+        assert_eq!([504, 505].map(|offset| Moment::LongWrite.matches(&write(offset))), [false, true]);
     }
 }
