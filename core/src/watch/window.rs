@@ -11,9 +11,6 @@ use crate::watch_message::SharedEvent;
 /// 1.2).
 const WINDOW_REVISIONS_MAX: usize = 1000;
 
-/// The maximum total size of the cached events with previous values.
-const PREVIOUS_BYTES_MAX: usize = 2 * crate::config::slice_bytes();
-
 /// The events at a range of positions, which may start and end within a large revision. The cache never goes stale,
 /// because history is immutable and readers check for compaction first.
 #[derive(Debug)]
@@ -78,7 +75,7 @@ impl Window {
     }
 
     /// Returns an event of this window as it is sent to a watcher, with the previous value if `prev_kv` is set. That
-    /// form is cached for other watchers, up to [`PREVIOUS_BYTES_MAX`].
+    /// form is cached for other watchers, up to twice the window's size.
     pub fn shared(&self, cached: &WindowEvent, prev_kv: bool, view: &StoreView) -> SharedEvent {
         // A compacted previous value is not sent, even if it is cached.
         if !prev_kv || cached.at.revision <= view.compacted() {
@@ -92,7 +89,7 @@ impl Window {
         }
         let with_previous = SharedEvent::of_record(&cached.record, view.record_before(&cached.record));
         let bytes = self.previous_bytes.get() + with_previous.field_len();
-        if bytes <= PREVIOUS_BYTES_MAX && cached.with_previous.set(with_previous.clone()).is_ok() {
+        if bytes <= 2 * self.bytes_max && cached.with_previous.set(with_previous.clone()).is_ok() {
             self.previous_bytes.set(bytes);
         }
         with_previous
