@@ -2,6 +2,7 @@
 //!
 //! A lock is a key prefix. Each contender creates a key under it, attached to its own lease, and the key with the
 //! lowest create revision owns the lock (contract, section 1.7). Rules:
+//! * **Leases.** Every key has a lease, so that it cannot outlive its session.
 //! * **Dead leases.** No worker acquires a lock through a request that was made after its lease had ended or its key
 //!   was deleted (etcd 11456). A lease that ends while the response is in flight is no violation, as that is
 //!   undetectable.
@@ -324,6 +325,9 @@ impl Locks {
             }
             let Some(lock) = prefix_of(&kv.key).and_then(|prefix| self.locks.get_mut(prefix)) else { continue };
             match event.r#type() {
+                EventType::Put if kv.lease == 0 => {
+                    return Err(format!("revision {revision} writes the lock key {} without a lease", show(&kv.key)));
+                }
                 EventType::Put => {
                     lock.check_proclaimed(kv)?;
                     if kv.create_revision == revision {

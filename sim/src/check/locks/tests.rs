@@ -32,6 +32,7 @@ fn put_event(key: &Bytes, value: &str, created: Revision, revision: Revision) ->
         value: bytes(value),
         create_revision: created,
         mod_revision: revision,
+        lease: 1,
         ..Default::default()
     };
     Event { kv: Some(kv), ..Default::default() }
@@ -353,6 +354,13 @@ fn who_looks_on_is_judged_by_the_revisions_of_the_lock() {
     run.tell(Observation::Lock(LockEvent::StillObserves { mutex: &mutex(A), worker }));
     let violation = run.verdict().expect_err("it has been told nothing");
     assert_eq!(violation.kind, crate::check::ViolationKind::Liveness);
+}
+
+#[test]
+fn a_key_without_a_lease_is_reported() {
+    let mut put = put_event(&mutex(A).key, "", 2, 4);
+    put.kv.iter_mut().for_each(|kv| kv.lease = 0);
+    assert!(two_queue().history(&did(4, [put])).says().contains("without a lease"));
 }
 
 #[test]
