@@ -24,9 +24,10 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     if nodes >= 3 && permille(nth(draw, 4), 200) {
         specs.extend(quorum_flip(nth(draw, 5), None));
     }
-    // Short crashes test recovery, and take little time from the other faults.
-    if permille(nth(draw, 6), 400) {
-        specs.push(FaultSpec { duration_ms: Some(Span::new(10, 200)), ..template(FaultKind::Crash, nth(draw, 7)) });
+    // Short outages test shutdown and recovery, and take little time from the other faults.
+    if permille(nth(draw, 6), 600) {
+        let kind = one_of(nth(draw, 8), &[FaultKind::Crash, FaultKind::Restart]);
+        specs.push(FaultSpec { duration_ms: Some(Span::new(10, 200)), ..template(kind, nth(draw, 7)) });
     }
     specs
 }

@@ -9,7 +9,7 @@ use detcd_core::proto::etcdserverpb::{PutRequest, TxnRequest};
 use detcd_core::types::Revision;
 
 use super::below_i64;
-use crate::prng::{below, nth, permille};
+use crate::prng::{nth, permille};
 
 /// Out of 1,000 requests or operations of a transaction, how many are aimed.
 const AIMED_PERMILLE: u64 = 150;
@@ -74,10 +74,15 @@ impl Boundaries<'_> {
         }
     }
 
+    /// Selects a recent permission by `which`. The choice stays while further ones are granted, until one of them wins.
+    pub fn permission(&self, which: u64) -> Option<&Permission> {
+        let recent = self.permissions.iter().zip(10..10 + self.permissions.len() as u32).rev().take(8);
+        recent.max_by_key(|(_, n)| nth(which, u64::from(*n))).map(|(permission, _)| permission)
+    }
+
     /// Draws the first key of a recent permission, or the first key after it. `which` selects the permission.
     fn aim_key(&self, key: &mut Bytes, which: u64, draw: u64) {
-        let age = below(nth(which, 2), self.permissions.len().clamp(1, 8) as u64) as usize;
-        let Some(Permission { key: first, range_end, .. }) = self.permissions.iter().rev().nth(age) else { return };
+        let Some(Permission { key: first, range_end, .. }) = self.permission(which) else { return };
         *key = match &range_end[..] {
             _ if permille(nth(draw, 3), 500) => first.clone(),
             // The successors of the other keys would exceed `Plan::keys_max`.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use detcd_core::StoreView;
 use detcd_core::api::{Caller, Request, Status};
-use detcd_core::proto::etcdserverpb::RangeRequest;
+use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 
 use super::ClientSide;
 use super::call_state::Open;
@@ -11,7 +11,7 @@ use crate::history::Outcome;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::prng::{nth, permille};
-use crate::workload::{PlannedOp, users};
+use crate::workload::{Boundaries, OpKind, PlannedOp, users};
 use crate::world::run::Run;
 
 impl Run<'_> {
@@ -26,6 +26,23 @@ impl ClientSide<'_, '_> {
     pub(in crate::world) fn caller_of(&self, op: &PlannedOp) -> Caller {
         let Some(users) = &self.run.plan.users else { return Caller::Nobody };
         users.caller(op, self.run.reference.auth.revision(), &self.clients.tokens)
+    }
+
+    /// Often returns, for an operation on a lease, a user who may write one of the keys at which the lease is aimed.
+    /// Its other keys then decide whether the operation is permitted.
+    pub(in crate::world) fn lease_user(&self, op: &PlannedOp, boundaries: Boundaries<'_>) -> Option<Caller> {
+        let draw = nth(op.draw, 901);
+        let users = self.run.plan.users.as_ref().filter(|_| permille(draw, 500))?;
+        let (OpKind::LeaseAttach { lease } | OpKind::LeaseKeepAlive { lease } | OpKind::LeaseRevoke { lease }) =
+            op.kind
+        else {
+            return None;
+        };
+        let key = boundaries.permission(lease.cast_unsigned())?.key.clone();
+        let put = Request::Put(PutRequest { key, ..Default::default() });
+        let view = self.cluster.machines().find_map(|machine| self.cluster[machine].process.node.as_ref())?.view();
+        let mut callers = (0..4).map(|n| users.reader(nth(draw, n), &self.run.plan.workload).0);
+        callers.find(|caller| view.permits(caller, &put).is_ok())
     }
 
     /// Models a user who has lost a permission and tries other members. Sometimes returns a lagging member, and a user

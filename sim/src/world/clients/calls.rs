@@ -46,9 +46,9 @@ impl ClientSide<'_, '_> {
             _ => workload::request(op, &self.run.plan.workload, &mut state.seen),
         };
         let (compacted, permissions) = (self.run.reference.compacted, &self.clients.permissions);
-        Boundaries { revision: self.run.reference.reported, compacted, permissions }
-            .aim(&mut request, nth(op.draw, 202));
-        let caller = self.caller_of(op);
+        let boundaries = Boundaries { revision: self.run.reference.reported, compacted, permissions };
+        boundaries.aim(&mut request, nth(op.draw, 202));
+        let caller = self.lease_user(op, boundaries).unwrap_or_else(|| self.caller_of(op));
         let (id, draw) = (OpId(op.id), op.draw);
         if permille(nth(draw, 200), 20) {
             self.hop(client, nth(draw, 201));
