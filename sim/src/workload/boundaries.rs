@@ -36,6 +36,10 @@ impl Boundaries<'_> {
             Request::Range(range) if is_aimed && range.range_end.is_empty() => self.aim_key(&mut range.key, draw, draw),
             Request::Put(put) => self.aim_put(put, draw),
             Request::Txn(txn) => self.aim_txn(txn, draw),
+            Request::RoleRevokePermission(revoke) if permille(nth(draw, 0), 700) => {
+                let Some(granted) = self.permission(draw) else { return };
+                (revoke.key, revoke.range_end) = (granted.key.clone(), granted.range_end.clone());
+            }
             _ => {}
         }
     }

@@ -298,8 +298,8 @@ fn lease_steps(grant: &PlannedOp, lease: i64, ttl_s: i64, until: u64, ops: &mut 
             ops.push(PlannedOp { id: grant.id + step, client: grant.client, at, draw: nth(draw, 100 + step), kind });
         }
     };
-    for n in 0..=below(nth(draw, 0), 3) {
-        push(20 + below(nth(draw, 10 + n), ttl_ms), OpKind::LeaseAttach { lease });
+    for n in 0..=below(nth(draw, 0), 4) {
+        push(20 + below(nth(draw, 10 + n), ttl_ms >> below(nth(draw, 20 + n), 4)), OpKind::LeaseAttach { lease });
     }
     let renewals = below(nth(draw, 1), 12);
     for n in 0..renewals {

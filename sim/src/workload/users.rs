@@ -117,11 +117,11 @@ impl Users {
         let name = self.user(nth(draw, 0));
         let role =
             if permille(nth(draw, 1), 30) { ROOT.into() } else { format!("r{}", below(nth(draw, 2), self.roles)) };
-        let (key, range_end) = if permille(nth(draw, 3), 500) {
-            (key(nth(draw, 4), load), Bytes::new())
-        } else {
-            span(nth(draw, 4), load)
-        };
+        // One wide range hides the boundaries of all other permissions, so such ranges are rare.
+        let is_wide = |end: &Bytes| [&b"\0"[..], b"l"].contains(&&end[..]);
+        let (key, range_end) = Some(span(nth(draw, 4), load))
+            .filter(|(_, end)| permille(nth(draw, 3), if is_wide(end) { 100 } else { 600 }))
+            .unwrap_or_else(|| (key(nth(draw, 4), load), Bytes::new()));
         match (auth.user(ROOT), below(nth(draw, 5), 100)) {
             (None, _) => add(ROOT.into()),
             (Some(root), _) if !root.roles.iter().any(|role| role == ROOT) => grant(ROOT.into(), ROOT.into()),
