@@ -61,6 +61,9 @@ struct Member {
     /// The first watchers of each stream, as ranges with their callers.
     watchers: BTreeMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
     is_asked_to_stop: bool,
+    /// Whether it has asked for its next step at once ever since it was catching up. It releases the requests that
+    /// have waited for that in slices.
+    is_releasing: bool,
 }
 
 /// Checks responses against the state of their members.
@@ -143,6 +146,8 @@ impl Member {
                 excuses.count_if(std::mem::take(&mut call.reaches_quota), Excuse::QuotaWhileShrinking);
             }
         }
+        let holds_requests = self.is_releasing || member.status_before.readiness == Readiness::CatchingUp;
+        self.is_releasing = holds_requests && output.wakeup <= output.now;
         let may_stop = self.is_asked_to_stop || member.is_removed || is_last(output);
         out.effects.iter().try_for_each(|effect| match effect {
             Effect::Reply { result: Err(Status::Stopped), .. } | Effect::EndStream { status: Status::Stopped, .. }
@@ -168,7 +173,8 @@ impl Member {
             }
             Effect::EndStream { stream, status } => {
                 excuses.count_if(*status == Status::Timeout, Excuse::StreamEnds);
-                check_stream_end(member, output, *status, &self.watchers.remove(stream).unwrap_or_default())
+                let watchers = self.watchers.remove(stream).unwrap_or_default();
+                check_stream_end(member, output, *status, &watchers, holds_requests)
             }
             _ => Ok(()),
         })
@@ -247,6 +253,7 @@ fn check_stream_end(
     output: &StepOutput<'_>,
     status: Status,
     watchers: &[(Caller, pb::RangeRequest)],
+    holds_requests: bool,
 ) -> Result<(), String> {
     let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
         output.view.permits(caller, &Request::Range(range.clone())).is_err()
@@ -258,7 +265,7 @@ fn check_stream_end(
             member.is_learner().is_none() || member.lists_of_step().iter().any(|it| it.learners.contains(&member.id))
         }
         // Requests wait until the member has caught up, and only so many may.
-        Status::TooManyRequests => member.status_before.readiness == Readiness::CatchingUp,
+        Status::TooManyRequests => holds_requests,
         Status::Timeout => match output.out.notes.iter().filter(may_revoke).count() {
             0 => false,
             1 => watchers.len() == MANY_WATCHERS || watchers.iter().any(is_denied),

@@ -86,3 +86,18 @@ fn the_step_in_which_a_member_halts_is_judged_too() {
         assert_eq!(step(&mut run, &[], vec![Effect::Reply { call: CallId(1), result }, Effect::Stopped]), is_right);
     }
 }
+
+#[test]
+fn a_stream_is_one_too_many_only_until_the_waiting_requests_are_released() {
+    for has_more in [true, false] {
+        let mut run = leader();
+        run.status(M1).readiness = Readiness::CatchingUp;
+        run.notes(M1, &[]).status(M1).readiness = Readiness::Ready;
+        let (out, view, now) = (Outputs::default(), StoreView::default(), Instant::default());
+        let wakeup = now + std::time::Duration::from_millis(u64::from(!has_more));
+        let output = StepOutput { machine: M1, now, wakeup, out: &out, view: &view, has_watchers: false };
+        run.notes(M1, &[]).kernel(KernelEvent::Output(&output));
+        let end = Effect::EndStream { stream: StreamId(1), status: Status::TooManyRequests };
+        assert_eq!(step(&mut run, &[], vec![end]), has_more);
+    }
+}
