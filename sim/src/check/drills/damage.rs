@@ -114,11 +114,13 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 /// Checks that a refusal names the file with the flipped bit, and the record or chunk that has it.
 fn check_location(refusal: &HaltReason, file: &str, (old, new): (&[u8], &[u8])) -> Result<(), String> {
     let flipped_at = old.iter().zip(new).position(|(old, new)| old != new).expect("a bit differs");
-    let starts = match file.ends_with(".wal") {
-        true => super::wal::frames(old)?.iter().map(|frame| frame.offset).take_while(|at| *at <= flipped_at).last(),
-        false => None,
-    };
-    let offsets = starts.map_or(0..=flipped_at, |start| start..=start);
+    let mut offsets = 0..=flipped_at;
+    if file.ends_with(".wal") {
+        let starts = Vec::from_iter(super::wal::frames(old)?.iter().map(|frame| frame.offset));
+        let place = starts.partition_point(|start| *start <= flipped_at) - 1;
+        // The first record only seeds the chain of CRCs. Without the previous segment, the second one reveals it.
+        offsets = starts[place]..=starts[place.max(1)];
+    }
     match refusal {
         HaltReason::Damaged { file: named, offset, .. } if named == file && offsets.contains(&(*offset as usize)) => {
             Ok(())
