@@ -16,6 +16,8 @@
 //! [`super::elections`], [`super::commit_rule`] and [`super::acknowledgements`] check that a member claims no more than
 //! votes, acknowledgements and its disk allow. The checker does nothing without [`IoEvent`]s.
 
+// `reports` forbids: 7 Corruption is never ignored
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use detcd_core::digest::Digest;
