@@ -325,6 +325,32 @@ fn members_of_an_older_version_are_not_asked_for_what_they_do_not_know() {
 }
 
 #[test]
+fn a_leader_that_has_yet_to_apply_the_cluster_version_does_not_refuse_a_change() {
+    let (mut cluster, _) = settled(3, |config| config.version = 2);
+    for at in 0..3 {
+        cluster.kill(at);
+        cluster.config_mut(at).version = CLUSTER_VERSION;
+    }
+    (0..2).for_each(|at| cluster.open(at));
+    let leader = cluster.leader();
+    cluster.run_ms(3_000);
+    cluster.held[leader] = true;
+    cluster.open(2);
+    cluster.run_ms(500);
+    let follower = 1 - leader;
+    assert_eq!([leader, follower].map(|at| cluster.node(at).view().version()), [2, CLUSTER_VERSION]);
+
+    let request = pb::MemberAddRequest { peer_ur_ls: vec!["http://m3:2380".into()], is_learner: true, id: 4 };
+    let call = cluster.call(follower, Request::MemberAdd(request));
+    cluster.run_ms(100);
+    assert_eq!(cluster.answers.get(&call), None);
+    cluster.held[leader] = false;
+    cluster.release(leader, cluster.withheld[leader].len());
+    cluster.run_ms(1_000);
+    assert!(cluster.answers[&call].is_ok(), "{:?}", cluster.answers[&call]);
+}
+
+#[test]
 fn a_founder_that_never_came_can_be_removed_whatever_it_would_know() {
     for (asked, never_came, version) in [(0, 2, 1), (1, 0, 3)] {
         let mut cluster = Cluster::new(3, snapshots_soon);

@@ -93,7 +93,12 @@ impl ChangeCheck<'_> {
         let ids = self.view.members().map(|member| NodeId(member.id));
         let mut versions = ids.filter_map(|id| self.peers.version_of(id, *now, config.election_timeout));
         let is_sound = is_silent && versions.all(|version| version >= MEMBERS_CHANGE_SINCE);
-        reject_if(change.action != MemberAction::Remove || !is_sound, Status::NotCapable)
+        if change.action == MemberAction::Remove && is_sound {
+            return Ok(());
+        }
+        // A follower with a faster disk may already have applied the entry that raises the version.
+        let is_current = self.view.applied() >= self.log.consensus.commit();
+        Err(if is_current { ProposeError::Rejected(Status::NotCapable) } else { ProposeError::Later })
     }
 
     fn check_quorum_safety(&self, change: &MemberChange) -> Result<(), ProposeError> {

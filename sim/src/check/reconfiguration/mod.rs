@@ -152,7 +152,7 @@ impl Reconfiguration {
                     self.receiver_stepped(cluster, (at, machine), call, view.version(), has_installed)?;
                 }
                 let after = (view.version(), list.as_deref().unwrap_or(&self.members[machine].list));
-                self.leader_stepped(cluster, (at, machine), (*receiver, call), after);
+                self.leader_stepped(cluster, (at, machine), call, after);
             }
             self.calls = calls;
         }
@@ -236,7 +236,7 @@ impl Reconfiguration {
         &self,
         cluster: &ClusterModel,
         (now, machine): (Nanos, MachineId),
-        (receiver, call): (MachineId, &mut Call),
+        call: &mut Call,
         (version, list): (u64, &[Listed]),
     ) {
         let (leader, model) = (&self.members[machine], &cluster[machine]);
@@ -252,7 +252,7 @@ impl Reconfiguration {
         };
         step.possible_refusals(&call.change).into_iter().for_each(|cause| call.add_cause(cause));
         let removes = call.change.action == Action::Remove;
-        if leader.version < CHANGES_SINCE && (removes || self.members[receiver].version >= CHANGES_SINCE) {
+        if leader.version < CHANGES_SINCE && removes {
             call.add_cause(Status::NotCapable);
         }
         let is_capable = version >= CHANGES_SINCE || removes && !step.contacts.has_heard(call.change.id, Case::Worst);
