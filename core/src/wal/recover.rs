@@ -304,7 +304,7 @@ impl Recovery {
     fn start_segments(&mut self, watermarks: WatermarksRead) -> Result<(), HaltReason> {
         self.watermarks = Some(watermarks);
         self.drop_released(watermarks.newest.first_segment);
-        match self.check_names(&watermarks.newest) {
+        match self.check_names(&watermarks) {
             Err(gap) if self.segments.is_empty() => return Err(gap),
             checked => self.gap = checked.err(),
         }
@@ -322,9 +322,15 @@ impl Recovery {
     }
 
     /// Checks that the segments are consecutive, from the first live one to at least the one with the watermark.
-    fn check_names(&self, watermark: &Watermark) -> Result<(), HaltReason> {
+    fn check_names(&self, watermarks: &WatermarksRead) -> Result<(), HaltReason> {
+        let watermark = &watermarks.newest;
         for (at, (name, _)) in self.segments.iter().enumerate() {
             let expected = watermark.first_segment + at as u64;
+            // The corrupt slot may have been the one that released the segment.
+            if name.seq > expected && at == 0 && watermarks.is_one_lost {
+                let what = format!("a watermark slot is corrupt, and the other one needs missing segment {expected:x}");
+                return Err(damaged(&watermark_file(), watermark.other_slot_offset(), &what));
+            }
             if name.seq > expected {
                 return Err(damaged(&name.file(), 0, &format!("preceding segment {expected:x} is missing")));
             }

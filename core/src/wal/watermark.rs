@@ -122,6 +122,11 @@ impl Watermark {
         self.sequence % 2 * SLOT_STRIDE_BYTES
     }
 
+    /// Returns the offset of the slot that does not hold this watermark.
+    pub(super) fn other_slot_offset(&self) -> u64 {
+        SLOT_STRIDE_BYTES - self.slot_offset()
+    }
+
     /// Returns the sequence number of the next watermark, given that `self` is the newest fsynced one and `written` is
     /// the newest written. The result exceeds both and selects the other slot than `self`'s.
     pub(super) fn next_sequence(&self, written: u64) -> u64 {

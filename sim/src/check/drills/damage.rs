@@ -88,9 +88,8 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
             RecoveryOutcome::Halts(why) if !why.to_string().contains("nothing was written") => {
                 return Err(format!("{what}, a member halts for another reason: {why}"));
             }
-            // The other slot of the watermark may name a deleted segment, which is then reported instead.
-            RecoveryOutcome::Halts(why) if damage == Damage::Flipped && file != MARKS_FILE => {
-                check_location(&why, &file, (&intact[&file], &files[&file])).map_err(|why| format!("{what}, {why}"))?;
+            RecoveryOutcome::Halts(why) if damage == Damage::Flipped => {
+                check_location(&why, &file, (&intact, &files)).map_err(|why| format!("{what}, {why}"))?;
             }
             RecoveryOutcome::Halts(_) => {}
             RecoveryOutcome::BeginsAnew(_) if size == 1 => {
@@ -111,20 +110,20 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
     if is_whole(&cluster) { Ok(()) } else { Err(format!("{what}, a member starts and does not get all writes back")) }
 }
 
-/// Checks that a refusal names the file with the flipped bit, and the record or chunk that has it.
-fn check_location(refusal: &HaltReason, file: &str, (old, new): (&[u8], &[u8])) -> Result<(), String> {
-    let flipped_at = old.iter().zip(new).position(|(old, new)| old != new).expect("a bit differs");
-    let mut offsets = 0..=flipped_at;
-    if file.ends_with(".wal") {
-        let starts = Vec::from_iter(super::wal::frames(old)?.iter().map(|frame| frame.offset));
-        let place = starts.partition_point(|start| *start <= flipped_at) - 1;
-        // The first record only seeds the chain of CRCs. Without the previous segment, the second one reveals it.
-        offsets = starts[place]..=starts[place.max(1)];
-    }
+/// Checks that a refusal names the file with the flipped bit, and the record, slot or chunk that has it.
+fn check_location(refusal: &HaltReason, file: &str, (intact, files): (&Files, &Files)) -> Result<(), String> {
+    let flipped_at = intact[file].iter().zip(&files[file]).position(|(old, new)| old != new).expect("a bit differs");
+    let frames = if file.ends_with(".wal") { super::wal::frames(&intact[file])? } else { Vec::new() };
+    let is_oldest = intact.keys().find(|it| it.ends_with(".wal")).is_some_and(|it| it == file);
+    let is_right = |offset: usize| match frames.iter().rposition(|frame| frame.offset <= flipped_at) {
+        // The first record only seeds the chain of CRCs. Without a previous segment, the second one reveals it.
+        Some(0) if is_oldest => offset == 0 || offset == frames[1].offset,
+        Some(place) => offset == frames[place].offset,
+        None if file == MARKS_FILE => offset == flipped_at / SLOT_STRIDE_BYTES * SLOT_STRIDE_BYTES,
+        None => offset <= flipped_at,
+    };
     match refusal {
-        HaltReason::Damaged { file: named, offset, .. } if named == file && offsets.contains(&(*offset as usize)) => {
-            Ok(())
-        }
+        HaltReason::Damaged { file: named, offset, .. } if named == file && is_right(*offset as usize) => Ok(()),
         _ => Err(format!("the bit at offset {flipped_at} is reported as: {refusal}")),
     }
 }
