@@ -61,9 +61,9 @@ struct Member {
     /// The first watchers of each stream, as ranges with their callers.
     watchers: BTreeMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
     is_asked_to_stop: bool,
-    /// Whether it has asked for its next step at once ever since it was catching up. It releases the requests that
-    /// have waited for that in slices.
-    is_releasing: bool,
+    /// An upper bound on the requests behind which a watch request would wait: those that arrived while the member
+    /// was catching up or releasing them, less the slice that each later step releases.
+    deferred_max: usize,
 }
 
 /// Checks responses against the state of their members.
@@ -88,6 +88,10 @@ impl Member {
         &StepInput { input, view, .. }: &StepInput<'_>,
         excuses: &mut Excuses,
     ) {
+        if self.deferred_max > 0 || model.status.readiness == Readiness::CatchingUp {
+            let is_watch = matches!(input, Input::Stream { op: StreamOp::Request(_) | StreamOp::RequestBy(..), .. });
+            self.deferred_max += usize::from(is_watch || matches!(input, Input::Call { .. } | Input::CallBy { .. }));
+        }
         match input {
             Input::CallBy { call, caller, request, .. } => {
                 let pending = match request {
@@ -146,8 +150,11 @@ impl Member {
                 excuses.count_if(std::mem::take(&mut call.reaches_quota), Excuse::QuotaWhileShrinking);
             }
         }
-        let holds_requests = self.is_releasing || member.status_before.readiness == Readiness::CatchingUp;
-        self.is_releasing = holds_requests && output.wakeup <= output.now;
+        let may_overflow = self.deferred_max > config.calls_waiting_max;
+        if member.status_before.readiness != Readiness::CatchingUp {
+            let released = if output.wakeup > output.now { usize::MAX } else { config.released_per_step.max(1) };
+            self.deferred_max = self.deferred_max.saturating_sub(released);
+        }
         let may_stop = self.is_asked_to_stop || member.is_removed || is_last(output);
         out.effects.iter().try_for_each(|effect| match effect {
             Effect::Reply { result: Err(Status::Stopped), .. } | Effect::EndStream { status: Status::Stopped, .. }
@@ -174,7 +181,7 @@ impl Member {
             Effect::EndStream { stream, status } => {
                 excuses.count_if(*status == Status::Timeout, Excuse::StreamEnds);
                 let watchers = self.watchers.remove(stream).unwrap_or_default();
-                check_stream_end(member, output, *status, &watchers, holds_requests)
+                check_stream_end(member, output, *status, &watchers, may_overflow)
             }
             _ => Ok(()),
         })
@@ -253,7 +260,7 @@ fn check_stream_end(
     output: &StepOutput<'_>,
     status: Status,
     watchers: &[(Caller, pb::RangeRequest)],
-    holds_requests: bool,
+    may_overflow: bool,
 ) -> Result<(), String> {
     let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
         output.view.permits(caller, &Request::Range(range.clone())).is_err()
@@ -265,7 +272,7 @@ fn check_stream_end(
             member.is_learner().is_none() || member.lists_of_step().iter().any(|it| it.learners.contains(&member.id))
         }
         // Requests wait until the member has caught up, and only so many may.
-        Status::TooManyRequests => holds_requests,
+        Status::TooManyRequests => may_overflow,
         Status::Timeout => match output.out.notes.iter().filter(may_revoke).count() {
             0 => false,
             1 => watchers.len() == MANY_WATCHERS || watchers.iter().any(is_denied),

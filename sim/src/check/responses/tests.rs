@@ -1,4 +1,5 @@
 use detcd_core::api::ReadRequest;
+use detcd_core::types::ClusterId;
 use detcd_core::{Instant, Outputs, Role, StoreView};
 use detcd_core::{NodeStatus, Phase};
 
@@ -89,15 +90,21 @@ fn the_step_in_which_a_member_halts_is_judged_too() {
 
 #[test]
 fn a_stream_is_one_too_many_only_until_the_waiting_requests_are_released() {
-    for has_more in [true, false] {
-        let mut run = leader();
+    let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+    let (limit, slice) = (config.calls_waiting_max, config.released_per_step);
+    for (requests, steps, is_right) in
+        [(limit, 0, false), (limit + 1, 0, true), (limit + slice + 1, 1, true), (limit + slice + 1, 2, false)]
+    {
+        let (mut run, now, view) = (leader(), Instant::default(), StoreView::default());
+        let input = Input::Stream { stream: StreamId(1), op: StreamOp::Request(Default::default()) };
         run.status(M1).readiness = Readiness::CatchingUp;
-        run.notes(M1, &[]).status(M1).readiness = Readiness::Ready;
-        let (out, view, now) = (Outputs::default(), StoreView::default(), Instant::default());
-        let wakeup = now + std::time::Duration::from_millis(u64::from(!has_more));
-        let output = StepOutput { machine: M1, now, wakeup, out: &out, view: &view, has_watchers: false };
-        run.notes(M1, &[]).kernel(KernelEvent::Output(&output));
+        run.notes(M1, &[]);
+        for _ in 0..requests {
+            run.kernel(KernelEvent::Input(&StepInput { machine: M1, now, input: &input, frame: None, view: &view }));
+        }
+        run.status(M1).readiness = Readiness::Ready;
+        assert!((0..=steps).all(|_| step(&mut run, &[], Vec::new())));
         let end = Effect::EndStream { stream: StreamId(1), status: Status::TooManyRequests };
-        assert_eq!(step(&mut run, &[], vec![end]), has_more);
+        assert_eq!(step(&mut run, &[], vec![end]), is_right, "{requests} requests, {steps} steps");
     }
 }
