@@ -151,8 +151,10 @@ impl Errors {
         };
         let has_cause = match error {
             Status::NotForLearner => call.kind != CallKind::ForLearners && self.was_learner(machine, member),
-            // Its reads are answered like writes, and only `serializability` judges them.
-            Status::FutureRevision | Status::Compacted if self.may_be_previous[machine] => true,
+            Status::FutureRevision | Status::Compacted if !call.is_write && self.may_be_previous[machine] => {
+                self.excuses.count(Excuse::ReadOfPreviousRelease);
+                true
+            }
             Status::FutureRevision => call.is_write,
             Status::Compacted => call.is_write || call.kind == CallKind::HashKv,
             Status::MemberNotFound

@@ -34,8 +34,8 @@ excuses! {
     Retired SnapshotRecord = "acknowledgements: snapshot record",
 
     /// "no space left on device" is accepted for a write while a member reports a full disk, and for an election
-    /// timeout afterwards while a leader may still believe that. For a deletion, a compaction or a revocation, the
-    /// leader must also have little WAL space or unwritten entries.
+    /// timeout afterwards while a leader may still believe that. For a deletion, a compaction, a revocation or a
+    /// deleting transaction of up to 256 bytes, the leader must also have little WAL space or unwritten entries.
     Excuses DiskFull = "alarms: full disk",
     /// A member may raise NOSPACE if its store, with the most leases and the costliest request so far, reaches its
     /// quota, or if a member was low on memory before cluster version 5.
@@ -251,6 +251,9 @@ excuses! {
     Skips AppendDuringTransfer = "requests: transfer",
     /// A write may succeed beyond the quota during a sweep, or if the store has shrunk while it was pending.
     Skips QuotaWhileShrinking = "responses: shrinking store",
+    /// A member of the previous release does not show the reads that it executes, so only `serializability` judges
+    /// their errors about revisions.
+    Skips ReadOfPreviousRelease = "errors: previous release",
 }
 
 impl Excuse {
