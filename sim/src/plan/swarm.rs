@@ -362,7 +362,8 @@ fn swarm_knobs(prng: Prng, workload: &WorkloadSpec) -> KnobSpec {
     let scale = if workload.mix.extreme > 0 { 500 } else { 1 };
     let apply_slice_keys = drawn.apply_slice_keys.map(|span| Span::new(span.min * scale, span.max * scale));
     // The network reorders a burst of appends, and the leader resends all that follow the first gap. With hundreds of
-    // small ones in flight, a few runs would take a quarter of a campaign's time.
-    let appends_in_flight_max = drawn.appends_in_flight_max.or(drawn.append_bytes_max.map(|_| Span::new(8, 32)));
+    // small ones in flight, a run is several times as expensive, so few have that.
+    let is_bounded = drawn.append_bytes_max.is_some() && permille(prng.choose(Choice::SwarmKnobs, [1]), 920);
+    let appends_in_flight_max = drawn.appends_in_flight_max.or(is_bounded.then(|| Span::new(8, 32)));
     KnobSpec { apply_slice_keys, appends_in_flight_max, ..drawn }
 }
