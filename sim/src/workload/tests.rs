@@ -79,12 +79,24 @@ fn a_kind_without_weight_never_occurs() {
     assert!(!ops.iter().any(|op| matches!(op.kind, OpKind::Compact | OpKind::Watch { .. })));
 }
 
+fn only_put(txn: &pb::TxnRequest) -> pb::PutRequest {
+    match &txn.success[..] {
+        [pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }] => put.clone(),
+        [pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(nested)) }] => only_put(nested),
+        other => panic!("not a single put: {other:?}"),
+    }
+}
+
 #[test]
 fn no_two_writes_have_the_same_value() {
     let mut values = BTreeSet::new();
     let keeps = |put: &pb::PutRequest| put.ignore_value;
     for op in ops(4).iter().filter(|op| matches!(op.kind, OpKind::Put | OpKind::LeaseAttach { .. })) {
-        let Request::Put(put) = request(op, &workload(Mix::default()), &mut Seen::default()) else { continue };
+        let put = match request(op, &workload(Mix::default()), &mut Seen::default()) {
+            Request::Put(put) => put,
+            Request::Txn(txn) => only_put(&txn),
+            other => panic!("not a put: {other:?}"),
+        };
         assert!(keeps(&put) || values.insert(put.value));
     }
     assert!(values.len() > 100, "{}", values.len());
