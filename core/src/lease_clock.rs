@@ -145,14 +145,14 @@ impl Pace {
 }
 
 /// The deadlines of all leases while this member is the leader. Empty on a follower.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct LeaseClock {
     /// The time that is added to every lease when a leadership begins.
     extension: Duration,
     /// The time between two checkpoints of a lease.
     checkpoint_interval: Duration,
-    /// The maximum number of leases that are loaded or freed in one step, if it is not the default.
-    leases_per_step: Option<usize>,
+    /// The maximum number of leases that are loaded or freed in one step.
+    leases_per_step: usize,
     leading: bool,
     /// The progress of loading the existing leases at the start of a leadership, until all are loaded.
     adopting: Option<Adopting>,
@@ -162,6 +162,12 @@ pub struct LeaseClock {
     checkpoints: Pace,
     /// The deadlines of former leaderships, which are freed in slices.
     over: Vec<Past>,
+}
+
+impl Default for LeaseClock {
+    fn default() -> LeaseClock {
+        LeaseClock::new(Duration::ZERO, Duration::ZERO)
+    }
 }
 
 /// Indexes of the leases by time.
@@ -218,16 +224,23 @@ impl LeaseClock {
     /// may not have found the new leader (contract, section 1.3). A lease with more than `checkpoint_interval`
     /// remaining gets a checkpoint after that interval.
     pub fn new(extension: Duration, checkpoint_interval: Duration) -> LeaseClock {
-        LeaseClock { extension, checkpoint_interval, ..LeaseClock::default() }
+        LeaseClock {
+            extension,
+            checkpoint_interval,
+            leases_per_step: crate::config::leases_per_step(),
+            leading: false,
+            adopting: None,
+            leases: BTreeMap::new(),
+            orders: Orders::default(),
+            revokes: Pace::default(),
+            checkpoints: Pace::default(),
+            over: Vec::new(),
+        }
     }
 
     /// Sets [`crate::NodeConfig::leases_per_step`].
     pub(crate) fn with_leases_per_step(self, leases: usize) -> LeaseClock {
-        LeaseClock { leases_per_step: Some(leases.max(1)), ..self }
-    }
-
-    fn leases_per_step(&self) -> usize {
-        self.leases_per_step.unwrap_or_else(crate::config::leases_per_step)
+        LeaseClock { leases_per_step: leases.max(1), ..self }
     }
 
     /// Starts a leadership at `since`. Every lease gets its checkpointed or full TTL, plus the extension.
@@ -265,11 +278,11 @@ impl LeaseClock {
     {
         let Some(adopting) = self.adopting else { return };
         let (mut last, mut count) = (None, 0);
-        for (id, time) in after(adopting.after).take(self.leases_per_step()) {
+        for (id, time) in after(adopting.after).take(self.leases_per_step) {
             self.adopt(id, time);
             (last, count) = (Some(id), count + 1);
         }
-        self.adopting = (count == self.leases_per_step()).then_some(Adopting { after: last, ..adopting });
+        self.adopting = (count == self.leases_per_step).then_some(Adopting { after: last, ..adopting });
     }
 
     /// Loads one existing lease ahead of its slice, because a request needs it. Does nothing if it is already loaded.
@@ -287,9 +300,8 @@ impl LeaseClock {
 
     /// Frees the next slice of the deadlines from former leaderships.
     pub fn release_some(&mut self) {
-        let count = self.leases_per_step();
         let Some(Past { leases, orders }) = self.over.last_mut() else { return };
-        for _ in 0..count {
+        for _ in 0..self.leases_per_step {
             leases.pop_first();
             orders.due.pop_first();
             orders.deadlines.remove_min();

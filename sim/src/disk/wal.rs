@@ -82,12 +82,8 @@ impl WalReader {
                 rest
             };
             let Some(bytes) = frame_bytes(head) else { return };
-            if let Some((record, commit)) = decode(&head[8..bytes.min(head.len())]) {
-                self.records.push(record);
-                if matches!(record, WalRecord::HardState(..)) {
-                    self.records.push(WalRecord::Commit(LogIndex(commit)));
-                }
-            }
+            self.records
+                .extend(decode(&head[8..bytes.min(head.len())]).into_iter().flatten().map(|(record, _)| record));
             self.offset += bytes as u64;
             rest = rest.get(bytes..).unwrap_or_default();
         }
@@ -96,7 +92,7 @@ impl WalReader {
 
 /// Returns the records in one write to a segment, each with the size of its entry's data.
 pub(crate) fn written_records(mut rest: &[u8]) -> impl Iterator<Item = (WalRecord, u64)> {
-    std::iter::from_fn(move || rest.split_off(..frame_bytes(rest)?)).filter_map(|frame| decode(&frame[8..]))
+    std::iter::from_fn(move || rest.split_off(..frame_bytes(rest)?)).filter_map(|frame| decode(&frame[8..])).flatten()
 }
 
 /// Returns the size of the first record in one write to a segment, including the key record before it, if any.
@@ -112,18 +108,19 @@ fn frame_bytes(bytes: &[u8]) -> Option<usize> {
     usize::try_from(8 + length.next_multiple_of(8)).ok().filter(|_| length > 0)
 }
 
-/// Decodes the start of a record, with the size of an entry's data or the commit index of a hard state. The WAL writes
-/// all fields, in tag order.
-fn decode(mut record: &[u8]) -> Option<(WalRecord, u64)> {
+/// Decodes the start of a record, with the size of an entry's data. A hard state is followed by its commit index. The
+/// WAL writes all fields, in tag order.
+fn decode(mut record: &[u8]) -> Option<impl Iterator<Item = (WalRecord, u64)> + use<>> {
     let mut field = |key: u8| (*record.split_off_first()? == key).then(|| decode_varint(&mut record).ok())?;
     let (kind, _checksum, _data_bytes) = (field(0x08)?, field(0x10)?, field(0x1a)?);
     let (first, second) = (field(0x08)?, field(0x10)?);
-    match kind {
-        2 => Some((WalRecord::Entry(LogIndex(field(0x18)?), Term(second)), field(0x22).unwrap_or(0))),
-        3 => Some((WalRecord::HardState(Term(first), NodeId(second)), field(0x18)?)),
-        5 if first > 0 => Some((WalRecord::Snapshot(LogIndex(first), Term(second)), 0)),
-        _ => None,
-    }
+    let (decoded, data_bytes, commit) = match kind {
+        2 => (WalRecord::Entry(LogIndex(field(0x18)?), Term(second)), field(0x22).unwrap_or(0), None),
+        3 => (WalRecord::HardState(Term(first), NodeId(second)), 0, Some(LogIndex(field(0x18)?))),
+        5 if first > 0 => (WalRecord::Snapshot(LogIndex(first), Term(second)), 0, None),
+        _ => return None,
+    };
+    Some(std::iter::once((decoded, data_bytes)).chain(commit.map(|index| (WalRecord::Commit(index), 0))))
 }
 
 #[cfg(test)]

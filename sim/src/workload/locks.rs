@@ -17,6 +17,7 @@ use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 
+use super::request::op_of;
 use super::{OpKind, PlannedOp, below_i64, lease_id};
 use crate::history::MS;
 use crate::prng::{Choice, Domain, Prng, below, nth, permille};
@@ -234,10 +235,6 @@ impl Mutex {
 fn found(response: &Response) -> Option<&KeyValue> {
     let Response::Range(found) = response else { return None };
     found.kvs.first()
-}
-
-fn op_of(op: Op) -> pb::RequestOp {
-    pb::RequestOp { request: Some(op) }
 }
 
 /// Returns a random lease ID and the `LeaseGrant` request that starts a session. It asks for a TTL of one to three

@@ -175,8 +175,8 @@ fn write_hot_key(number: u64, out: &mut Vec<u8>) {
 pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
     let hot = |n: u64| hot_key(below(nth(draw, n), load.keys));
     match below(nth(draw, 0), 5) {
-        0 => (Bytes::from_static(b"k"), Bytes::from_static(b"l")),
-        1 => (hot(1), Bytes::from_static(b"\0")),
+        0 => (Bytes::from_static(b"k"), Bytes::from_static(HOT_KEYS_END)),
+        1 => (hot(1), Bytes::from_static(ALL_KEYS_END)),
         2 => (hot(1).min(hot(2)), hot(1).max(hot(2))),
         3 => (Bytes::from_static(b"wide/1"), Bytes::from_static(b"wide/2")),
         _ => {
@@ -185,6 +185,14 @@ pub(super) fn span(draw: u64, load: &Workload) -> (Bytes, Bytes) {
             (hot(1), end.freeze())
         }
     }
+}
+
+const HOT_KEYS_END: &[u8] = b"l";
+const ALL_KEYS_END: &[u8] = b"\0";
+
+/// Returns whether a [`span`] with this end has all hot keys from its start on.
+pub(super) fn is_open_ended(end: &[u8]) -> bool {
+    [HOT_KEYS_END, ALL_KEYS_END].contains(&end)
 }
 
 /// Builds a put whose key and value share one buffer, as they do in a request that a server has decoded.

@@ -10,7 +10,7 @@ use detcd_core::api::{Caller, Request};
 use detcd_core::proto::{authpb, etcdserverpb as pb};
 use detcd_core::state_machine::Auth;
 
-use super::request::{key, span};
+use super::request::{is_open_ended, key, span};
 use super::{MS, OpKind, PlannedOp, Workload};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{Span, UserSpec};
@@ -76,7 +76,12 @@ impl Users {
 
     /// Draws a user with a client certificate, and a key that it may want to read.
     pub fn reader(&self, draw: u64, load: &Workload) -> (Caller, Bytes) {
-        (Caller::certified(&self.user(nth(draw, 0))), key(nth(draw, 1), load))
+        (self.certified(draw), key(nth(draw, 1), load))
+    }
+
+    /// Draws a user with a client certificate.
+    pub(crate) fn certified(&self, draw: u64) -> Caller {
+        Caller::certified(&self.user(nth(draw, 0)))
     }
 
     /// Draws the credentials for `op`. `revision` is the current auth revision, and `tokens` are the simple tokens that
@@ -118,9 +123,8 @@ impl Users {
         let role =
             if permille(nth(draw, 1), 30) { ROOT.into() } else { format!("r{}", below(nth(draw, 2), self.roles)) };
         // One wide range hides the boundaries of all other permissions, so such ranges are rare.
-        let is_wide = |end: &Bytes| [&b"\0"[..], b"l"].contains(&&end[..]);
         let (key, range_end) = Some(span(nth(draw, 4), load))
-            .filter(|(_, end)| permille(nth(draw, 3), if is_wide(end) { 100 } else { 600 }))
+            .filter(|(_, end)| permille(nth(draw, 3), if is_open_ended(end) { 100 } else { 600 }))
             .unwrap_or_else(|| (key(nth(draw, 4), load), Bytes::new()));
         match (auth.user(ROOT), below(nth(draw, 5), 100)) {
             (None, _) => add(ROOT.into()),

@@ -41,7 +41,7 @@ impl ClientSide<'_, '_> {
         let key = boundaries.permission(lease.cast_unsigned())?.key.clone();
         let put = Request::Put(PutRequest { key, ..Default::default() });
         let view = self.cluster.machines().find_map(|machine| self.cluster[machine].process.node.as_ref())?.view();
-        let mut callers = (0..4).map(|n| users.reader(nth(draw, n), &self.run.plan.workload).0);
+        let mut callers = (0..4).map(|n| users.certified(nth(draw, n)));
         callers.find(|caller| view.permits(caller, &put).is_ok())
     }
 
