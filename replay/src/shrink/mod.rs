@@ -1,6 +1,7 @@
 //! `detcd-replay shrink`: searches for the smallest run that violates the same invariant as a given failure.
 
 mod case;
+mod halves;
 mod passes;
 mod search;
 

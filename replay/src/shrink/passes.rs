@@ -10,7 +10,10 @@ use detcd_sim::scenario::{Only, Span};
 use detcd_sim::workload::PlannedOp;
 
 use super::case::{Case, ended_at};
+use super::halves::halves;
 use super::search::Search;
+use crate::evidence::named_in;
+use crate::subjects::Subject;
 
 /// Effort levels: the maximum number of chunks that a list is split into, and the number of extra seeds that each
 /// candidate is tried with. Cheap levels come first, because what they remove speeds up every later run.
@@ -30,6 +33,13 @@ const FEATURES: [&str; 4] = ["archive", "workload.locks", "users", "members"];
 const ENDINGS_MS: [u64; 4] = [1_000, 3_000, 7_000, 15_000];
 const WARMUP_MS: u64 = 2_000;
 
+/// Below this many operations, delta debugging is as fast as halving.
+const HALVED_OPERATIONS_MIN: usize = 16;
+
+/// The events that the extra seeds of one halved candidate may take, and the least that a run counts for.
+const HALVING_EVENTS: u64 = 60_000;
+const RUN_EVENTS_MIN: u64 = 4_000;
+
 /// Selects one of the lists of `[only]`: operations or faults.
 type List = fn(&mut Only) -> &mut BTreeSet<u64>;
 
@@ -46,6 +56,7 @@ impl Search {
             self.fewer_members();
             self.thin(self.best.plan().faults.iter().map(|fault| fault.id).collect(), |only| &mut only.faults, parts);
             self.fewer_features();
+            self.halve();
             self.fewer_groups(|op| discriminant(&op.kind), usize::MAX);
             self.fewer_groups(|op| op.client, parts);
             self.thin(self.best.plan().ops.iter().map(|op| op.id).collect(), |only| &mut only.operations, parts);
@@ -116,6 +127,27 @@ impl Search {
         for path in FEATURES {
             let path: Vec<String> = path.split('.').map(String::from).collect();
             self.take_first(self.best.without(&path));
+        }
+    }
+
+    /// Halves the operations for as long as that succeeds. Cheaper runs are tried with more seeds.
+    fn halve(&mut self) {
+        let extra_seeds = self.extra_seeds;
+        while self.best.only.operations.len() >= HALVED_OPERATIONS_MIN {
+            let named = self.report.verdict.violation().map(|it| named_in(&it.detail)).unwrap_or_default();
+            let ops = named.into_iter().filter_map(|it| if let Subject::Op(id) = it { Some(id) } else { None });
+            let candidates = halves(&self.best, &ops.collect());
+            self.extra_seeds = 0;
+            let mut taken = self.take_first(candidates.clone());
+            self.extra_seeds = extra_seeds + HALVING_EVENTS / self.report.events.max(RUN_EVENTS_MIN);
+            if taken.is_none() && self.extra_seeds > 0 {
+                taken = self.take_first(candidates);
+            }
+            self.extra_seeds = extra_seeds;
+            if taken.is_none() {
+                return;
+            }
+            self.cut_tail();
         }
     }
 
