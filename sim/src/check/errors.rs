@@ -151,12 +151,12 @@ impl Errors {
         };
         let has_cause = match error {
             Status::NotForLearner => call.kind != CallKind::ForLearners && self.was_learner(machine, member),
-            Status::FutureRevision | Status::Compacted if !call.is_write && self.may_be_previous[machine] => {
+            Status::FutureRevision | Status::Compacted if call.is_write => true,
+            Status::Compacted if call.kind == CallKind::HashKv => true,
+            Status::FutureRevision | Status::Compacted => {
                 self.excuses.count(Excuse::ReadOfPreviousRelease);
-                true
+                self.may_be_previous[machine]
             }
-            Status::FutureRevision => call.is_write,
-            Status::Compacted => call.is_write || call.kind == CallKind::HashKv,
             Status::MemberNotFound
             | Status::MemberExists
             | Status::PeerUrlExists
