@@ -2,7 +2,7 @@
 //
 //	steady ENDPOINT...
 //
-// The first line of output lists the endpoints that the cluster advertises. The last line is a JSON report.
+// Once the watch is created, it prints the endpoints that the cluster advertises. The last line is a JSON report.
 package main
 
 import (
@@ -64,7 +64,6 @@ func run(endpoints []string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Println(string(named))
 
 	var told report
 	var lock sync.Mutex
@@ -73,7 +72,10 @@ func run(endpoints []string) error {
 	defer unwatch()
 	watched := make(chan struct{})
 	responses := client.Watch(watching, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	<-responses
+	if first := <-responses; !first.Created {
+		return fmt.Errorf("failed to create the watch: %v", first.Err())
+	}
+	fmt.Println(string(named))
 	go func() {
 		defer close(watched)
 		for response := range responses {
