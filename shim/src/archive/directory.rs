@@ -1,5 +1,6 @@
 //! A directory as an object store. Several members may share it.
 
+use std::ffi::OsString;
 use std::io::{self, ErrorKind::NotFound};
 use std::path::Path;
 
@@ -32,9 +33,14 @@ pub(super) fn delete(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the first `count` names greater than `after` below `path`, whose own name is `dir`.
-pub(super) fn list(path: &Path, dir: &str, after: &str, count: usize) -> io::Result<Vec<String>> {
-    let entries = existing(fs().read_dir(path))?.unwrap_or_default().into_iter().collect::<io::Result<Vec<_>>>()?;
+/// Returns the entries of a directory, in any order. A missing directory has none.
+pub(super) fn entries(path: &Path) -> io::Result<Vec<OsString>> {
+    existing(fs().read_dir(path))?.unwrap_or_default().into_iter().collect()
+}
+
+/// Returns the first `count` names greater than `after` below `path`, whose own name is `dir`, with their mtimes.
+pub(super) fn list(path: &Path, dir: &str, after: &str, count: usize) -> io::Result<Vec<(String, u64)>> {
+    let entries = entries(path)?;
     let mut entries: Vec<_> = entries.iter().map(|it| (format!("{dir}/{}", it.to_string_lossy()), it)).collect();
     entries.retain(|(name, _)| name.as_str() > after || after.starts_with(name.as_str()));
     entries.sort_unstable();
@@ -44,8 +50,8 @@ pub(super) fn list(path: &Path, dir: &str, after: &str, count: usize) -> io::Res
             break;
         } else if fs().is_dir(&path.join(entry)) {
             names.extend(list(&path.join(entry), &name, after, count - names.len())?);
-        } else if name.as_str() > after && fs().exists(&path.join(entry)) {
-            names.push(name);
+        } else if name.as_str() > after {
+            names.extend(existing(fs().modified_ms(&path.join(entry)))?.map(|modified_ms| (name, modified_ms)));
         }
     }
     Ok(names)
@@ -68,9 +74,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (names, log) = (["log/0/1/a", "log/0/1/b", "log/0/2/a", "log/1/0/a", "log/z"], root.path().join("log"));
         names.iter().for_each(|name| put(&root.path().join(name), b"", 1).unwrap());
-        assert_eq!(list(&log, "log", "log", 9).unwrap(), names);
+        let listed = |after, count| Vec::from_iter(list(&log, "log", after, count).unwrap().into_iter().map(|it| it.0));
+        assert_eq!(listed("log", 9), names);
         for (at, name) in names.iter().enumerate() {
-            assert_eq!(list(&log, "log", name, 2).unwrap(), names[at + 1..(at + 3).min(names.len())]);
+            assert_eq!(listed(name, 2), names[at + 1..(at + 3).min(names.len())]);
         }
         names.iter().chain(&names).for_each(|name| delete(&root.path().join(name)).unwrap());
         assert_eq!(std::fs::read_dir(&log).unwrap().count(), 0);

@@ -144,6 +144,17 @@ impl Archiving {
     }
 }
 
+impl Store {
+    /// Executes a request of the archiver, and returns the names that it has listed.
+    async fn execute(&self, request: Request) -> Result<Vec<String>, String> {
+        match request {
+            Request::List { dir, after } => Ok(self.list(&dir, &after).await?.0.into_iter().map(|it| it.0).collect()),
+            Request::Put { name, body } => self.put(&name, body).await.map(|()| Vec::new()),
+            Request::Delete { name } => self.delete(&name).await.map(|()| Vec::new()),
+        }
+    }
+}
+
 struct Task {
     host: Host,
     archiver: Archiver,

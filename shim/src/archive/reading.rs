@@ -76,7 +76,14 @@ impl<'a> ArchiveReader<'a> {
 
 impl Objects for ArchiveReader<'_> {
     fn list(&self, dir: &str) -> Result<Vec<String>, String> {
-        let mut names = self.blocking.run(self.store.list(dir, dir, usize::MAX))?;
+        let mut names: Vec<String> = Vec::new();
+        loop {
+            let (page, has_more) = self.blocking.run(self.store.list(dir, names.last().map_or(dir, |last| last)))?;
+            names.extend(page.into_iter().map(|(name, _)| name));
+            if !has_more {
+                break;
+            }
+        }
         names.retain(|name| !name.ends_with(UNFINISHED));
         Ok(names)
     }

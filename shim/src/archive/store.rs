@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::archive::{History, LIST_NAMES_MAX, Request};
+use detcd_core::archive::{History, LIST_NAMES_MAX};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path as ObjectPath;
@@ -112,41 +112,47 @@ impl Store {
         Ok(Store::S3(builder.build().map_err(describe)?, prefix))
     }
 
-    /// Executes a request of the archiver, and returns the names that it has listed.
-    pub async fn execute(&self, request: Request) -> Result<Vec<String>, String> {
-        match (self, request) {
-            (_, Request::List { dir, after }) => return self.list(&dir, &after, LIST_NAMES_MAX).await,
-            (Store::Dir(host, root), Request::Put { name, body }) => {
-                let writer = host.seed().map_err(|error| error.to_string())?;
-                in_directory(host, root.join(name), move |path| directory::put(path, &body, writer)).await?;
-            }
-            (Store::Dir(host, root), Request::Delete { name }) => {
-                in_directory(host, root.join(name), directory::delete).await?;
-            }
-            (Store::S3(client, prefix), Request::Put { name, body }) => {
-                client.put(&object_path(prefix, &name)?, body.into()).await.map_err(describe)?;
-            }
-            (Store::S3(client, prefix), Request::Delete { name }) => {
-                found(client.delete(&object_path(prefix, &name)?).await)?;
-            }
-        }
-        Ok(Vec::new())
-    }
-
-    /// Returns the first `count` names below `dir` that are greater than `after`.
-    pub async fn list(&self, dir: &str, after: &str, count: usize) -> Result<Vec<String>, String> {
+    /// Stores an object atomically and durably.
+    pub async fn put(&self, name: &str, body: Bytes) -> Result<(), String> {
         match self {
             Store::Dir(host, root) => {
-                let (dir, after) = (dir.to_string(), after.to_string());
-                in_directory(host, root.join(&dir), move |path| directory::list(path, &dir, &after, count)).await
+                let writer = host.seed().map_err(|error| error.to_string())?;
+                in_directory(host, root.join(name), move |path| directory::put(path, &body, writer)).await
+            }
+            Store::S3(client, prefix) => {
+                client.put(&object_path(prefix, name)?, body.into()).await.map(drop).map_err(describe)
+            }
+        }
+    }
+
+    /// Deletes an object, if it exists.
+    pub async fn delete(&self, name: &str) -> Result<(), String> {
+        match self {
+            Store::Dir(host, root) => in_directory(host, root.join(name), directory::delete).await,
+            Store::S3(client, prefix) => found(client.delete(&object_path(prefix, name)?).await).map(drop),
+        }
+    }
+
+    /// Returns a page of the names below `dir` that are greater than `after`, in ascending order, each with the store's
+    /// modification time in Unix milliseconds; and whether more may follow. If so, the page is not empty.
+    pub async fn list(&self, dir: &str, after: &str) -> Result<(Vec<(String, u64)>, bool), String> {
+        let page: Vec<_> = match self {
+            Store::Dir(host, root) => {
+                let dir = dir.to_string();
+                let after = after.to_string();
+                in_directory(host, root.join(&dir), move |it| directory::list(it, &dir, &after, LIST_NAMES_MAX)).await?
             }
             Store::S3(client, prefix) => {
                 let listed = client.list_with_offset(Some(&object_path(prefix, dir)?), &object_path(prefix, after)?);
-                let names =
-                    listed.map_ok(|it| it.location.as_ref().strip_prefix(prefix).unwrap_or_default().to_string());
-                names.take(count).try_collect().await.map_err(describe)
+                let names = listed.map_ok(|it| {
+                    let name = it.location.as_ref().strip_prefix(prefix).unwrap_or_default();
+                    (name.to_string(), u64::try_from(it.last_modified.timestamp_millis()).unwrap_or(0))
+                });
+                names.take(LIST_NAMES_MAX).try_collect().await.map_err(describe)?
             }
-        }
+        };
+        let has_more = page.len() == LIST_NAMES_MAX;
+        Ok((page, has_more))
     }
 
     /// Reads an object, if it exists.
@@ -164,8 +170,8 @@ impl Store {
     pub async fn histories(&self) -> Result<Vec<History>, String> {
         let mut histories: Vec<History> = match self {
             Store::Dir(host, root) => {
-                let names = in_directory(host, root.to_path_buf(), |path| fs().read_dir(path)).await?;
-                names.iter().flatten().filter_map(|name| History::parse(name.to_str()?)).collect()
+                let names = in_directory(host, root.to_path_buf(), directory::entries).await?;
+                names.iter().filter_map(|name| History::parse(name.to_str()?)).collect()
             }
             Store::S3(client, prefix) => {
                 let listed = client.list_with_delimiter(Some(&object_path(prefix, "")?)).await.map_err(describe)?;

@@ -97,6 +97,11 @@ pub trait FileSystem: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns the mtime in Unix milliseconds. A file system without one returns the ctime.
+    fn modified_ms(&self, path: &Path) -> io::Result<u64> {
+        Ok((self.metadata(path)?.changed_ns / 1_000_000).try_into().unwrap_or(0))
+    }
+
     fn exists(&self, path: &Path) -> bool {
         self.metadata(path).is_ok()
     }

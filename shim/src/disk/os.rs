@@ -33,6 +33,11 @@ impl FileSystem for Os {
         fs::metadata(path).map(Metadata::from)
     }
 
+    fn modified_ms(&self, path: &Path) -> io::Result<u64> {
+        let since_epoch = std::fs::metadata(path)?.modified()?.duration_since(std::time::UNIX_EPOCH);
+        Ok(since_epoch.unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
     fn read_dir(&self, path: &Path) -> io::Result<Vec<io::Result<OsString>>> {
         Ok(fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect())
     }
