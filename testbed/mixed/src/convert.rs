@@ -51,10 +51,8 @@ macro_rules! convert {
 
 /// Implements the conversion of a struct, field by field.
 macro_rules! convert_fields {
-    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ } $(and default $new:ident)*) => {
-        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To {
-            $($field: $field.convert(),)+ $($new: Default::default(),)*
-        });
+    ($from:ident -> $to:ident, $($path:ident)::+ { $($field:ident),+ }) => {
+        convert!($from -> $to, $($path)::+, |From { $($field),+ }| To { $($field: $field.convert()),+ });
     };
 }
 
@@ -131,14 +129,14 @@ convert_variants!(previous -> today, DiskAction:
     Allocate { file, size_bytes }, Append { file, offset, bytes }, Read { file, offset, len }, Rename { from, to },
     Remove { file }, Sync { file }, SyncDir { dir });
 convert_variants!(previous -> today, HaltReason:
-    Disk { what, error }, Damaged { file, offset, what }, Foreign { what }, Bootstrapped { by }, Unknown { index },
-    TooOld { what }, Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what });
+    Disk { what, error }, Damaged { file, offset, what }, Foreign { what }, Bootstrapped { by }, Displaced { by },
+    Unknown { index }, TooOld { what }, Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what });
 
 // Notes and status.
 convert_variants!(previous -> today, Note:
     Voted { term, candidate }, Role { role, term, leader }, Appended { index, term, entry }, Applying(entry),
     Applied { index, term, state }, Installing { index, term }, Installed { index, term, state },
-    Configured { index, conf }, Durable { index, term, vote }, ReadConfirmed { call, term },
+    Unbound { members }, Configured { index, conf }, Durable { index, term, vote }, ReadConfirmed { call, term },
     LeaseGranted { lease, index }, LeaseExpired { lease, term }, LeaseGone { lease, index },
     LeaseRenewed { lease }, LeaseCheckpointProposed { lease, remaining_s }, LeaseProposalPostponed,
     LeaseCheckpointed { lease, remaining_s, index }, Scanned { keys }, Deleted { keys },
@@ -151,8 +149,8 @@ convert_variants!(previous -> today, log::EntryKind: Normal, ConfChange, ConfCha
 convert_fields!(previous -> today, log::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave });
 convert_fields!(previous -> today, NodeStatus {
     phase, member, role, term, leader, commit, applied, last, durable, state, unheard, version, readiness, members,
-    is_disk_full, encryption
-} and default standing);
+    is_disk_full, encryption, standing
+});
 convert!(previous -> today, encryption::EncryptionStatus, |status| {
     assert_eq!(status, From::default(), "members have no keys with mixed versions");
     To::default()
@@ -160,6 +158,7 @@ convert!(previous -> today, encryption::EncryptionStatus, |status| {
 convert_variants!(previous -> today, Phase: Loading { read_bytes, total_bytes }, Repairing, Serving, Stopping, Halted);
 convert_variants!(previous -> today, Role: Follower, PreCandidate, Candidate, Leader);
 convert_variants!(previous -> today, Readiness: CatchingUp, CaughtUp, Ready);
+convert_variants!(previous -> today, Standing: Counts, Unbound, DiskFull);
 convert_variants!(previous -> today, PeerRejection:
     OlderVersion, OtherFounding, OtherDirectory, OtherHistory, LostHistory
 );
