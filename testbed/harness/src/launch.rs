@@ -39,13 +39,13 @@ pub fn spawn(command: Command) -> io::Result<Child> {
 }
 
 /// Returns a command that runs `program` and is killed when this process exits. The child does not inherit `ETCD*`
-/// environment variables.
+/// environment variables, nor the `MIMALLOC_PURGE_DELAY` of `cargo sim`, with which a server would keep freed memory.
 ///
 /// # Errors
 /// Fails if the path of the current executable is unknown.
 pub fn dying_with_us(program: &Path) -> io::Result<Command> {
     let mut command = Command::new(launcher()?);
-    command.arg(EXEC).arg(program);
+    command.arg(EXEC).arg(program).env_remove("MIMALLOC_PURGE_DELAY");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD")) {
         command.env_remove(name);
     }
