@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use detcd::config::Config;
+use detcd::config::urls::redact;
 use detcd::flags::{self, Command, FlagValues};
 use detcd::gateway::Gateway;
 use detcd::host::Host;
@@ -72,7 +73,7 @@ fn is_subcommand() -> bool {
 
 /// Logs the error with which the server exits, at the level `fatal` that start scripts wait for, and returns `status`.
 fn fatal(message: &str, error: &dyn std::fmt::Display, status: u8) -> ExitCode {
-    tracing::error!(fatal = true, %error, "{message}");
+    tracing::error!(fatal = true, error = %redact(&error.to_string()), "{message}");
     ExitCode::from(status)
 }
 
@@ -84,7 +85,7 @@ fn reject_flags(error: &dyn std::fmt::Display, status: u8) -> ExitCode {
 
 /// Prints the one-line error of a subcommand to stderr and returns `status`.
 fn fail(why: &dyn std::fmt::Display, status: u8) -> ExitCode {
-    let _ = writeln!(io::stderr(), "detcd: {why}");
+    let _ = writeln!(io::stderr(), "detcd: {}", redact(&why.to_string()));
     ExitCode::from(status)
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::archive::Location;
 use crate::commands::restore::{Restore, restore_with};
 use crate::config::Config;
 use crate::disk::fs::fs;
@@ -19,6 +20,8 @@ pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(),
         tracing::warn!("ignoring --restore-from, because this member has data");
         return Ok(());
     }
+    // An invalid URL may have a password or a signature, and must not be logged.
+    Location::of_source(&source)?;
     tracing::info!(source = %source.display(), "restoring the data directory");
     let (config, (done, result)) = (config.clone(), tokio::sync::oneshot::channel());
     let args = Restore { file: source, point, ..Restore::default() };

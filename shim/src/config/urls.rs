@@ -41,6 +41,22 @@ pub enum UrlError {
     Empty,
 }
 
+/// Hides the credentials and the query of each URL in a message. A password may have unescaped slashes.
+#[doc(hidden)]
+pub fn redact(message: &str) -> String {
+    let redact_word = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else { return word.to_string() };
+        match (rest.rfind('@'), rest.find('?')) {
+            (Some(at), Some(query)) if at < query => format!("{scheme}://***{}?***", &rest[at..query]),
+            (Some(_), Some(_)) => format!("{scheme}://***"),
+            (Some(at), None) => format!("{scheme}://***{}", &rest[at..]),
+            (None, Some(query)) => format!("{scheme}://{}?***", &rest[..query]),
+            (None, None) => word.to_string(),
+        }
+    };
+    message.split(' ').map(redact_word).collect::<Vec<_>>().join(" ")
+}
+
 impl Url {
     /// Parses one URL.
     pub fn parse(text: &str) -> Result<Url, UrlError> {
