@@ -1,9 +1,16 @@
 //! Continuous backup: runs the core's archiver against a directory or an S3-compatible store.
 
+mod bucket;
 mod credentials;
 mod directory;
+mod endpoint;
+mod failure;
 mod http;
+mod listing;
+mod profile;
+mod proxy;
 mod reading;
+mod retry;
 mod store;
 
 use std::io;
@@ -16,7 +23,7 @@ use detcd_core::encryption::{Entropy, Keyring};
 use detcd_core::types::LogIndex;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use self::credentials::parse_profile;
+pub(crate) use self::profile::parse_profile;
 pub(crate) use self::reading::{ArchiveReader, format_time};
 pub use self::store::Location;
 use self::store::Store;
@@ -93,7 +100,7 @@ impl Prepared {
     /// Checks the settings and the environment. The store need not be reachable.
     pub(crate) fn new(host: &Host, settings: &ArchiveSettings, memory_limit_flag: i64) -> Result<Prepared, String> {
         let ArchiveSettings { ref location, lag_max, retention, buffer_bytes } = *settings;
-        let store = Store::open(host, location, 0).map_err(|why| format!("--archive-url: {why}"))?;
+        let store = Store::open(host, location, Duration::ZERO).map_err(|why| format!("--archive-url: {why}"))?;
         let random = host.seed().and_then(|seed| Ok((seed, Entropy::new(host.entropy()?))));
         let (seed, entropy) = random.map_err(|error| error.to_string())?;
         let archiver = Archiver::new(ArchiveConfig { lag_max, retention, object_bytes: OBJECT_BYTES }, seed, entropy);

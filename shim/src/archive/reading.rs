@@ -1,6 +1,7 @@
 //! Synchronous access to an archive, for the subcommands.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use detcd_core::archive::{Archive, Fetched, History, Objects};
 use detcd_core::encryption::Keyring;
@@ -14,7 +15,7 @@ use crate::runtime::blocking::Blocking;
 
 /// The number of objects that are read ahead. A day has thousands of small segments.
 const READS_IN_FLIGHT: usize = 8;
-const RETRIES: usize = 4;
+const RETRY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// An archive with all its histories, or the directory of one.
 pub(crate) struct ArchiveReader<'a> {
@@ -37,7 +38,7 @@ impl<'a> ArchiveReader<'a> {
     pub fn new(blocking: &'a Blocking, location: &Location) -> Result<ArchiveReader<'a>, String> {
         let (root, named) = location.split_history().unzip();
         let root = root.unwrap_or_else(|| location.clone());
-        let store = Store::open(&blocking.host, &root, RETRIES)?;
+        let store = Store::open(&blocking.host, &root, RETRY_TIMEOUT)?;
         let mut histories = blocking.run(store.histories())?;
         histories.retain(|history| named.is_none_or(|named| named == *history));
         if histories.is_empty() {

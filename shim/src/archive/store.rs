@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::archive::{History, LIST_NAMES_MAX};
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
 
-use super::{credentials, directory, http};
+use super::bucket::Bucket;
+use super::directory;
 use crate::disk::fs::fs;
 use crate::runtime::host::Host;
 
@@ -55,7 +53,7 @@ impl Location {
     pub(crate) fn of_source(path: &Path) -> Result<Option<Location>, String> {
         let is_history = |name: Option<&std::ffi::OsStr>| name.and_then(|it| History::parse(it.to_str()?)).is_some();
         let names = fs().read_dir(path).unwrap_or_default();
-        if path.to_string_lossy().contains("://") {
+        if path.to_string_lossy().contains("://") || path.starts_with("s3:") {
             return Location::parse(&path.to_string_lossy()).map(Some).map_err(|why| format!("an archive {why}"));
         }
         let is_archive = is_history(path.file_name()) || names.iter().flatten().any(|name| is_history(Some(name)));
@@ -91,25 +89,16 @@ impl fmt::Display for Location {
 #[derive(Clone)]
 pub(super) enum Store {
     Dir(Host, Arc<Path>),
-    /// The prefix is empty, or ends with a slash.
-    S3(AmazonS3, String),
+    S3(Arc<Bucket>),
 }
 
 impl Store {
-    /// Reads the environment, but makes no request. A failed request is repeated `retries` times.
-    pub fn open(host: &Host, location: &Location, retries: usize) -> Result<Store, String> {
-        let (bucket, prefix) = match location {
-            Location::Dir(path) => return Ok(Store::Dir(host.clone(), path.as_path().into())),
-            Location::S3 { bucket, prefix } => (bucket, prefix),
-        };
-        let retry = RetryConfig { max_retries: retries, retry_timeout: Duration::from_secs(60), ..Default::default() };
-        let builder = credentials::configure(AmazonS3Builder::from_env())?
-            .with_bucket_name(bucket)
-            .with_retry(retry)
-            .with_disable_bulk_delete(true)
-            .with_http_connector(http::Connector::new(host)?);
-        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Ok(Store::S3(builder.build().map_err(describe)?, prefix))
+    /// Reads the environment, but makes no request. A request to S3 is repeated for up to `retry_timeout`.
+    pub fn open(host: &Host, location: &Location, retry_timeout: Duration) -> Result<Store, String> {
+        Ok(match location {
+            Location::Dir(path) => Store::Dir(host.clone(), path.as_path().into()),
+            Location::S3 { bucket, prefix } => Store::S3(Bucket::open(host, bucket, prefix, retry_timeout)?.into()),
+        })
     }
 
     /// Stores an object atomically and durably.
@@ -119,9 +108,7 @@ impl Store {
                 let writer = host.seed().map_err(|error| error.to_string())?;
                 in_directory(host, root.join(name), move |path| directory::put(path, &body, writer)).await
             }
-            Store::S3(client, prefix) => {
-                client.put(&object_path(prefix, name)?, body.into()).await.map(drop).map_err(describe)
-            }
+            Store::S3(bucket) => bucket.put(name, body).await,
         }
     }
 
@@ -129,40 +116,33 @@ impl Store {
     pub async fn delete(&self, name: &str) -> Result<(), String> {
         match self {
             Store::Dir(host, root) => in_directory(host, root.join(name), directory::delete).await,
-            Store::S3(client, prefix) => found(client.delete(&object_path(prefix, name)?).await).map(drop),
+            Store::S3(bucket) => bucket.delete(name).await,
         }
     }
 
     /// Returns a page of the names below `dir` that are greater than `after`, in ascending order, each with the store's
     /// modification time in Unix milliseconds; and whether more may follow. If so, the page is not empty.
     pub async fn list(&self, dir: &str, after: &str) -> Result<(Vec<(String, u64)>, bool), String> {
-        let page: Vec<_> = match self {
+        match self {
             Store::Dir(host, root) => {
                 let dir = dir.to_string();
                 let after = after.to_string();
-                in_directory(host, root.join(&dir), move |it| directory::list(it, &dir, &after, LIST_NAMES_MAX)).await?
+                let path = root.join(&dir);
+                let list = move |path: &Path| directory::list(path, &dir, &after, LIST_NAMES_MAX + 1);
+                let mut page = in_directory(host, path, list).await?;
+                let has_more = page.len() > LIST_NAMES_MAX;
+                page.truncate(LIST_NAMES_MAX);
+                Ok((page, has_more))
             }
-            Store::S3(client, prefix) => {
-                let listed = client.list_with_offset(Some(&object_path(prefix, dir)?), &object_path(prefix, after)?);
-                let names = listed.map_ok(|it| {
-                    let name = it.location.as_ref().strip_prefix(prefix).unwrap_or_default();
-                    (name.to_string(), u64::try_from(it.last_modified.timestamp_millis()).unwrap_or(0))
-                });
-                names.take(LIST_NAMES_MAX).try_collect().await.map_err(describe)?
-            }
-        };
-        let has_more = page.len() == LIST_NAMES_MAX;
-        Ok((page, has_more))
+            Store::S3(bucket) => bucket.list(dir, after).await,
+        }
     }
 
     /// Reads an object, if it exists.
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
         match self {
             Store::Dir(host, root) => in_directory(host, root.join(name), directory::get).await,
-            Store::S3(client, prefix) => {
-                let path = object_path(prefix, name)?;
-                found(async { client.get(&path).await?.bytes().await }.await)
-            }
+            Store::S3(bucket) => bucket.get(name).await,
         }
     }
 
@@ -173,10 +153,7 @@ impl Store {
                 let names = in_directory(host, root.to_path_buf(), directory::entries).await?;
                 names.iter().filter_map(|name| History::parse(name.to_str()?)).collect()
             }
-            Store::S3(client, prefix) => {
-                let listed = client.list_with_delimiter(Some(&object_path(prefix, "")?)).await.map_err(describe)?;
-                listed.common_prefixes.iter().filter_map(|path| History::parse(path.filename()?)).collect()
-            }
+            Store::S3(bucket) => bucket.histories().await?,
         };
         histories.sort_unstable();
         Ok(histories)
@@ -191,27 +168,28 @@ async fn in_directory<T: Send + 'static>(
     host.spawn_blocking(move || work(&path).map_err(|error| format!("{}: {error}", path.display()))).await
 }
 
-fn object_path(prefix: &str, name: &str) -> Result<ObjectPath, String> {
-    ObjectPath::parse(format!("{prefix}{name}")).map_err(|error| error.to_string())
-}
-
-fn found<T>(result: object_store::Result<T>) -> Result<Option<T>, String> {
-    match result {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
-        other => other.map(Some).map_err(describe),
-    }
-}
-
-/// Formats an error as one line. Queries are left out, because that of an STS request has a token.
-fn describe(error: object_store::Error) -> String {
-    let text = error.to_string();
-    let words = text.split_whitespace().map(|word| word.split_once('?').map_or(word, |(url, _)| url));
-    words.collect::<Vec<_>>().join(" ").replacen("Generic S3 error: ", "", 1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_directory_is_listed_in_pages_with_modification_times() {
+        let root = tempfile::tempdir().unwrap();
+        let archive = root.path().join("archive");
+        let store = Store::open(&Host::start(), &Location::Dir(archive.clone()), Duration::ZERO).unwrap();
+        assert!(store.histories().await.unwrap().is_empty());
+        std::fs::create_dir_all(archive.join("log")).unwrap();
+        for number in 0..=LIST_NAMES_MAX {
+            let file = std::fs::File::create(archive.join(format!("log/{number:05}"))).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(7)).unwrap();
+        }
+        for (after, first, is_truncated) in [("", "log/00000", true), ("log/00000", "log/00001", false)] {
+            let (page, has_more) = store.list("log", after).await.unwrap();
+            assert_eq!(page[0], (first.into(), 7_000));
+            assert_eq!(page.len(), LIST_NAMES_MAX);
+            assert_eq!(has_more, is_truncated);
+        }
+    }
 
     #[test]
     fn urls_are_normalized_and_those_with_credentials_or_queries_are_refused() {

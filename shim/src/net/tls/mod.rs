@@ -193,7 +193,11 @@ impl Tls {
         Ok(if url.is_tls() { Either::Left(self.connect_for(stream, url, http).await?) } else { Either::Right(stream) })
     }
 
-    async fn connect_for(&self, stream: Stream, url: &Url, http: Http) -> io::Result<client::TlsStream<Stream>> {
+    /// Makes the client's handshake with `url` on any stream, such as a tunnel through a proxy.
+    pub(crate) async fn connect_for<S>(&self, stream: S, url: &Url, http: Http) -> io::Result<client::TlsStream<S>>
+    where
+        S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
+    {
         let mut client = self.current().client;
         if http == Http::Two {
             Arc::make_mut(&mut client).alpn_protocols = vec![b"h2".to_vec()];
