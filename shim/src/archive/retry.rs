@@ -105,16 +105,19 @@ mod tests {
         count.get()
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn only_a_store_that_has_answered_is_awaited_for_minutes() {
-        let host = Host::start();
-        let retry = Retry::new(&host, Duration::from_mins(5), false);
-        assert!((20..40).contains(&attempts(&retry, Kind::Busy).await));
-        assert!((2..8).contains(&attempts(&retry, Kind::Unreachable).await));
+        let retry = Retry::new(&Host::start(), Duration::from_mins(5), true);
+        let kinds = [Kind::Busy, Kind::Unreachable, Kind::Expired, Kind::Permanent];
+        assert_eq!(kinds.map(|kind| retry.timeout_for(kind).as_secs()), [300, 2, 2, 0]);
         retry.run("get", || async { Ok(()) }).await.unwrap();
-        assert!((20..40).contains(&attempts(&retry, Kind::Unreachable).await));
-        assert_eq!(attempts(&retry, Kind::Permanent).await, 1);
-        assert_eq!(attempts(&retry, Kind::Expired).await, 1);
+        assert_eq!(kinds.map(|kind| retry.timeout_for(kind).as_secs()), [300, 300, 300, 0]);
+    }
+
+    #[tokio::test]
+    async fn retries_back_off_and_end_with_the_timeout() {
+        let host = Host::start();
         assert_eq!(attempts(&Retry::new(&host, Duration::ZERO, true), Kind::Busy).await, 1);
+        assert!((2..=5).contains(&attempts(&Retry::new(&host, Duration::from_secs(1), true), Kind::Busy).await));
     }
 }
