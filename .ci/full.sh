@@ -227,6 +227,7 @@ section_archives() {
     needs_conda minio-server=2025.01.20.14.49.07
     programs
     python3 -B tests/procedures/archive.py target/debug/detcd target/ci/etcd target/ci/minio-server/bin/minio
+    python3 -B tests/procedures/archive_advice.py target/debug/detcd
     python3 -B tests/procedures/s3.py target/debug/detcd target/ci/minio-server/bin/minio
 }
 

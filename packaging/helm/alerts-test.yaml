@@ -4,6 +4,8 @@ tests:
 - interval: 1m
   input_series:
   - {series: 'detcd_archive_lag_seconds{job="a", instance="1"}', values: 0+60x10}
+  - {series: 'detcd_archive_lag_seconds{job="a", instance="2"}', values: 0x10}
+  - {series: 'etcd_server_has_leader{job="a", instance="2"}', values: 0x10}
   - {series: 'detcd_archive_lag_seconds{job="b", instance="1"}', values: 0+60x10}
   - {series: 'detcd_archive_lag_seconds{job="b", instance="2"}', values: 4x10}
   alert_rule_test:
@@ -13,6 +15,30 @@ tests:
     exp_alerts:
     - exp_labels: {job: a, severity: critical}
       exp_annotations: {summary: The archive of a is 5m 0s behind.}
+- interval: 1m
+  input_series:
+  - {series: 'detcd_archive_status{job="a", instance="1", state="wrong_key"}', values: 1x70}
+  - {series: 'detcd_archive_status{job="a", instance="2", state="wrong_key"}', values: 0x70}
+  - {series: 'detcd_archive_status{job="b", instance="1", state="unverified"}', values: 1x70}
+  - {series: 'detcd_archive_breaks_total{job="a", instance="1"}', values: 1x70}
+  - {series: 'detcd_archive_breaks_total{job="b", instance="1"}', values: 0x70}
+  alert_rule_test:
+  - eval_time: 6m
+    alertname: detcdArchiveUnhealthy
+    exp_alerts:
+    - exp_labels: {job: a, state: wrong_key, severity: critical}
+      exp_annotations: {summary: A member of a reports its archive as wrong_key.}
+  - eval_time: 6m
+    alertname: detcdArchiveObjectLost
+    exp_alerts:
+    - exp_labels: {job: a, severity: warning}
+      exp_annotations: {summary: The archive of a has lost an object. Run detcd verify.}
+  - {eval_time: 65m, alertname: detcdArchiveObjectLost}
+  - eval_time: 65m
+    alertname: detcdArchiveUnverified
+    exp_alerts:
+    - exp_labels: {job: b, severity: info}
+      exp_annotations: {summary: b cannot read its archive.}
 - interval: 1m
   input_series:
   - {series: 'etcd_debugging_server_alarms{job="a", instance="1", server_id="f", alarm_type="NOMEMORY"}', values: 1x5}

@@ -262,11 +262,20 @@ impl Client {
         method: &str,
         requests: BoxStream<'static, Vec<u8>>,
     ) -> Result<Responses<R>, CallError> {
+        self.stream_at(&format!("/etcdserverpb.{method}"), requests).await
+    }
+
+    /// Like [`Client::stream`], with the whole path of the method.
+    pub async fn stream_at<R>(
+        &self,
+        path: &str,
+        requests: BoxStream<'static, Vec<u8>>,
+    ) -> Result<Responses<R>, CallError> {
         let frame = |message: Vec<u8>| {
             let length = u32::try_from(message.len()).expect("a request is shorter than 4 GiB").to_be_bytes();
             Ok(Frame::data([&[0], &length[..], &message].concat().into()))
         };
-        let mut request = http::Request::post(format!("{}/etcdserverpb.{method}", self.origin()))
+        let mut request = http::Request::post(format!("{}{path}", self.origin()))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         if let Some(token) = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone() {

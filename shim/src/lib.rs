@@ -52,7 +52,9 @@ pub mod users;
 #[doc(hidden)]
 pub use bootstrap::ids;
 #[doc(hidden)]
-pub use commands::{check_certs, migrate, reconcile, restore, tcp_proxy, tcp_proxy as gateway, top, undelete, verify};
+pub use commands::{
+    archive_now, check_certs, migrate, reconcile, restore, tcp_proxy, tcp_proxy as gateway, top, undelete, verify,
+};
 pub use config::{config_file, etcd_flags, flags, urls};
 #[doc(hidden)]
 pub use net::{cors as access, tls};

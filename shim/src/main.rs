@@ -44,6 +44,7 @@ fn main() -> ExitCode {
             Err(why) => fail(&why, EXIT_FAILED),
         },
         Ok(Command::Undelete(args)) => conclude(detcd::undelete::undelete(&args).map(|()| String::new())),
+        Ok(Command::ArchiveNow(args)) => conclude(detcd::archive_now::archive_now(&args)),
         Ok(Command::Migrate(args)) => conclude(detcd::migrate::migrate(&args)),
         Ok(Command::Reconcile(args)) => conclude(detcd::reconcile::reconcile(&args)),
         Ok(Command::Gateway(args)) => proxy(args),

@@ -132,8 +132,7 @@ impl Member {
         startup::log_start(&config);
         let config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
-        let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
-        let tls = Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?;
+        let tls = client_tls(&config, &host)?;
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
         let keys = Keys::load_in_background(&host, &config).await.map_err(StartError::Keys)?;
@@ -173,7 +172,8 @@ impl Member {
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         let keyring = start_monitors(&config, &keys, &calls, &memory, &metrics)?;
-        let archiving = archive.map(|it| it.start(Arc::clone(&published), keyring, metrics.archive())).transpose()?;
+        let archiving = archive.map(|it| it.start(&calls, &dialer, keyring, metrics.archive())).transpose()?;
+        archiving.iter().for_each(|it| services.serve_archive(it.demands.clone()));
         let probes = Server::new(Probes::new(plain.clone()), 0, ConnectionConfig::default(), Arc::clone(&memory));
         // Serve probes at once, so that a liveness probe does not kill a member that is loading. gRPC calls are
         // accepted only afterwards.
@@ -327,6 +327,12 @@ fn start_after_loading(
     let changes = log_changes(Arc::clone(calls), metrics.clone(), config.holds_version);
     tasks.push(host.spawn(after_loading(published.status(), changes)));
     tasks
+}
+
+/// Loads the certificates of the client and metrics ports, if one of them uses TLS.
+fn client_tls(config: &Config, host: &Host) -> Result<Arc<Tls>, StartError> {
+    let has_tls = config.listen_client_urls.iter().chain(&config.listen_metrics_urls).any(Url::is_tls);
+    Ok(Tls::new(host.clone(), if has_tls { config.tls.clone() } else { TlsConfig::default() })?)
 }
 
 /// Opens the ports that a flag names.

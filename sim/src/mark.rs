@@ -79,6 +79,16 @@ detcd_core::marks! {
         ArchiveBaseAbandoned = "archive: a base was abandoned",
         /// An object was deleted because of its age.
         ArchiveObjectExpired = "archive: an object expired",
+        /// The object store lost an object.
+        ArchiveObjectLost = "archive: an object was lost",
+        /// An audit found that the chain from the newest base is broken.
+        ArchiveBroken = "archive: a break was found",
+        /// An audit found that the member's keys do not open the archive.
+        ArchiveWrongKey = "archive: a member lacked a key",
+        /// A member continued in a new branch after a clone had written to the archive.
+        ArchiveBranched = "archive: a new branch began",
+        /// A member reported a base that the operator had asked for.
+        ArchiveDemandMet = "archive: a base was stored on demand",
         /// So many members lost synced data that quorum was lost. Liveness is not required then, so the run ended.
         EntitledToBeStuck = "run: entitled to be stuck",
     }

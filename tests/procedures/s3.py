@@ -60,7 +60,16 @@ class Fixture:
 
     def command(self, *words, succeeds=True, **variables):
         options = {"env": os.environ | variables, "cwd": self.folder, "timeout": TIMEOUT_S}
-        done = subprocess.run([self.detcd, *words], capture_output=True, text=True, check=False, **options)
+        # On a terminal, a command says at once that it waits.
+        screen, terminal = os.openpty()
+        done = subprocess.run(
+            [self.detcd, *words], stdout=subprocess.PIPE, stderr=terminal, text=True, check=False, **options
+        )
+        os.close(terminal)
+        done.stderr = ""
+        with open(screen, "rb", buffering=0) as shown, contextlib.suppress(OSError):
+            while chunk := shown.read(4096):
+                done.stderr += chunk.decode()
         assert (done.returncode == 0) == succeeds and "secret" not in done.stdout + done.stderr, done
         return done
 
@@ -136,6 +145,20 @@ def test_the_listed_permissions_suffice(s3):
         wait_for("a deletion under Object Lock", has_deleted)
         cluster.stop()
     s3.command("verify", "s3://backups/brief")
+
+
+def test_an_archive_is_unverified_until_its_member_may_get(s3):
+    s3.front.fault = lambda it: it.command == "GET" and not it.url.query and error(403, "AccessDenied")
+    with s3.member("--archive-url=s3://backups/denied", "--archive-max-lag=200ms") as cluster:
+        (url,) = cluster.urls
+        wait_for("the state", lambda: cluster.metric(url, 'detcd_archive_status{state="unverified"}'))
+        assert "allow this member to get" in cluster.members[0].log.read_text()
+        assert re.search("unverified.*AccessDenied", s3.command("archive-now", "--endpoints", url).stdout)
+        assert cluster.metric(url, "detcd_archive_failures_total") == 0
+        s3.front.fault = lambda _: None
+        s3.command("verify", "s3://backups/denied")
+        assert "read back" in s3.command("archive-now", "--endpoints", url).stdout
+        wait_for("the state", lambda: cluster.metric(url, 'detcd_archive_status{state="ok"}'))
 
 
 def test_a_bucket_is_addressed_by_its_host_name(s3):

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::archiver::MemberState;
 use super::names::{Point, short};
-use super::object::Entries;
+use super::object::{self, Entries};
 use crate::effect::{Note, Outputs};
 use crate::log::Entry;
+use crate::node_status::{NodeStatus, Readiness, Role};
+use crate::state_machine::StoreView;
 use crate::time::Instant;
-use crate::types::LogIndex;
+use crate::types::{LogIndex, NodeId};
 
 /// What an entry takes in memory beside its data.
 const ENTRY_BYTES: u64 = 128;
@@ -21,15 +22,62 @@ const STAMP_INTERVAL: Duration = Duration::from_millis(10);
 /// raise the NOMEMORY alarm.
 const SCARCE_PARTS: u64 = 16;
 
+/// For this long after it has found a leader, a follower may be applying what it has missed.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
+
+/// What continuous backup needs to know of a member.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberState<'a> {
+    /// The monotonic clock.
+    pub now: Instant,
+    /// The wall clock, in milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+    /// The store.
+    pub view: &'a StoreView,
+    /// The node's status.
+    pub status: &'a NodeStatus,
+    /// Whether its memory has reached the warning level.
+    pub is_memory_scarce: bool,
+}
+
+impl MemberState<'_> {
+    pub(super) fn point(&self) -> Point {
+        Point { index: self.view.applied(), revision: self.view.revision(), unix_ms: self.unix_ms }
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.status.role == Role::Leader
+    }
+}
+
+/// Returns whether a member applies what its cluster commits.
+pub fn is_in_contact(status: &NodeStatus) -> bool {
+    let NodeStatus { role, leader, readiness, is_disk_full, .. } = *status;
+    role == Role::Leader || leader != NodeId(0) && readiness >= Readiness::CaughtUp && !is_disk_full
+}
+
+/// Where a segment ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cut {
+    /// It ends at the first stamp after this size, or after the index from which the archive has the entries.
+    pub about_bytes: u64,
+    pub until: Option<LogIndex>,
+    /// The time of its predecessor. It also ends before and after a stamp that falls, so that names show each fall.
+    pub previous_ms: u64,
+}
+
 /// The position after a step. Only there is the revision known, so only there can a segment end.
 #[derive(Clone, Copy, Debug)]
 struct Stamp {
     at: Point,
-    /// When the first entry after the previous stamp was applied.
+    /// When the first entry after the previous stamp was applied, by both clocks.
     begun: Instant,
+    begun_ms: u64,
+    is_delayed: bool,
 }
 
-/// A bounded queue of applied entries. If it is full, the oldest are dropped, so it never delays the node.
+/// A bounded queue of applied entries. If it is full, the oldest are dropped, so it never delays the node. The newest
+/// stays, because a new run needs one.
 #[derive(Debug)]
 pub struct Backlog {
     /// The index before the first entry, and the short state digest there. A digest of 0 is unknown.
@@ -42,22 +90,42 @@ pub struct Backlog {
     total_bytes: u64,
     /// When the oldest entry that cannot be restored yet was applied, even if it was dropped.
     behind_since: Option<Instant>,
+    /// The last step in which the member was not in contact with its cluster.
+    cut_off_at: Option<Instant>,
 }
 
 impl Backlog {
     /// Creates an empty backlog that holds at most `bytes_max`.
     pub fn new(bytes_max: u64) -> Backlog {
-        let (entries, stamps) = (VecDeque::new(), VecDeque::new());
-        Backlog { start: (LogIndex(0), 0), entries, stamps, bytes: 0, bytes_max, total_bytes: 0, behind_since: None }
+        Backlog {
+            start: (LogIndex(0), 0),
+            entries: VecDeque::new(),
+            stamps: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            total_bytes: 0,
+            behind_since: None,
+            cut_off_at: None,
+        }
     }
 
-    /// Adds the entries that a step has applied. The node must have [`crate::NodeConfig::notes_entries`] set.
+    /// Adds the entries that a step has applied. The node must have [`crate::NodeConfig::notes_entries`] set. A step
+    /// that has applied nothing may be left out if the member [`is_in_contact`].
     pub fn record(&mut self, outputs: &Outputs, member: &MemberState<'_>) {
-        let (before, view) = (self.last(), member.view);
+        let before = self.last();
+        let view = member.view;
+        if !is_in_contact(member.status) {
+            self.cut_off_at = Some(member.now);
+        }
+        let is_catching_up = self.cut_off_at.is_some_and(|at| member.now.since(at) < CATCH_UP_TIME);
+        let mut is_delayed = is_catching_up && !member.is_leader() || !outputs.activity.checkpointed.is_empty();
         outputs.activity.checkpointed.iter().for_each(|entry| self.push(entry));
         for note in &outputs.notes {
             match note {
-                Note::Applying(entry) => self.push(entry),
+                Note::Applying(entry) => {
+                    is_delayed |= entry.term < member.status.term;
+                    self.push(entry);
+                }
                 Note::Applied { state, .. } => self.set_last_digest(short(*state)),
                 _ => {}
             }
@@ -69,15 +137,15 @@ impl Backlog {
             if self.digest_at(self.last()).is_none() {
                 self.set_last_digest(short(view.digest()));
             }
-            self.stamp(member);
+            self.stamp(member, is_delayed);
         }
         let bytes_max = if member.is_memory_scarce { self.bytes_max / SCARCE_PARTS } else { self.bytes_max };
-        while self.bytes > bytes_max {
+        while self.bytes > bytes_max && self.entries.len() > 1 {
             self.discard_through(self.start.0.next());
         }
     }
 
-    /// Returns how long ago this member applied the oldest entry that it does not know to be restorable.
+    /// Returns for how long this member has not known all committed entries to be restorable.
     pub fn lag(&self, now: Instant) -> Duration {
         self.behind_since.map_or(Duration::ZERO, |since| now.since(since))
     }
@@ -106,12 +174,23 @@ impl Backlog {
         *self.entries.back_mut().map_or(&mut self.start.1, |(_, last)| last) = digest;
     }
 
-    fn stamp(&mut self, member: &MemberState<'_>) {
-        self.behind_since.get_or_insert(member.now);
+    fn stamp(&mut self, member: &MemberState<'_>, is_delayed: bool) {
+        self.doubt(member.now);
+        let is_shared = |stamp: &Stamp| {
+            member.unix_ms >= stamp.at.unix_ms
+                && Duration::from_millis(member.unix_ms - stamp.begun_ms) < STAMP_INTERVAL
+                && member.now.since(stamp.begun) < STAMP_INTERVAL
+                && stamp.is_delayed == is_delayed
+        };
         match self.stamps.back_mut() {
-            Some(stamp) if member.now.since(stamp.begun) < STAMP_INTERVAL => stamp.at = member.point(),
+            Some(stamp) if is_shared(stamp) => stamp.at = member.point(),
             _ if self.entries.is_empty() => {}
-            _ => self.stamps.push_back(Stamp { at: member.point(), begun: member.now }),
+            _ => self.stamps.push_back(Stamp {
+                at: member.point(),
+                begun: member.now,
+                begun_ms: member.unix_ms,
+                is_delayed,
+            }),
         }
     }
 
@@ -159,18 +238,28 @@ impl Backlog {
         self.behind_since = self.oldest();
     }
 
-    /// Returns the oldest entries, up to the first stamp after `about_bytes`, with their end and its digest.
-    pub(super) fn oldest_entries(&self, about_bytes: u64) -> Option<(Entries, Point, u64)> {
-        let (mut taken, mut bytes, mut end) = (Entries::default(), 0, None);
+    /// Lets the lag grow from `now` on, if it is not growing yet.
+    pub(super) fn doubt(&mut self, now: Instant) {
+        self.behind_since.get_or_insert(now);
+    }
+
+    /// Returns the oldest entries, with their end and its digest.
+    pub(super) fn oldest_entries(&self, cut: Cut) -> Option<(Entries, Point, u64)> {
+        let mut taken = Entries::default();
+        let mut bytes = 0;
+        let mut end = None;
         let mut entries = self.entries.iter().peekable();
-        for stamp in &self.stamps {
-            while let Some((entry, digest)) = entries.next_if(|(entry, _)| entry.index <= stamp.at.index) {
+        for Stamp { at, is_delayed, .. } in self.stamps.iter().copied() {
+            if taken.stamps.last().is_some_and(|previous| at.unix_ms < previous.unix_ms) {
+                break;
+            }
+            while let Some((entry, digest)) = entries.next_if(|(entry, _)| entry.index <= at.index) {
                 bytes += size_of_entry(entry);
                 taken.entries.push(entry.clone());
-                end = Some((stamp.at, *digest));
+                end = Some((at, *digest));
             }
-            taken.times.push((stamp.at.index, stamp.at.unix_ms));
-            if bytes >= about_bytes {
+            taken.stamps.push(object::Stamp { index: at.index, unix_ms: at.unix_ms, is_delayed });
+            if bytes >= cut.about_bytes || at.unix_ms < cut.previous_ms || cut.until.is_some_and(|it| at.index >= it) {
                 break;
             }
         }

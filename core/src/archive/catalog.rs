@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::names::{Base, DIVERGED, Point, Segment};
+use super::names::{Base, CLOSED, DIVERGED, Point, Segment};
 use crate::types::{LogIndex, Revision};
 
 /// The state to restore.
@@ -17,13 +17,21 @@ pub enum Target {
     Time(u64),
 }
 
-impl Target {
-    /// Returns whether `point` is not later than the target.
+/// A [`Target`] whose time has been resolved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    Newest,
+    Revision(Revision),
+    Entry(LogIndex),
+}
+
+impl Goal {
+    /// Returns whether `point` is not later than the goal.
     fn includes(self, point: Point) -> bool {
         match self {
-            Target::Newest => true,
-            Target::Revision(revision) => point.revision <= revision,
-            Target::Time(unix_ms) => point.unix_ms <= unix_ms,
+            Goal::Newest => true,
+            Goal::Revision(revision) => point.revision <= revision,
+            Goal::Entry(index) => point.index <= index,
         }
     }
 }
@@ -72,7 +80,22 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    fn end(&self) -> Point {
+    /// Takes the fewest of the sorted segments that continue `base`, for as long as `continues` holds at their end.
+    pub fn new(base: Base, mut segments: &[Segment], continues: impl Fn(Point) -> bool) -> Chain {
+        let mut chain = Chain { base, segments: Vec::new() };
+        while continues(chain.end()) {
+            let index = chain.end().index;
+            let (reached, rest) = segments.split_at(segments.partition_point(|segment| segment.after <= index));
+            match reached.iter().filter(|segment| segment.end.index > index).max_by_key(|segment| segment.end.index) {
+                Some(segment) => chain.segments.push(*segment),
+                None => break,
+            }
+            segments = rest;
+        }
+        chain
+    }
+
+    pub fn end(&self) -> Point {
         self.segments.last().map_or(self.base.at, |segment| segment.end)
     }
 }
@@ -86,6 +109,7 @@ pub(super) struct Catalog {
     /// The newest point of any object, even of one that has been removed from the catalog.
     pub newest: Option<Point>,
     pub is_diverged: bool,
+    pub is_closed: bool,
     /// The names that no archiver writes.
     pub strays: Vec<String>,
 }
@@ -98,43 +122,38 @@ impl Catalog {
                 (Some(base), _) => catalog.bases.push(base),
                 (_, Some(segment)) => catalog.segments.push(segment),
                 _ if name == DIVERGED => catalog.is_diverged = true,
+                _ if name == CLOSED => catalog.is_closed = true,
                 _ => catalog.strays.push(name),
             }
         }
         catalog.bases.sort_unstable();
         catalog.segments.sort_unstable();
-        let ends = catalog.segments.iter().map(|segment| segment.end);
-        catalog.newest = catalog.bases.iter().map(|base| base.at).chain(ends).max();
+        catalog.newest = catalog.points().max();
         // These are left over from a deletion, or were uploaded again after one.
         let oldest = catalog.bases.first().map_or(LogIndex(0), |base| base.at.index);
         catalog.segments.retain(|segment| segment.end.index > oldest);
         catalog
     }
 
-    /// Returns the fewest segments that continue `base`, for as long as `goes_on` holds at their end.
-    pub fn chain(&self, base: Base, goes_on: impl Fn(Point) -> bool) -> Chain {
-        let (mut chain, mut rest) = (Chain { base, segments: Vec::new() }, &self.segments[..]);
-        while goes_on(chain.end()) {
-            let (index, reached);
-            index = chain.end().index;
-            (reached, rest) = rest.split_at(rest.partition_point(|segment| segment.after <= index));
-            match reached.iter().filter(|segment| segment.end.index > index).max_by_key(|segment| segment.end.index) {
-                Some(segment) => chain.segments.push(*segment),
-                None => break,
-            }
-        }
-        chain
+    /// Returns the points in the names of all objects.
+    pub fn points(&self) -> impl Iterator<Item = Point> {
+        self.bases.iter().map(|base| base.at).chain(self.segments.iter().map(|segment| segment.end))
     }
 
-    /// Returns the objects that restore `target`, if they exist.
-    pub fn chain_to(&self, target: Target) -> Option<Chain> {
-        let base = self.bases.iter().rfind(|base| target.includes(base.at))?;
-        let chain = self.chain(*base, |point| target.includes(point));
-        let is_reached = match target {
-            Target::Revision(revision) => chain.end().revision >= revision,
-            _ => !target.includes(chain.end()) || Some(chain.end().index) == self.newest.map(|newest| newest.index),
-        };
-        is_reached.then_some(chain)
+    /// Returns the objects that restore `goal`, if they exist, and those up to the next revision.
+    pub fn chain_to(&self, goal: Goal) -> Option<Chain> {
+        let base = *self.bases.iter().rfind(|base| goal.includes(base.at))?;
+        let through = |revision| Chain::new(base, &self.segments, |point| point.revision <= revision);
+        match goal {
+            Goal::Newest => {
+                Some(through(Revision::MAX)).filter(|it| Some(it.end().index) == self.newest.map(|it| it.index))
+            }
+            Goal::Revision(revision) => Some(through(revision)).filter(|chain| chain.end().revision >= revision),
+            Goal::Entry(index) => {
+                let end = Chain::new(base, &self.segments, |point| point.index < index).end();
+                (end.index >= index).then(|| through(end.revision))
+            }
+        }
     }
 
     /// Returns the restorable ranges, oldest first.
@@ -145,7 +164,7 @@ impl Catalog {
                 span.bases.push(base.at);
                 continue;
             }
-            let last = self.chain(*base, |_| true).end();
+            let last = Chain::new(*base, &self.segments, |_| true).end();
             let then = match self.segments.iter().find(|segment| segment.after > last.index) {
                 Some(next) if next.since <= last.index => {
                     Some(Break::Missing { first: last.index.next(), last: next.after })
@@ -157,8 +176,8 @@ impl Catalog {
         spans
     }
 
-    /// Returns the last span that begins no later than `target`.
-    pub fn span_before(&self, target: Target) -> Option<Span> {
-        self.spans().into_iter().rfind(|span| target.includes(span.bases[0]))
+    /// Returns the last span that begins no later than `goal`.
+    pub fn span_before(&self, goal: Goal) -> Option<Span> {
+        self.spans().into_iter().rfind(|span| goal.includes(span.bases[0]))
     }
 }

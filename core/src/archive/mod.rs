@@ -6,19 +6,23 @@
 //! Each member keeps its applied entries in a bounded [`Backlog`] until a listing of the store shows them. The leader
 //! uploads them first, and a follower uploads what is still missing a little later. Committed entries are the same on
 //! all members, so writers need no coordination: segments may overlap, and an upload may be repeated or arrive late.
+//! Only their timestamps differ, which `timeline` resolves.
+//!
 //! The [`Archiver`] makes these decisions, and an [`Archive`] reads the result. Neither does I/O, and the node depends
 //! on neither.
 
 mod archiver;
 mod backlog;
-mod base_upload;
 mod catalog;
 mod names;
 mod object;
 mod reader;
+mod requests;
+mod timeline;
 
-pub use archiver::{ArchiveConfig, Archiver, Event, LIST_NAMES_MAX, MemberState, Request};
-pub use backlog::Backlog;
+pub use archiver::{ArchiveConfig, Archiver, Event, Health};
+pub use backlog::{Backlog, MemberState, is_in_contact};
 pub use catalog::{Break, Span, Target};
 pub use names::{History, Point};
-pub use reader::{Archive, Fetched, Objects, Problem, ReadError};
+pub use reader::{Archive, Fetched, Objects, Problem, ReadError, Selected};
+pub use requests::{LIST_NAMES_MAX, Page, Reply, Request};

@@ -1,12 +1,14 @@
 //! The names of an archive's objects. A listing alone shows which revisions and times can be restored.
 //!
 //! ```text
-//! CLUSTER-INCARNATION/                                     one history
+//! CLUSTER-INCARNATION[-BRANCH]/                            one history
 //!     bases/INDEX-REVISION-TIME-UPLOAD-PARTS               the last part of a base, written after the others
 //!     parts/INDEX-UPLOAD-NUMBER                            its other parts
 //!     log/A/B/INDEX-REVISION-TIME-AFTER-SINCE-DIGEST       the entries after AFTER, up to INDEX
 //!     log/diverged                                         two clusters with this identity have written here
+//!     log/closed                                           once `diverged` is deleted, continue in the next branch
 //!     keys/OLD-NEW                                         a former archive key, encrypted with a later one
+//!     keys/used-SINCE-KEY                                  this key encrypts the run or base that begins at SINCE
 //! ```
 //!
 //! Names sort by index. `A` and `B` are its leading digits, which keep the directories of a file system small.
@@ -22,8 +24,9 @@ pub(super) const BASES: &str = "bases";
 pub(super) const PARTS: &str = "parts";
 pub(super) const LOG: &str = "log";
 pub(super) const KEYS: &str = "keys";
-/// It sorts after all segments, so that a listing from any index has it.
+/// They sort after all segments, so that a listing from any index has them.
 pub(super) const DIVERGED: &str = "log/diverged";
+pub(super) const CLOSED: &str = "log/closed";
 
 /// A base has at most this many parts, which bounds what a name can make a reader allocate.
 const PARTS_MAX: u64 = 1_000_000;
@@ -35,20 +38,40 @@ pub struct History {
     pub cluster_id: ClusterId,
     /// The cluster incarnation ID.
     pub incarnation: u64,
+    /// How often the archive has begun again after a divergence.
+    pub branch: u32,
 }
 
 impl History {
-    /// Returns the history of a state, unless it is empty or has no incarnation ID yet.
+    /// Returns the first branch of a state's history, unless it is empty or has no incarnation ID yet.
     pub fn of(view: &StoreView) -> Option<History> {
-        let history = History { cluster_id: view.cluster_id(), incarnation: view.founding() };
+        let history = History { cluster_id: view.cluster_id(), incarnation: view.founding(), branch: 0 };
         (history.incarnation != 0 && view.applied() > LogIndex(0)).then_some(history)
     }
 
     /// Parses the name of a history's directory.
     pub fn parse(name: &str) -> Option<History> {
-        let [cluster_id, incarnation] = fields(name)?;
-        let history = History { cluster_id: ClusterId(hex(cluster_id)?), incarnation: hex(incarnation)? };
+        let [cluster_id, incarnation, branch] = fields(name).or_else(|| fields(name).map(|[a, b]| [a, b, "0"]))?;
+        let history = History {
+            cluster_id: ClusterId(hex(cluster_id)?),
+            incarnation: hex(incarnation)?,
+            branch: branch.parse().ok()?,
+        };
         (history.to_string() == name).then_some(history)
+    }
+
+    /// Returns the first branch.
+    pub fn trunk(self) -> History {
+        History { branch: 0, ..self }
+    }
+
+    pub(super) fn next_branch(self) -> History {
+        History { branch: self.branch.wrapping_add(1), ..self }
+    }
+
+    /// Returns this history, or the newest of its later branches among `histories`.
+    pub fn newest_branch(self, histories: &[History]) -> History {
+        histories.iter().copied().filter(|other| other.trunk() == self.trunk()).fold(self, History::max)
     }
 
     /// Returns the full name of an object of this history.
@@ -59,7 +82,8 @@ impl History {
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{:016x}", self.cluster_id.0, self.incarnation)
+        write!(f, "{:016x}-{:016x}", self.cluster_id.0, self.incarnation)?;
+        if self.branch > 0 { write!(f, "-{}", self.branch) } else { Ok(()) }
     }
 }
 
@@ -101,7 +125,17 @@ impl Base {
     }
 
     pub fn part_name(&self, number: u64) -> String {
-        format!("{PARTS}/{:016}-{:016x}-{number:06}", self.at.index.0, self.upload)
+        format!("{}-{:016x}-{number:06}", Base::parts_prefix(self.at.index), self.upload)
+    }
+
+    /// Returns the prefix of the names of the parts at `index`.
+    pub fn parts_prefix(index: LogIndex) -> String {
+        format!("{PARTS}/{:016}", index.0)
+    }
+
+    /// Returns the names of all its objects, in order.
+    pub fn object_names(&self) -> impl Iterator<Item = String> {
+        (0..self.parts).map(|number| self.part_name(number)).chain([self.name()])
     }
 
     pub fn parse(name: &str) -> Option<Base> {
@@ -119,7 +153,7 @@ pub(super) struct Segment {
     pub after: LogIndex,
     /// Its last entry.
     pub end: Point,
-    /// All entries from here to `end` have been archived. A hole in them is a lost object, and not a gap.
+    /// The index before its run. A hole between that and `end` is a lost object, and not a gap.
     pub since: LogIndex,
     /// The short form of the state digest at `end`.
     pub digest: u64,
@@ -153,15 +187,40 @@ pub(super) fn index_of(name: &str) -> Option<LogIndex> {
     file_name(name).split_once('-').filter(|(index, _)| index.len() == 16)?.0.parse().ok().map(LogIndex)
 }
 
-/// Returns the name of the object in which the key `new` encrypts the key `old`.
-pub(super) fn key_link(old: KeyId, new: KeyId) -> String {
-    format!("{KEYS}/{old}-{new}")
+/// The object in which the key `new` encrypts the key `old`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyLink {
+    pub old: KeyId,
+    pub new: KeyId,
 }
 
-/// Parses the result of [`key_link`].
-pub(super) fn parse_key_link(name: &str) -> Option<(KeyId, KeyId)> {
-    let [old, new] = fields(file_name(name))?;
-    Some((KeyId(hex(old)?), KeyId(hex(new)?))).filter(|(old, new)| key_link(*old, *new) == name)
+impl KeyLink {
+    pub fn name(&self) -> String {
+        format!("{KEYS}/{}-{}", self.old, self.new)
+    }
+
+    pub fn parse(name: &str) -> Option<KeyLink> {
+        let [old, new] = fields(file_name(name))?;
+        Some(KeyLink { old: KeyId(hex(old)?), new: KeyId(hex(new)?) }).filter(|link| link.name() == name)
+    }
+}
+
+/// The empty object that a member stores before it encrypts a run or a base with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyUse {
+    pub since: LogIndex,
+    pub key: KeyId,
+}
+
+impl KeyUse {
+    pub fn name(&self) -> String {
+        format!("{KEYS}/used-{:016}-{}", self.since.0, self.key)
+    }
+
+    pub fn parse(name: &str) -> Option<KeyUse> {
+        let [_, since, key] = fields(file_name(name))?;
+        Some(KeyUse { since: LogIndex(since.parse().ok()?), key: KeyId(hex(key)?) }).filter(|used| used.name() == name)
+    }
 }
 
 /// Returns the form of a state digest that names have. It is never 0.

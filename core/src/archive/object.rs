@@ -7,10 +7,11 @@
 //! ```
 //!
 //! Numbers are little-endian. The full name is part of the object, so one that was renamed, or copied from another
-//! history, is recognized.
+//! history, is recognized. A pair of zeros, which release 0.3.0 skips, says that the next time is delayed.
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::names::Segment;
 use crate::encryption::{Entropy, KeyError, Keyring, MasterKey, Position};
 use crate::log::Entry;
 use crate::types::LogIndex;
@@ -41,6 +42,12 @@ pub(super) fn seal(name: &str, plain: &[u8], key: Option<(&MasterKey, &mut Entro
     }
     object.put_u32_le(crc32c::crc32c(&object));
     object.into()
+}
+
+/// Returns the keys that open what members with `keyring` have archived.
+pub(super) fn archive_keys(keyring: &Keyring) -> Keyring {
+    let previous = keyring.active.iter().chain(&keyring.previous).map(MasterKey::for_archive).collect();
+    Keyring { active: None, previous, ..*keyring }
 }
 
 /// Verifies, decrypts and decompresses the object with the full name `name`. An error describes what is wrong with it.
@@ -84,31 +91,61 @@ fn decompress(frame: &[u8]) -> Option<Bytes> {
     Some(plain.into())
 }
 
+/// The wall clock of a member when it had applied the entries since the previous stamp.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stamp {
+    /// The last of them.
+    pub index: LogIndex,
+    pub unix_ms: u64,
+    /// Whether the member was catching up, so that clients may have seen them much earlier.
+    pub is_delayed: bool,
+}
+
 /// The contents of a segment.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    /// For some of the entries, including the last, a Unix time in milliseconds by which they had been applied.
-    pub times: Vec<(LogIndex, u64)>,
+    /// In order. The last entry has one.
+    pub stamps: Vec<Stamp>,
     pub entries: Vec<Entry>,
 }
 
 impl Entries {
     pub fn encode(&self) -> Vec<u8> {
         let data_bytes: usize = self.entries.iter().map(|entry| entry.data.len() + 48).sum();
-        let mut plain = Vec::with_capacity(4 + 16 * self.times.len() + data_bytes);
-        plain.put_u32_le(self.times.len().try_into().expect("a segment has fewer than 2^32 entries"));
-        for (index, unix_ms) in &self.times {
-            plain.put_u64_le(index.0);
-            plain.put_u64_le(*unix_ms);
+        let count = self.stamps.len() + self.stamps.iter().filter(|stamp| stamp.is_delayed).count();
+        let mut plain = Vec::with_capacity(4 + 16 * count + data_bytes);
+        plain.put_u32_le(count.try_into().expect("a segment has fewer than 2^31 entries"));
+        for stamp in &self.stamps {
+            if stamp.is_delayed {
+                plain.put_u128(0);
+            }
+            plain.put_u64_le(stamp.index.0);
+            plain.put_u64_le(stamp.unix_ms);
         }
         encode_entries(&self.entries, &mut plain);
         plain
     }
 
-    pub fn decode(mut plain: Bytes) -> Option<Entries> {
-        let count = plain.try_get_u32_le().ok()?;
-        let time = |_| Some((LogIndex(plain.try_get_u64_le().ok()?), plain.try_get_u64_le().ok()?));
-        let times = (0..count).map(time).collect::<Option<_>>()?;
-        Some(Entries { times, entries: decode_entries(plain)? })
+    /// Decodes a segment, and checks that it has the entries that its name says.
+    pub fn decode(plain: Bytes, segment: &Segment) -> Result<Entries, &'static str> {
+        let is_named = |Entries { stamps, entries }: &Entries| {
+            let stamped = [segment.after].into_iter().chain(stamps.iter().map(|stamp| stamp.index));
+            entries.iter().map(|entry| entry.index.0).eq(segment.after.0 + 1..=segment.end.index.0)
+                && stamped.is_sorted_by(|one, next| one < next)
+                && stamps.last().is_some_and(|last| last.index == segment.end.index)
+        };
+        Entries::parse(plain).filter(is_named).ok_or("its entries are invalid")
+    }
+
+    fn parse(mut plain: Bytes) -> Option<Entries> {
+        let mut stamps = Vec::new();
+        let mut is_delayed = false;
+        for _ in 0..plain.try_get_u32_le().ok()? {
+            let index = LogIndex(plain.try_get_u64_le().ok()?);
+            let stamp = Stamp { index, unix_ms: plain.try_get_u64_le().ok()?, is_delayed };
+            is_delayed = index == LogIndex(0);
+            stamps.extend((!is_delayed).then_some(stamp));
+        }
+        Some(Entries { stamps, entries: decode_entries(plain)? })
     }
 }

@@ -3,11 +3,35 @@ groups:
 - name: detcd
   rules:
   - alert: detcdArchiveBehind
-    expr: min by (namespace, job) (detcd_archive_lag_seconds) > 60
+    # A member without a leader counts only if all are without one.
+    expr: >-
+      (min by (namespace, job)
+      (detcd_archive_lag_seconds unless on (namespace, job, instance) etcd_server_has_leader == 0)
+      or min by (namespace, job) (detcd_archive_lag_seconds)) > 60
     for: 2m
     labels: {severity: critical}
     annotations:
       summary: The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} behind.
+  - alert: detcdArchiveUnhealthy
+    expr: max by (namespace, job, state) (detcd_archive_status{state=~"broken|wrong_key|diverged"}) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: A member of {{ $labels.job }} reports its archive as {{ $labels.state }}.
+  - alert: detcdArchiveObjectLost
+    # A member audits when it starts, so its first sample may already have the break.
+    expr: >-
+      max by (namespace, job) (increase(detcd_archive_breaks_total[1h]) > 0
+      or detcd_archive_breaks_total > 0 unless detcd_archive_breaks_total offset 1h)
+    labels: {severity: warning}
+    annotations:
+      summary: The archive of {{ $labels.job }} has lost an object. Run detcd verify.
+  - alert: detcdArchiveUnverified
+    expr: max by (namespace, job) (detcd_archive_status{state="unverified"}) > 0
+    for: 1h
+    labels: {severity: info}
+    annotations:
+      summary: "{{ $labels.job }} cannot read its archive."
   - alert: detcdNoMemory
     expr: max by (namespace, job, server_id) (etcd_debugging_server_alarms{alarm_type="NOMEMORY"}) > 0
     for: 1m

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod credentials;
+mod demands;
 mod directory;
 mod endpoint;
 mod failure;
@@ -12,24 +13,30 @@ mod proxy;
 mod reading;
 mod retry;
 mod store;
+mod task;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use detcd_core::Role;
-use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, Event, MemberState, Request};
+use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, MemberState, is_in_contact};
 use detcd_core::encryption::{Entropy, Keyring};
 use detcd_core::types::LogIndex;
 use tokio::sync::{oneshot, watch};
 
+use self::demands::Demands;
+pub(crate) use self::demands::{DemandQueue, Progress};
 pub(crate) use self::profile::parse_profile;
 pub(crate) use self::reading::{ArchiveReader, format_time};
 pub use self::store::Location;
 use self::store::Store;
+use self::task::{Executor, Task};
 use crate::observe::memory::limit_bytes;
 use crate::observe::metrics::ArchiveMetrics;
-use crate::runtime::driver::{Published, Step};
+use crate::peers::Dialer;
+use crate::runtime::calls::Calls;
+use crate::runtime::driver::Step;
 use crate::runtime::host::{Host, wall_clock};
 
 /// The size of an object before compression.
@@ -39,6 +46,10 @@ const POLLS_PER_LAG: u32 = 40;
 /// The default size of the backlog, unless that is more than one of this many parts of the memory limit.
 const BUFFER_BYTES: u64 = 256 << 20;
 const BUFFER_PARTS: u64 = 8;
+/// An idle member makes less than one request in this time.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// Less than a day, so that the read-through does not always follow the daily base, when the log is short.
+const READ_INTERVAL: Duration = Duration::from_hours(19);
 /// How long a stopping member may take to upload its backlog.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -72,6 +83,7 @@ pub(crate) struct Prepared {
 
 /// A running archiver. Dropping this ends it.
 pub(crate) struct Archiving {
+    pub demands: DemandQueue,
     stop: watch::Sender<bool>,
     ended: oneshot::Receiver<()>,
 }
@@ -87,10 +99,10 @@ fn unix_ms() -> u64 {
 impl Feed {
     /// Adds the entries that a step has applied. The archiver holds the lock only to copy or drop references.
     pub(crate) fn record(&mut self, step: &Step<'_>) {
-        if std::mem::replace(&mut self.applied, step.view.applied()) != self.applied {
-            let (is_leader, is_memory_scarce) = (step.status.role == Role::Leader, step.node.is_memory_scarce());
+        if std::mem::replace(&mut self.applied, step.view.applied()) != self.applied || !is_in_contact(step.status) {
+            let Step { began: now, view, status, .. } = *step;
             let member =
-                MemberState { now: step.began, unix_ms: unix_ms(), view: step.view, is_leader, is_memory_scarce };
+                MemberState { now, unix_ms: unix_ms(), view, status, is_memory_scarce: step.node.is_memory_scarce() };
             lock(&self.backlog).record(step.outputs, &member);
         }
     }
@@ -103,7 +115,15 @@ impl Prepared {
         let store = Store::open(host, location, Duration::ZERO).map_err(|why| format!("--archive-url: {why}"))?;
         let random = host.seed().and_then(|seed| Ok((seed, Entropy::new(host.entropy()?))));
         let (seed, entropy) = random.map_err(|error| error.to_string())?;
-        let archiver = Archiver::new(ArchiveConfig { lag_max, retention, object_bytes: OBJECT_BYTES }, seed, entropy);
+        let config = ArchiveConfig {
+            lag_max,
+            retention,
+            object_bytes: OBJECT_BYTES,
+            idle_interval: IDLE_INTERVAL,
+            read_interval: READ_INTERVAL,
+            has_store_clock: matches!(location, Location::S3 { .. }),
+        };
+        let archiver = Archiver::new(config, seed, entropy);
         let bytes_max = match buffer_bytes {
             0 => limit_bytes(memory_limit_flag).map_or(BUFFER_BYTES, |limit| BUFFER_BYTES.min(limit / BUFFER_PARTS)),
             given => given,
@@ -121,23 +141,34 @@ impl Prepared {
     /// Starts the archiver on a thread of its own, so that compression and hashing delay no request.
     pub(crate) fn start(
         self,
-        published: Arc<Published>,
+        calls: &Arc<Calls>,
+        dialer: &Dialer,
         keyring: watch::Receiver<Keyring>,
         metrics: ArchiveMetrics,
     ) -> io::Result<Archiving> {
         let ((stop, stops), (running, ended)) = (watch::channel(false), oneshot::channel());
         let Prepared { host, store, archiver, backlog, poll_interval } = self;
-        let mut task = Task { host: host.clone(), archiver, backlog, published, metrics, poll_interval, error: None };
+        let (queue, demands) = Demands::new();
+        let executor = Executor { store, calls: Arc::clone(calls), dialer: dialer.clone() };
+        let mut task = Task {
+            archiver,
+            backlog,
+            calls: Arc::clone(calls),
+            metrics,
+            poll_interval,
+            demands,
+            errors: BTreeMap::new(),
+        };
         host.dedicated_with_io("archive", async move {
             let mut dropped = stops.clone();
             tokio::select! {
                 biased;
                 _ = dropped.wait_for(|_| false) => {}
-                () = task.run(&store, keyring, stops) => {}
+                () = task.run(&executor, keyring, stops) => {}
             }
             drop(running);
         })?;
-        Ok(Archiving { stop, ended })
+        Ok(Archiving { demands: queue, stop, ended })
     }
 }
 
@@ -147,115 +178,6 @@ impl Archiving {
         self.stop.send_replace(true);
         if host.within(FLUSH_TIMEOUT, self.ended).await.is_none() {
             tracing::warn!("timed out archiving the last entries; another member or the next start will");
-        }
-    }
-}
-
-impl Store {
-    /// Executes a request of the archiver, and returns the names that it has listed.
-    async fn execute(&self, request: Request) -> Result<Vec<String>, String> {
-        match request {
-            Request::List { dir, after } => Ok(self.list(&dir, &after).await?.0.into_iter().map(|it| it.0).collect()),
-            Request::Put { name, body } => self.put(&name, body).await.map(|()| Vec::new()),
-            Request::Delete { name } => self.delete(&name).await.map(|()| Vec::new()),
-        }
-    }
-}
-
-struct Task {
-    host: Host,
-    archiver: Archiver,
-    backlog: Arc<Mutex<Backlog>>,
-    published: Arc<Published>,
-    metrics: ArchiveMetrics,
-    poll_interval: Duration,
-    /// When the last failure was logged, until a request of its kind succeeds.
-    error: Option<(std::mem::Discriminant<Request>, detcd_core::Instant)>,
-}
-
-impl Task {
-    /// Runs until the backlog has been flushed.
-    async fn run(&mut self, store: &Store, keyring: watch::Receiver<Keyring>, mut stops: watch::Receiver<bool>) {
-        let mut is_flushing = false;
-        loop {
-            if !is_flushing && *stops.borrow_and_update() {
-                is_flushing = true;
-                self.archiver.flush();
-            }
-            self.archiver.set_keyring(&keyring.borrow());
-            if self.observe(true) {
-                let request = self.archiver.request();
-                let result = self.execute(store, request).await;
-                self.archiver.complete(self.host.now(), result);
-            } else if is_flushing {
-                return;
-            } else {
-                self.host.within(self.poll_interval, stops.changed()).await;
-            }
-        }
-    }
-
-    /// Shows the archiver its member, and updates the metrics and the log. Returns whether it has planned a request.
-    fn observe(&mut self, may_plan: bool) -> bool {
-        let (view, now) = (self.published.view(), self.host.now());
-        let is_leader = self.published.status().borrow().role == Role::Leader;
-        let is_memory_scarce = self.published.is_memory_scarce();
-        let member = MemberState { now, unix_ms: unix_ms(), view: &view, is_leader, is_memory_scarce };
-        self.archiver.expire(&member);
-        let (is_planned, lag, bytes) = {
-            let mut backlog = lock(&self.backlog);
-            (may_plan && self.archiver.plan(&member, &mut backlog), backlog.lag(now), backlog.bytes())
-        };
-        self.metrics.set(self.archiver.restorable(), lag, bytes);
-        self.archiver.take_events().into_iter().for_each(|event| self.log(event));
-        is_planned
-    }
-
-    async fn execute(&mut self, store: &Store, request: Request) -> Option<Vec<String>> {
-        const LOG_INTERVAL: Duration = Duration::from_secs(60);
-        let kind = std::mem::discriminant(&request);
-        let bytes = if let Request::Put { body, .. } = &request { body.len() as u64 } else { 0 };
-        let mut executing = std::pin::pin!(store.execute(request));
-        let result = loop {
-            match self.host.within(self.poll_interval, &mut executing).await {
-                Some(result) => break result,
-                None => self.observe(false),
-            };
-        };
-        match &result {
-            Ok(_) => {
-                self.metrics.uploaded_bytes.inc_by(bytes);
-                if self.error.take_if(|(failed, _)| *failed == kind).is_some() {
-                    tracing::info!("the archive is reachable again");
-                }
-            }
-            Err(error) => {
-                self.metrics.failures.inc();
-                if self.error.is_none_or(|(_, logged_at)| self.host.now().since(logged_at) >= LOG_INTERVAL) {
-                    tracing::warn!(error, "failed to access the archive; retrying");
-                    self.error = Some((kind, self.host.now()));
-                }
-            }
-        }
-        result.ok()
-    }
-
-    fn log(&self, event: Event) {
-        match event {
-            Event::BaseStored(at) => tracing::info!(revision = at.revision, "archived a base image"),
-            Event::BaseAbandoned => tracing::warn!("abandoned a base image, because its upload made no progress"),
-            Event::Gap(index) => {
-                self.metrics.gaps.inc();
-                tracing::warn!("before-index" = index.0, "the archive has a gap; uploading a new base image");
-            }
-            Event::Diverged(object) => {
-                self.metrics.failures.inc();
-                tracing::error!(
-                    object,
-                    "next-step" = "if the cluster was cloned or rolled back, give it a new --archive-url",
-                    "the archive has a different history than this member; not archiving"
-                );
-            }
         }
     }
 }

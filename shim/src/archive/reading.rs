@@ -23,6 +23,7 @@ pub(crate) struct ArchiveReader<'a> {
     store: Store,
     /// The directory that has the histories.
     pub root: Location,
+    all: Vec<History>,
     /// All of them, or the one that was named.
     pub histories: Vec<History>,
 }
@@ -39,26 +40,28 @@ impl<'a> ArchiveReader<'a> {
         let (root, named) = location.split_history().unzip();
         let root = root.unwrap_or_else(|| location.clone());
         let store = Store::open(&blocking.host, &root, RETRY_TIMEOUT)?;
-        let mut histories = blocking.run(store.histories())?;
+        let all = blocking.run(store.histories())?;
+        let mut histories = all.clone();
         histories.retain(|history| named.is_none_or(|named| named == *history));
         if histories.is_empty() {
             return Err(format!("there is no archive at {location}"));
         }
-        Ok(ArchiveReader { blocking, store, root, histories })
+        Ok(ArchiveReader { blocking, store, root, all, histories })
     }
 
     /// Returns the highest revision in any history of the archive, also in those that were not named.
     pub fn highest_revision(&self) -> Result<Revision, String> {
         let newest =
             |history| Ok(Archive::open(self, history, &Keyring::default())?.newest().unwrap_or_default().revision);
-        let all = self.blocking.run(self.store.histories())?.into_iter().map(newest);
+        let all = self.all.iter().copied().map(newest);
         Ok(all.collect::<Result<Vec<_>, String>>()?.into_iter().max().unwrap_or(0))
     }
 
-    /// Opens the only history. Of several, the newest need not be the right one: a cluster that has lost its data
-    /// begins a history, too.
+    /// Opens the newest branch of the only history. Of several, the newest need not be the right one: a cluster that
+    /// has lost its data begins a history, too.
     pub fn open_only(&self, keyring: &Keyring) -> Result<Archive<'_>, String> {
-        if let [history] = self.histories[..] {
+        let history = self.histories[0].newest_branch(&self.histories);
+        if self.histories.iter().all(|other| other.trunk() == history.trunk()) {
             return Archive::open(self, history, keyring);
         }
         Err(format!("the archive has several histories; give one of {}", self.describe_histories()?))
@@ -76,6 +79,10 @@ impl<'a> ArchiveReader<'a> {
 }
 
 impl Objects for ArchiveReader<'_> {
+    fn histories(&self) -> Vec<History> {
+        self.all.clone()
+    }
+
     fn list(&self, dir: &str) -> Result<Vec<String>, String> {
         let mut names: Vec<String> = Vec::new();
         loop {

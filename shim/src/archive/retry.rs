@@ -1,6 +1,6 @@
 //! Repeats failed requests to S3. `object_store` would do so silently, and with the first attempt's credentials.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use detcd_core::Instant;
 
 use super::failure::{Failure, Kind};
+use crate::commands::progress::SCRIPT_INTERVAL;
 use crate::runtime::host::Host;
 
 /// How long to try a store that has never answered. Its endpoint is probably wrong.
@@ -84,7 +85,7 @@ impl Retry {
         // A member with `--restore-from` has a log, and a subcommand has none.
         if tracing::enabled!(tracing::Level::ERROR) {
             tracing::warn!(error, "seconds-left" = left.as_secs(), "waiting for the archive");
-        } else {
+        } else if std::io::stderr().is_terminal() || self.timeout - left >= SCRIPT_INTERVAL {
             let _ = writeln!(std::io::stderr(), "waiting for the archive, up to {} s: {error}", left.as_secs());
         }
     }

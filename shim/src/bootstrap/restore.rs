@@ -27,7 +27,8 @@ pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(),
     let args = Restore { file: source, point, ..Restore::default() };
     let started = host.dedicated("restore", async move { drop(done.send(restore_in_place(&args, config))) });
     started.map_err(|error| error.to_string())?;
-    let summary = result.await.map_err(|error| error.to_string())??;
+    let summary = result.await.map_err(|error| error.to_string())?;
+    let summary = summary.map_err(|why| why.replace("--revision", "revision in --restore-to"))?;
     summary.lines().skip(1).for_each(|warning| tracing::warn!(warning, "the restore has a warning"));
     tracing::info!(summary = summary.lines().next(), "restored the data directory");
     Ok(())

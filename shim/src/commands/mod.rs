@@ -1,5 +1,6 @@
 //! The subcommands. None starts a member.
 
+pub mod archive_now;
 pub mod check_certs;
 pub mod migrate;
 mod newest;

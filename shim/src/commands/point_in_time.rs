@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use detcd_core::archive::{Archive, Target};
+use detcd_core::archive::{Archive, ReadError, Selected, Target};
 use detcd_core::backup::{BackupWriter, Inspected, Revisions};
 use detcd_core::encryption::Keyring;
 use detcd_core::types::{NodeId, Revision, Term};
@@ -73,25 +73,49 @@ pub(super) fn wanted(found: &Inspected, revision: Revision) -> Result<StoreView,
     found.wanted.clone().ok_or_else(|| unavailable(revision, found.oldest_revision, newest.view.revision()))
 }
 
-/// Restores a state from an archive. Also returns a warning for each unusable object that it could do without.
-pub(super) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<(StoreView, Vec<String>), String> {
-    let view = archive.restore(target).map_err(|error| error.to_string())?;
-    Ok((view, archive.problems().iter().map(ToString::to_string).collect()))
+/// Describes a revision with its times.
+pub(super) fn describe_selected(selected: &Selected) -> String {
+    let next =
+        selected.next_ms.map_or("no later change is known".into(), |it| format!("next change at {}", format_time(it)));
+    format!("revision {} (written by {}, {next})", selected.revision, format_time(selected.unix_ms))
 }
 
-/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision, and warnings.
+/// A state from an archive.
+pub(super) struct Archived {
+    pub view: StoreView,
+    pub selected: Selected,
+    pub warnings: Vec<String>,
+}
+
+/// Restores a state from an archive, with a warning for each unusable object that it could do without.
+pub(super) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<Archived, String> {
+    let (view, selected) = archive.select(target).map_err(|error| match &error {
+        ReadError::Ambiguous { candidates, .. } => {
+            let candidates: Vec<String> = candidates.iter().map(describe_selected).collect();
+            format!("{error}; give --revision; candidates: {}", candidates.join(", "))
+        }
+        ReadError::Unavailable { last: Some(_), .. } => format!("{error}; give that or an earlier --revision"),
+        _ => error.to_string(),
+    })?;
+    let problems = archive.problems();
+    let warnings = problems.iter().map(ToString::to_string).chain(archive.caveat().map(String::from)).collect();
+    Ok(Archived { view, selected, warnings })
+}
+
+/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision.
 pub(super) fn for_new_cluster(
     reader: &ArchiveReader<'_>,
     keyring: &Keyring,
     point: PointInTime,
-) -> Result<(StoreView, Revisions, Vec<String>), String> {
+) -> Result<(Archived, Revisions), String> {
     let mut archive = reader.open_only(keyring)?;
-    let (view, mut warnings) = from_archive(&mut archive, point.target)?;
+    let Archived { view, selected, mut warnings } = from_archive(&mut archive, point.target)?;
     let end_ms = archive.newest().unwrap_or_default().unix_ms;
     if matches!(point.target, Target::Time(unix_ms) if unix_ms > end_ms) {
         warnings.push(format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)));
     }
-    let (mut revisions, highest) = (point.revisions_of_archive(), reader.highest_revision()?);
+    let mut revisions = point.revisions_of_archive();
+    let highest = reader.highest_revision()?;
     let is_reused = view.revision().saturating_add(revisions.bump) < highest;
     if is_reused && point.is_only_restore {
         revisions.bump = highest.saturating_add(ARCHIVE_BUMP);
@@ -101,7 +125,7 @@ pub(super) fn for_new_cluster(
             highest.saturating_add(ARCHIVE_BUMP)
         ));
     }
-    Ok((view, revisions, warnings))
+    Ok((Archived { view, selected, warnings }, revisions))
 }
 
 /// Returns the settings of a cluster with the members of `view`, for a state that is only saved.

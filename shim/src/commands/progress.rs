@@ -10,8 +10,9 @@ use detcd_core::{DiskError, Instant};
 use crate::disk::ReadOnlyDir;
 use crate::runtime::host::Host;
 
-/// The time between two reports: on a terminal, where each replaces the last, and elsewhere.
-const INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+/// The time before the first report and between two: on a terminal, where each replaces the last, and in a script.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const SCRIPT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// One phase of a command. A short one prints nothing.
 pub(crate) struct Progress {
@@ -33,7 +34,8 @@ impl Progress {
     /// Adds work that is done, in the unit of the total.
     pub fn advance(&mut self, amount: u64) {
         self.done += amount;
-        if self.host.now().since(self.shown_at) >= INTERVALS[usize::from(!self.is_terminal)] {
+        let interval = if self.is_terminal { TERMINAL_INTERVAL } else { SCRIPT_INTERVAL };
+        if self.host.now().since(self.shown_at) >= interval {
             (self.shown_at, self.is_shown) = (self.host.now(), true);
             let (percent, end) = (self.done * 100 / self.total.max(1), if self.is_terminal { '\r' } else { '\n' });
             let _ = write!(stderr(), "{}: {} %{end}", self.what, percent.min(100));

@@ -15,7 +15,9 @@ use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
 use super::newest::{Selected, Selection, names, position};
-use super::point_in_time::{PointInTime, describe_bump, for_new_cluster, unavailable, wanted};
+use super::point_in_time::{
+    Archived, PointInTime, describe_bump, describe_selected, for_new_cluster, unavailable, wanted,
+};
 use super::progress::Progress;
 use super::verify::Examined;
 use crate::archive::{ArchiveReader, Location};
@@ -204,11 +206,11 @@ fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
 fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
     let blocking = Blocking::new()?;
     let reader = ArchiveReader::new(&blocking, location)?;
-    let (view, revisions, warnings) = for_new_cluster(&reader, keyring, args.point)?;
+    let (Archived { view, selected, warnings }, revisions) = for_new_cluster(&reader, keyring, args.point)?;
     let restored =
         backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
     let bump = describe_bump(revisions, restored.state.view().revision());
-    let remark = format!("; it is the archive's revision {}{bump}", view.revision());
+    let remark = format!("; it is the archive's {}{bump}", describe_selected(&selected));
     Ok(Loaded { restored, members: view.members().cloned().collect(), remark, warnings })
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::commands::archive_now::ArchiveNow;
 use crate::commands::check_certs::CheckCerts;
 use crate::commands::migrate::Migrate;
 use crate::commands::reconcile::Reconcile;
@@ -332,6 +333,8 @@ pub enum Command {
     Migrate(Migrate),
     /// Remove unwanted members, and create users.
     Reconcile(Reconcile),
+    /// Store a base in the archive of a running cluster.
+    ArchiveNow(ArchiveNow),
     /// Print the version.
     Version,
     /// Print the help text.

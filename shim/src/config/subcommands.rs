@@ -10,6 +10,7 @@ use super::durations;
 use super::flags::{Command, FlagsError, boolean, flag};
 use super::urls::{Url, UrlError};
 use crate::client::ClientFlags;
+use crate::commands::archive_now::ArchiveNow;
 use crate::commands::migrate::Migrate;
 use crate::commands::point_in_time::PointInTime;
 use crate::commands::reconcile::Reconcile;
@@ -21,7 +22,8 @@ use crate::commands::verify::Verify;
 use crate::encryption::KeyFlags;
 
 /// The subcommands that take no flags of a member.
-pub(super) const WITH_OWN_FLAGS: [&str; 6] = ["verify", "top", "gateway", "undelete", "migrate", "reconcile"];
+pub(super) const WITH_OWN_FLAGS: [&str; 7] =
+    ["verify", "top", "gateway", "undelete", "migrate", "reconcile", "archive-now"];
 
 /// The flags of [`ClientFlags`]. etcdctl's environment variables supply their defaults.
 const CLIENT_FLAGS: [&str; 6] = ["endpoints", "user", "password", "cacert", "cert", "key"];
@@ -40,6 +42,11 @@ impl Given<'_> {
 
     fn switch(&mut self, name: &'static str) -> Result<bool, FlagsError> {
         boolean(name, self.value.take())
+    }
+
+    fn timeout(&mut self) -> Result<Duration, FlagsError> {
+        let value = self.text("timeout", "Duration, such as 1m0s")?;
+        durations::parse(&value).ok_or(FlagsError::NotATime { name: "timeout", value })
     }
 
     fn is_json(&mut self) -> Result<bool, FlagsError> {
@@ -169,6 +176,7 @@ pub(super) fn parse(
         "undelete" => undelete(arguments, client),
         "migrate" => migrate(arguments, client),
         "reconcile" => reconcile(arguments, client),
+        "archive-now" => archive_now(arguments, client),
         // As in etcd, `start` may appear anywhere among the flags. No flag takes it as a value.
         _ => gateway(arguments.filter(|argument| argument != "start")),
     }
@@ -238,15 +246,21 @@ fn reconcile(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Re
                 });
                 args.grants.push(grant.ok_or(FlagsError::MissingValue { name, about })?);
             }
-            "timeout" => {
-                let value = given.text("timeout", "Duration, such as 1m0s")?;
-                args.timeout = durations::parse(&value).ok_or(FlagsError::NotATime { name: "timeout", value })?;
-            }
+            "timeout" => args.timeout = given.timeout()?,
             _ => return given.client(&mut args.client),
         }
         Ok(true)
     })?;
     without_arguments(others, Command::Reconcile(args))
+}
+
+fn archive_now(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
+    let mut args = ArchiveNow { client, timeout: Duration::from_secs(600) };
+    let others = each_flag(arguments, |given| match given.name {
+        "timeout" => given.timeout().map(|timeout| args.timeout = timeout).map(|()| true),
+        _ => given.client(&mut args.client),
+    })?;
+    without_arguments(others, Command::ArchiveNow(args))
 }
 
 fn undelete(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
@@ -409,6 +423,10 @@ Flags of detcd undelete (also those of detcd top that reach the cluster):
   --without-lease 'false'
     Also restore keys whose leases are gone. They will not expire.
 
+Flags of detcd archive-now (also those of detcd top that reach the cluster):
+  --timeout '10m0s'
+    How long to wait for the base.
+
 Flags of detcd migrate (also those of detcd top that reach the cluster):
   --save ''
     Stop the writes, and write the backup to this file.
@@ -482,6 +500,9 @@ pub(super) const USAGE: &str = "Usage:
 
   detcd undelete KEY... [flags]
     Show when keys changed, and write their former values back into the running cluster.
+
+  detcd archive-now [flags]
+    Store a base in the running cluster's archive. Exits with status 0 once all writes up to now can be restored.
 
   detcd migrate --save FILE | --undo [DIR...] [flags]
     Stop the writes of a running etcd, save a backup with all of them, and print the next steps. Or undo that.

@@ -23,13 +23,13 @@ const BLOB_BYTES: usize = 32 << 10;
 type Blobs = mpsc::Sender<pb::SnapshotResponse>;
 
 impl Services {
-    /// Authorizes the caller, and starts to stream a backup of this member's store.
-    pub(super) async fn snapshot(
-        self: Arc<Self>,
-        metadata: CallMetadata,
-        _: pb::SnapshotRequest,
-    ) -> Result<Produced<pb::SnapshotResponse>, Status> {
-        self.admit(&metadata).await?;
+    /// Returns the store, if the caller may back it up. `call` names the request in the audit log.
+    pub(super) async fn authorize_backup(
+        &self,
+        metadata: &CallMetadata,
+        call: &'static str,
+    ) -> Result<StoreView, Status> {
+        self.admit(metadata).await?;
         // After a restart, wait for the member to catch up, so that the backup includes all that it served before.
         let is_whole = self.calls.host().within(self.calls.timeout(), self.calls.caught_up()).await;
         is_whole.ok_or_else(|| status::to_grpc(api::Status::Timeout))?;
@@ -38,10 +38,19 @@ impl Services {
             self.catch_up(&caller).await;
         }
         let view = self.calls.view();
-        let permitted = view
-            .permits_backup(&caller)
-            .inspect_err(|why| self.audit_refusal(&metadata, "snapshot", String::new, *why));
+        let permitted =
+            view.permits_backup(&caller).inspect_err(|why| self.audit_refusal(metadata, call, String::new, *why));
         permitted.map_err(status::to_grpc)?;
+        Ok(view)
+    }
+
+    /// Authorizes the caller, and starts to stream a backup of this member's store.
+    pub(super) async fn snapshot(
+        self: Arc<Self>,
+        metadata: CallMetadata,
+        _: pb::SnapshotRequest,
+    ) -> Result<Produced<pb::SnapshotResponse>, Status> {
+        let view = self.authorize_backup(&metadata, "snapshot").await?;
         let take_slot = || {
             let permit = Arc::clone(&self.backups_free).try_acquire_owned();
             std::future::ready(permit.map_err(|_| api::Status::TooManyRequests))

@@ -5,6 +5,7 @@
 //! [`Calls`] queues the request for the node and waits for the response.
 
 mod abortable;
+pub(crate) mod archive;
 mod auth;
 mod backup;
 mod call_stats;
@@ -73,6 +74,8 @@ pub struct Services {
     stats: OnceLock<Arc<call_stats::CallStats>>,
     /// Set if the console is enabled.
     load: OnceLock<Arc<Load>>,
+    /// Set if the member has an archive.
+    archive: OnceLock<crate::archive::DemandQueue>,
 }
 
 /// The metadata and credentials that come with a gRPC call.
@@ -147,6 +150,7 @@ impl Services {
             unauthenticated_streams_free,
             stats: OnceLock::new(),
             load: OnceLock::new(),
+            archive: OnceLock::new(),
         })
     }
 

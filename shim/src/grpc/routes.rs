@@ -161,7 +161,7 @@ impl Row {
 
 /// All methods, each with its gRPC path, gateway path and implementation. Lookup is linear, so the most frequently
 /// called come first.
-pub static METHODS: [Row; 52] = [
+pub static METHODS: [Row; 53] = [
     row("/etcdserverpb.KV/Range", "kv/range", keys!(Range)),
     row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
     row("/etcdserverpb.KV/Txn", "kv/txn", keys!(Txn)),
@@ -234,6 +234,7 @@ pub static METHODS: [Row; 52] = [
     ),
     row("/grpc.health.v1.Health/List", "", answer!(Services::list_health)),
     row("/grpc.health.v1.Health/Watch", "", stream!(Services::watch_health)),
+    row(super::archive::STORE_BASE, "", stream!(Services::store_base)),
 ];
 
 const fn row(path: &'static str, gateway: &'static str, implementation: Implementation) -> Row {

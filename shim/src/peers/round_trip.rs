@@ -30,6 +30,8 @@ pub struct Measured {
     pub round_trip: Duration,
     /// By how much the clocks differ at least. Zero if the peer is too old to send its time.
     pub drift: Duration,
+    /// The peer's wall clock, unless it is too old to send it.
+    pub unix_ms: Option<u64>,
     /// `None` if the peer is too old to send it.
     pub status: Option<MemberStatus>,
 }
@@ -100,5 +102,6 @@ async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled) -> io::Result<
     let drift =
         time.map(u128::from_be_bytes).map_or(0, |at| earliest.saturating_sub(at).max(at.saturating_sub(latest)));
     let status = read_frame(&mut stream, &mut buffer).await?.and_then(|frame| serde_json::from_slice(&frame).ok());
-    Ok(Measured { round_trip, status, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
+    let unix_ms = time.and_then(|at| (u128::from_be_bytes(at) / 1_000_000).try_into().ok());
+    Ok(Measured { round_trip, status, unix_ms, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
 }

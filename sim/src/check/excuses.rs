@@ -254,6 +254,11 @@ excuses! {
     /// A member of the previous release does not show the reads that it executes, so only `serializability` judges
     /// their errors about revisions.
     Skips ReadOfPreviousRelease = "errors: previous release",
+    /// After an object is lost or a clone has written, a running member may report a revision that cannot be restored,
+    /// until it has listed the bases three times.
+    Excuses ArchiveNotAudited = "archive: not audited yet",
+    /// In a history that a clone has written to, only shared revisions and new reports are restored.
+    Skips ArchiveOfClone = "archive: clone",
 }
 
 impl Excuse {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use detcd_core::api::{ReadRequest, Response, Status};
-use detcd_core::archive::Point;
+use detcd_core::archive::{History, Point};
 use detcd_core::proto::etcdserverpb::ResponseHeader;
 use detcd_core::types::{DiskOp, LogIndex};
 use detcd_core::{HaltReason, Input, Instant, NodeConfig, NodeStatus, Outputs, Phase, StoreView};
@@ -84,21 +84,40 @@ pub enum KernelEvent<'a> {
 /// An event of continuous backup.
 #[derive(Clone, Copy, Debug)]
 pub enum ArchiveChange<'a> {
-    /// An object was stored.
-    Stored {
-        /// Its name.
+    /// A member has begun an upload, which may never arrive.
+    Sent {
+        /// The member's machine.
+        machine: MachineId,
+        /// The object's name.
         name: &'a str,
-        /// Whether its member had an active key.
+        /// Its contents.
+        body: &'a Bytes,
+        /// Whether the member has an active key.
         has_key: bool,
     },
-    /// An object was deleted.
-    Deleted,
-    /// A member reports, as in its metrics, that this point can be restored.
-    Restorable(MachineId, Point),
+    /// This object was stored.
+    Stored(&'a str),
+    /// This object was deleted.
+    Deleted(&'a str),
+    /// A clone, which shares the revisions up to this one, is writing to this history.
+    Cloned(History, detcd_core::types::Revision),
+    /// A member reports, as in its metrics, that a point can be restored.
+    Restorable {
+        /// The member's machine.
+        machine: MachineId,
+        /// The history that it archives to.
+        history: History,
+        /// The point.
+        point: Point,
+        /// The member's keys.
+        keys: &'a KeyFile,
+        /// Whether the store was damaged so recently that the member need not have noticed.
+        may_be_unaware: bool,
+    },
     /// A member has stopped archiving, because it takes this object for that of another history.
     Refused(MachineId, &'a str),
-    /// The run has ended.
-    RunEnded,
+    /// The run has ended. If the cluster has converged, the archive must restore this entry.
+    RunEnded(Option<LogIndex>),
 }
 
 /// The input of a step.

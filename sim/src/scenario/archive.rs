@@ -25,5 +25,13 @@ section! {
         outage_ms: Span = Span::new(1_000, 8_000), 1..=HOUR_MS;
         /// Out of 1,000 periods of that length, in how many the store is down. In as many, one member cannot reach it.
         outage_permille: Span = Span::new(0, 300), 0..=1_000;
+        /// The number of names in a page of a listing.
+        page_names: Span = Span::fixed(1_000), 1..=1_000;
+        /// Out of 1,000 periods of five seconds, in how many one machine's wall clock is wrong for a while.
+        clock_jump_permille: Span = Span::fixed(0), 0..=1_000;
+        /// How many recent objects the store loses in a minute.
+        losses_per_minute: Span = Span::fixed(0), 0..=60;
+        /// How many clones of the cluster start to write to the store in a minute. The operator follows the manual.
+        clones_per_minute: Span = Span::fixed(0), 0..=60;
     }
 }

@@ -136,8 +136,8 @@ pub(super) enum ConversationEvent {
 #[derive(Debug)]
 pub(super) enum ArchiveStep {
     Poll,
-    /// Its request has returned these names, or has failed.
-    Reply(Option<Vec<String>>),
+    /// Its request has returned this, or has failed.
+    Reply(Option<Box<archive::Reply>>),
 }
 
 /// The result of a disk operation.
@@ -175,7 +175,8 @@ pub(super) enum Event {
     Join { machine: MachineId },
     Dismissed { machine: MachineId, by: MachineId },
     Archiver { machine: MachineId, boot: u32, step: ArchiveStep },
-    StoreRequest { machine: MachineId, reply_to: Option<u32>, has_key: bool, request: Box<archive::Request> },
+    StoreRequest { machine: MachineId, reply_to: Option<u32>, request: Box<archive::Request> },
+    ArchiveTick,
     Heal,
     Survey,
 }

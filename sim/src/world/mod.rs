@@ -4,7 +4,7 @@
 //! * `clients/`: the clients that send requests and watch.
 //! * `locks/`: the lock workers, and the server side of the Lock and Election services.
 //! * `faults/`: the nemesis, which injects faults.
-//! * `archive.rs`: the archivers, and their object store.
+//! * `archive/`: the archivers, and their object store.
 //! * `conditions.rs` and `healing.rs`: report the state of the cluster, during the faults and after them.
 //!
 //! The kernel makes no verdict but one: that a run does not end. All others are in [`crate::check`].
@@ -116,6 +116,7 @@ impl<'a> World<'a> {
             check_config,
         };
         world.prepare();
+        world.schedule_archive_tick();
         world
     }
 
@@ -240,9 +241,8 @@ impl<'a> World<'a> {
             Event::Join { machine } => self.join(machine),
             Event::Dismissed { machine, by } => self.dismissed(machine, by),
             Event::Archiver { machine, boot, step } => self.run_archiver(machine, boot, step),
-            Event::StoreRequest { machine, reply_to, has_key, request } => {
-                self.serve_store(machine, reply_to, has_key, *request)
-            }
+            Event::StoreRequest { machine, reply_to, request } => self.serve_archiver(machine, reply_to, *request),
+            Event::ArchiveTick => self.tick_archive(),
             Event::Heal => self.heal(),
             Event::Survey => self.survey(),
         }

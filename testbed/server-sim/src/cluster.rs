@@ -240,7 +240,7 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
             proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
         }
         Command::Version => (detcd::version::text(), true),
-        Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) => {
+        Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) | Command::ArchiveNow(_) => {
             unreachable!("the simulator does not ask for these")
         }
     };

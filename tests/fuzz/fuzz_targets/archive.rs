@@ -13,7 +13,7 @@ use detcd_core::snapshot::SnapshotWriter;
 use detcd_core::state_machine::{Command, StateMachine};
 use detcd_core::types::{ClusterId, LogIndex};
 
-const HISTORY: History = History { cluster_id: ClusterId(1), incarnation: 1 };
+const HISTORY: History = History { cluster_id: ClusterId(1), incarnation: 1, branch: 0 };
 
 /// Returns an object with a valid checksum around `body`.
 fn object(name: &str, body: &[u8]) -> (String, Bytes) {

@@ -1,14 +1,14 @@
 //! Finds the revisions at which keys changed, in the cluster's history and in an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::archive::Archive;
+use detcd_core::archive::{Archive, Point};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::proto::mvccpb::event::EventType;
-use detcd_core::types::Revision;
+use detcd_core::types::{LogIndex, Revision};
 use futures_util::stream::{self, StreamExt as _};
 use prost::Message as _;
 
@@ -28,33 +28,37 @@ struct Change {
     puts: u64,
     deletions: u64,
     first_key: Bytes,
-    /// Only an archive has times.
+    /// Only an archive has entries and times. A time is looked up only for a row of the table.
+    index: Option<LogIndex>,
     unix_ms: Option<u64>,
-}
-
-impl Change {
-    fn add(&mut self, key: &[u8], is_deletion: bool) {
-        if self.first_key.is_empty() {
-            self.first_key = Bytes::copy_from_slice(key);
-        }
-        *if is_deletion { &mut self.deletions } else { &mut self.puts } += 1;
-    }
 }
 
 /// The known changes of some keys, by revision.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     all: BTreeMap<Revision, Change>,
+    /// For each key, whether each of its changes was a deletion.
+    by_key: BTreeMap<Bytes, BTreeMap<Revision, bool>>,
     /// All changes from this revision on are known. It is 0 before any source has been read.
     pub since: Revision,
 }
 
 impl Changes {
+    /// Adds a change of a key, unless it is known.
+    fn add(&mut self, revision: Revision, key: &[u8], is_deletion: bool) -> &mut Change {
+        let key = Bytes::copy_from_slice(key);
+        let change = self.all.entry(revision).or_insert_with(|| Change { first_key: key.clone(), ..Change::default() });
+        if self.by_key.entry(key).or_default().insert(revision, is_deletion).is_none() {
+            *if is_deletion { &mut change.deletions } else { &mut change.puts } += 1;
+        }
+        change
+    }
+
     /// Reads the cluster's history up to the revision `newest`.
     pub async fn of_cluster(host: &Host, client: &Client, keys: &Keys, newest: Revision) -> Result<Changes, String> {
         let mut compacted = 1;
         'again: loop {
-            let mut changes = Changes { all: BTreeMap::new(), since: compacted };
+            let mut changes = Changes { since: compacted, ..Changes::default() };
             for (number, (key, range_end)) in keys.ranges() {
                 let create = pb::WatchCreateRequest { key, range_end, start_revision: compacted, ..Default::default() };
                 let mut responses = client.stream::<pb::WatchResponse>("Watch/Watch", requests(host, create)).await?;
@@ -72,7 +76,7 @@ impl Changes {
                     for (event, kv) in response.events.iter().filter_map(|event| Some((event, event.kv.as_ref()?))) {
                         reached = kv.mod_revision;
                         if keys.pattern_of(&kv.key) == Some(number) {
-                            changes.all.entry(reached).or_default().add(&kv.key, event.r#type() == EventType::Delete);
+                            changes.add(reached, &kv.key, event.r#type() == EventType::Delete);
                         }
                     }
                 }
@@ -89,22 +93,31 @@ impl Changes {
             return Err(format!("after revision {}, {why}; give --revision or --time", span.last.revision));
         }
         for base in span.bases.into_iter().rev() {
-            let known = archive.problems().len();
-            archive.scan(base, &mut |view, unix_ms| {
-                let mut change = Change { unix_ms: Some(unix_ms), ..Change::default() };
-                let records = view.records_between(view.revision(), view.revision());
-                for record in records.iter().filter(|record| keys.pattern_of(record.key()).is_some()) {
-                    change.add(record.key(), record.is_tombstone());
-                }
-                self.all.extend((!change.first_key.is_empty()).then(|| (view.revision(), change)));
-            })?;
-            self.since = base.revision;
-            if archive.problems().len() > known {
-                return Err(format!("{}; give --revision or --time", archive.problems()[0]));
-            } else if self.last_deletion().is_some() {
+            self.scan(archive, base, keys).map_err(|why| format!("{why}; give --revision or --time"))?;
+            if self.last_deletion().is_some() {
                 break;
             }
         }
+        for (first, _, change) in self.rows() {
+            self.all.entry(first).or_default().unix_ms =
+                change.index.map_or(Ok(None), |index| archive.time_of(index))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the changes in an archive from a base up to the next one.
+    pub fn scan(&mut self, archive: &mut Archive<'_>, base: Point, keys: &Keys) -> Result<(), String> {
+        let known = archive.problems();
+        archive.scan(base, &mut |view| {
+            let records = view.records_between(view.revision(), view.revision());
+            for record in records.iter().filter(|record| keys.pattern_of(record.key()).is_some()) {
+                self.add(view.revision(), record.key(), record.is_tombstone()).index = Some(view.applied());
+            }
+        })?;
+        if let Some(problem) = archive.problems().iter().find(|problem| !known.contains(problem)) {
+            return Err(problem.to_string());
+        }
+        self.since = base.revision;
         Ok(())
     }
 
@@ -113,14 +126,40 @@ impl Changes {
         self.all.iter().rfind(|(_, change)| change.deletions > 0).map(|(revision, _)| *revision)
     }
 
-    /// Returns the first revision of the last series of deletions before the one at `revision`, if there is any.
-    pub fn deletions_before(&self, revision: Revision) -> Option<Revision> {
-        let earlier = self.all.range(..revision).rev().skip_while(|(_, change)| change.deletions == 0);
-        earlier.take_while(|(_, change)| change.deletions > 0).last().map(|(revision, _)| *revision)
+    /// Describes the deleted keys that going back to `revision` does not restore, or not with their last values.
+    /// `current` has the keys that existed before the command.
+    pub fn remainder(&self, revision: Revision, current: &BTreeSet<Bytes>) -> Vec<String> {
+        // For each deleted key, its last put, or 0 if that is unknown, and its deletion.
+        let deleted = self.by_key.iter().filter(|(key, _)| !current.contains(*key)).filter_map(|(_, changes)| {
+            let mut changes = changes.iter().rev();
+            let (deletion, _) = changes.next().filter(|(_, is_deletion)| **is_deletion)?;
+            Some((changes.next().map_or(0, |(put, _)| *put), *deletion))
+        });
+        let (earlier, later): (Vec<_>, Vec<_>) = deleted.partition(|(_, deletion)| *deletion <= revision);
+        let mut lines = Vec::new();
+        let rewritten = later.iter().filter(|(put, _)| *put > revision).count();
+        if rewritten > 0 {
+            lines.push(format!(
+                "{rewritten} deleted key(s) were written after revision {revision}; those values are not restored"
+            ));
+        }
+        // Before the last put, a key would come back with an older value.
+        let last_put = earlier.iter().map(|(put, _)| *put).max();
+        let reached = earlier.iter().map(|(_, deletion)| *deletion).filter(|deletion| Some(*deletion) > last_put);
+        if let Some(first) = reached.clone().min() {
+            lines.push(format!(
+                "{} key(s) were deleted earlier, and stay deleted; --revision {} restores {} of them",
+                earlier.len(),
+                first - 1,
+                reached.count()
+            ));
+        }
+        lines
     }
 
-    /// Formats the last changes, unless there are none. If there are many, consecutive ones of a kind share a row.
-    pub fn table(&self) -> Option<String> {
+    /// Returns the last changes with their first and last revision. If there are many, consecutive ones of a kind share
+    /// a row.
+    fn rows(&self) -> Vec<(Revision, Revision, Change)> {
         let mut rows: Vec<(Revision, Revision, Change)> = Vec::new();
         for (revision, change) in &self.all {
             let is_alike = |row: &Change| self.all.len() > ROWS_MAX && (row.deletions > 0) == (change.deletions > 0);
@@ -132,10 +171,14 @@ impl Changes {
                 None => rows.push((*revision, *revision, change.clone())),
             }
         }
+        rows.split_off(rows.len().saturating_sub(ROWS_MAX))
+    }
+
+    /// Formats the last changes, unless there are none.
+    pub fn table(&self) -> Option<String> {
+        let rows = self.rows();
         let mut text = format!("{:<24}{:<26}{:>8}{:>9}  FIRST KEY\n", "REVISION", "TIME", "PUT", "DELETED");
-        for (first, last, Change { puts, deletions, first_key, unix_ms }) in
-            &rows[rows.len().saturating_sub(ROWS_MAX)..]
-        {
+        for (first, last, Change { puts, deletions, first_key, unix_ms, .. }) in &rows {
             let revisions = if first == last { first.to_string() } else { format!("{first}-{last}") };
             let time = unix_ms.map_or("-".into(), format_time);
             text += &format!("{revisions:<23} {time:<26}{puts:>8}{deletions:>9}  {}\n", first_key.escape_ascii());

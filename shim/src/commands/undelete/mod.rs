@@ -4,9 +4,11 @@ mod changes;
 mod keys;
 mod write_back;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
+use bytes::Bytes;
 use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::archive::{Archive, History, Point, Target};
 use detcd_core::encryption::Keyring;
@@ -18,7 +20,7 @@ use self::changes::Changes;
 use self::keys::Keys;
 pub use self::keys::Matching;
 use self::write_back::WriteBack;
-use super::point_in_time::from_archive;
+use super::point_in_time::{Archived, describe_selected, from_archive};
 use crate::archive::{ArchiveReader, Location};
 use crate::client::{CallError, Client, ClientFlags};
 use crate::encryption::KeyFlags;
@@ -63,6 +65,13 @@ struct Sources<'a> {
     history: Option<History>,
 }
 
+/// The keys as they were.
+struct Former {
+    keys: Vec<KeyValue>,
+    revision: Revision,
+    is_archived: bool,
+}
+
 /// Prints at once, so that an interrupted run has said which revision it restores.
 fn print(text: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
@@ -85,36 +94,53 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
     let header = blocking.run(client.call::<pb::RangeResponse>("KV/Range", &first))?.header.unwrap_or_default();
     let history = archive.as_ref().and_then(|_| blocking.run(client.history()));
     let named = archive.as_ref().and_then(|(location, _)| location.split_history());
-    let is_foreign = named.is_some_and(|(_, named)| Some(named) != history);
+    let is_foreign = named.is_some_and(|(_, named)| Some(named.trunk()) != history);
     let sources = Sources { blocking, client, keys, revision: header.revision, archive, is_foreign, history };
-    let target = match args.target {
-        Target::Newest => Target::Revision(sources.find_deletion()? - 1),
-        given => given,
-    };
-    let (former, revision) = sources.read_former(target)?;
-    if former.is_empty() {
-        return Err(format!("no such key existed at revision {revision}"));
-    }
+    let changes = (args.target == Target::Newest).then(|| sources.find_deletion()).transpose()?;
+    let deletion = changes.as_ref().and_then(Changes::last_deletion);
+    let target = deletion.map_or(args.target, |deletion| Target::Revision(deletion - 1));
+    let Former { keys: former, revision, is_archived } = sources.read_former(target)?;
     // The pages need not be of one revision: each write compares its own key.
     let current = sources.read_cluster(0)?;
+    let existing = current.iter().map(|kv| kv.key.clone()).collect();
+    if former.is_empty() {
+        sources.print_remainder(changes, revision, &existing);
+        return Err(format!("no such key existed at revision {revision}"));
+    }
     let mut write_back = blocking.run(WriteBack::plan(args, client, former, current))?;
     if !args.is_dry_run {
         let failed = |error| format!("{error}; some keys may have been written; repeat with --revision {revision}");
         blocking.run(write_back.execute(&blocking.host, client)).map_err(failed)?;
     }
     print(write_back.report(args.is_dry_run).trim_end());
+    // These may wait for the archive, so they follow the writes.
+    if !is_archived && sources.archive.is_some() {
+        let archived = sources.with_archive(
+            |newest| newest.revision >= sources.revision.min(revision + 1),
+            |it| from_archive(it, target),
+        );
+        print(archived.map_or_else(
+            |why| format!("warning: {why}"),
+            |it| format!("selected {}", describe_selected(&it.selected)),
+        ));
+    }
+    sources.print_remainder(changes, revision, &existing);
     write_back.refusals()
 }
 
 impl Sources<'_> {
-    /// Returns the revision of the last deletion, and prints the changes.
-    fn find_deletion(&self) -> Result<Revision, String> {
-        let mut changes = match self.is_foreign {
-            true => Changes::default(),
+    fn changes_in_cluster(&self) -> Result<Changes, String> {
+        match self.is_foreign {
+            true => Ok(Changes::default()),
             false => {
-                self.blocking.run(Changes::of_cluster(&self.blocking.host, self.client, &self.keys, self.revision))?
+                self.blocking.run(Changes::of_cluster(&self.blocking.host, self.client, &self.keys, self.revision))
             }
-        };
+        }
+    }
+
+    /// Prints and returns the changes back to the last deletion.
+    fn find_deletion(&self) -> Result<Changes, String> {
+        let mut changes = self.changes_in_cluster()?;
         if changes.last_deletion().is_none() && changes.since != 1 && self.archive.is_some() {
             let compacted = changes.since;
             self.with_archive(
@@ -123,26 +149,47 @@ impl Sources<'_> {
             )?;
         }
         changes.table().into_iter().for_each(print);
-        let Some(revision) = changes.last_deletion() else {
+        if changes.last_deletion().is_none() {
             let more = if changes.since > 1 && self.archive.is_none() { "--archive-url, or " } else { "" };
             let since = changes.since;
             return Err(format!(
                 "none of the keys was deleted since revision {since}; give {more}--revision or --time"
             ));
-        };
-        if let Some(first) = changes.deletions_before(revision) {
-            print(format!("only the last deletion is undone; for those before it, give --revision {}", first - 1));
         }
-        Ok(revision)
+        Ok(changes)
     }
 
-    /// Reads the keys as they were, from the cluster if it still has them. Also returns that revision.
-    fn read_former(&self, target: Target) -> Result<(Vec<KeyValue>, Revision), String> {
+    /// Says which deleted keys `revision` does not bring back, and where it has not looked for them.
+    fn print_remainder(&self, known: Option<Changes>, revision: Revision, existing: &BTreeSet<Bytes>) {
+        let mut changes = match known.map_or_else(|| self.changes_in_cluster(), Ok) {
+            Ok(changes) => changes,
+            Err(why) => return print(format!("warning: other deletions are unknown: {why}")),
+        };
+        if changes.since != 1 && self.archive.is_some() {
+            let known_from = if changes.since == 0 { revision } else { changes.since.min(revision) };
+            let scan = |archive: &mut Archive<'_>| {
+                let spans = archive.spans().into_iter().filter(|span| span.last.revision >= known_from);
+                let base = spans.flat_map(|span| span.bases).rfind(|base| base.revision < known_from);
+                base.map_or(Ok(()), |base| changes.scan(archive, base, &self.keys))
+            };
+            if let Err(why) = self.with_archive(|_| true, scan) {
+                print(format!("warning: {why}"));
+            }
+        }
+        changes.remainder(revision, existing).into_iter().for_each(print);
+        if changes.since > 1 {
+            let how = if self.archive.is_none() { "; give --archive-url" } else { "" };
+            print(format!("deletions before revision {} were not searched{how}", changes.since));
+        }
+    }
+
+    /// Reads the keys as they were, from the cluster if it still has them.
+    fn read_former(&self, target: Target) -> Result<Former, String> {
         let why = match target {
             Target::Revision(revision) if !self.is_foreign => match self.read_cluster(revision) {
-                Ok(former) => {
+                Ok(keys) => {
                     print(format!("the keys at revision {revision}, from the cluster's history:"));
-                    return Ok((former, revision));
+                    return Ok(Former { keys, revision, is_archived: false });
                 }
                 Err(error) if error.is(Status::Compacted) => format!("revision {revision} is compacted"),
                 Err(error) => return Err(error.into()),
@@ -157,14 +204,16 @@ impl Sources<'_> {
             Target::Revision(revision) => newest.revision >= revision,
             Target::Newest => true,
         };
-        let (view, warnings) = self.with_archive(is_current, |archive| from_archive(archive, target))?;
+        let Archived { view, selected, warnings } =
+            self.with_archive(is_current, |archive| from_archive(archive, target))?;
         warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
+        print(format!("selected {}", describe_selected(&selected)));
         print(format!("the keys at revision {}, from the archive:", view.revision()));
         let page = |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
             Ok(Response::Range(page)) => Ok(page),
             other => Err(format!("cannot read the keys: {other:?}")),
         };
-        Ok((self.keys.read(0, page)?, view.revision()))
+        Ok(Former { keys: self.keys.read(0, page)?, revision: view.revision(), is_archived: true })
     }
 
     fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {
@@ -182,7 +231,8 @@ impl Sources<'_> {
         if self.is_foreign {
             return work(&mut reader.open_only(keyring)?);
         }
-        let Some(history) = self.history.filter(|own| reader.histories.contains(own)) else {
+        let own = self.history.map(|own| own.newest_branch(&reader.histories));
+        let Some(history) = own.filter(|own| reader.histories.contains(own)) else {
             let others = reader.describe_histories()?;
             return Err(format!("the archive lacks this cluster's history; to use another, give one of {others}"));
         };
@@ -190,7 +240,7 @@ impl Sources<'_> {
         loop {
             let mut archive = Archive::open(&reader, history, keyring)?;
             let newest = archive.spans().last().map(|span| span.last).unwrap_or_default();
-            if is_current(newest) {
+            if is_current(newest) || archive.caveat().is_some() {
                 return work(&mut archive);
             } else if seconds.next().is_none() {
                 let end = newest.revision;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::report::line;
 use super::{Verified, Verify};
 use crate::archive::{ArchiveReader, Location, format_time};
-use crate::commands::point_in_time::{describe_bump, for_new_cluster, same_cluster, save};
+use crate::commands::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
 use crate::disk::fs::fs;
 use crate::runtime::blocking::Blocking;
 
@@ -69,15 +69,22 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
     if fs().exists(file) {
         return Err(format!("--save: {} exists", file.display()));
     }
-    let (view, revisions, warnings) = for_new_cluster(reader, keyring, args.point)?;
+    let (Archived { view, selected, warnings }, revisions) = for_new_cluster(reader, keyring, args.point)?;
     let saved = restore_view(&view, &same_cluster(&view), revisions).map_err(|error| error.to_string())?.view();
     save(file, &saved, Term(1)).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
     let (revision, new) = (view.revision(), saved.revision());
     let text = match args.as_json {
-        true => format!("{}\n", json!({"saved": file, "revision": revision, "newRevision": new, "warnings": warnings})),
+        true => {
+            let report = json!({
+                "saved": file, "revision": revision, "newRevision": new, "warnings": warnings,
+                "time": format_time(selected.unix_ms), "nextChange": selected.next_ms.map(format_time),
+            });
+            format!("{report}\n")
+        }
         false => {
             let saved = format!("revision {revision}{}, in {}", describe_bump(revisions, new), file.display());
-            warnings.iter().fold(line("saved", saved), |text, warning| text + &line("warning", warning))
+            let text = line("saved", saved) + &line("selected", describe_selected(&selected));
+            warnings.iter().fold(text, |text, warning| text + &line("warning", warning))
         }
     };
     Ok(Verified { text, is_undamaged: true })
@@ -95,6 +102,7 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
             (_, None) => line("gap", format!("nothing later can be restored until a base follows{why}")),
         };
     }
+    text.extend(archive.caveat().map(|caveat| line("warning", caveat)));
     problems.iter().for_each(|problem| text += &line("damaged", problem));
     text + &match spans.last() {
         None => line("intact", "nothing; there is no usable base"),

@@ -204,7 +204,7 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
     let (is_done, said) = undelete(&["--overwrite"]);
     assert!(!is_done && said.contains("deleted since revision 5; give --archive-url"), "{said}");
 
-    // An entry that exceeds the backlog is never archived.
+    // An entry that exceeds the backlog is dropped when the next one follows.
     change_and_compact(&cluster, &[("large", &"x".repeat(30_000)), ("k", ""), ("large", &"x".repeat(30_000))]);
     wait_until("a base after the gap", || has(" to 10 "));
     let (is_done, said) = undelete(&["--archive-url", url, "--dry-run"]);
@@ -250,4 +250,57 @@ fn undelete_goes_on_after_a_key_that_is_refused() {
         !is_done && said.contains("wrote 1 key(s)") && said.contains("1 key(s) were refused, such as aaa"),
         "{said}"
     );
+}
+
+#[test]
+fn the_hints_of_undelete_lead_to_every_deleted_key_with_its_last_value() {
+    let (cluster, archive) = archiving(&["--archive-max-lag", "200ms"]);
+    let endpoint = &cluster.endpoints()[0];
+    let undelete = |more: &[&str]| detcd(&[&["undelete", "--prefix", "k", "--endpoints", endpoint], more].concat()).1;
+    assert!(detcd(&["archive-now", "--endpoints", endpoint]).0);
+    let puts = [("k1", "last"), ("k2", "stale"), ("k3", "last"), ("k4", "last")];
+    let losses = [("k1", ""), ("k2", "last"), ("k2", ""), ("keepalive", "last"), ("k3", "")];
+    change_and_compact(&cluster, &[&puts[..], &losses].concat());
+    with_client(&cluster, async |client| client.delete("k4", None).await.expect("it deletes"));
+    let said = undelete(&["--dry-run"]);
+    assert!(said.contains("deletions before revision 11 were not searched; give --archive-url"), "{said}");
+
+    let from_archive = |more: &[&str]| undelete(&[&["--archive-url", text(&archive)], more].concat());
+    let said = from_archive(&["--revision=5", "--dry-run"]);
+    assert!(said.contains("1 deleted key(s) were written after revision 5"), "{said}");
+    let said = from_archive(&[]);
+    assert!(said.contains("3 key(s) were deleted earlier, and stay deleted; --revision 7 restores 2 of"), "{said}");
+    let said = from_archive(&["--revision=7"]);
+    assert!(said.contains("1 key(s) were deleted earlier, and stay deleted; --revision 5 restores 1 of"), "{said}");
+    let said = from_archive(&["--revision=5"]);
+    assert!(!said.contains("deleted") && !said.contains("searched"), "{said}");
+    let all = with_client(&cluster, async |client| client.get("k", Some(GetOptions::new().with_prefix())).await);
+    assert_eq!(all.expect("it reads").kvs().iter().map(|kv| kv.value()).collect::<Vec<_>>(), [b"last"; 5]);
+}
+
+#[test]
+fn archive_now_needs_root_and_returns_once_the_newest_revision_is_in_a_base() {
+    let (mut cluster, archive) = archiving(&["--archive-max-lag", "1h"]);
+    with_client(&cluster, fill);
+    with_client(&cluster, async |client| {
+        for user in ["root", "alice"] {
+            client.user_add(user, "word", None).await.expect("it adds");
+        }
+        client.user_grant_role("root", "root").await.expect("it grants");
+        client.auth_enable().await.expect("it enables");
+    });
+    let archive_now = |user| detcd(&["archive-now", "--endpoints", &cluster.endpoints()[0], "--user", user]);
+    let (is_done, said) = archive_now("alice:word");
+    assert!(!is_done && said.contains("permission denied"), "{said}");
+    let (is_done, said) = archive_now("root:word");
+    assert!(is_done && said.starts_with("revision 404 is restorable"), "{said}");
+    cluster.kill(0);
+    let (is_done, said) = detcd(&["verify", text(&archive), "-w", "json"]);
+    let report: Value = serde_json::from_str(&said).expect("JSON");
+    let bases = report["spans"][0]["bases"].as_array().expect("a list");
+    assert!(is_done && bases.last().expect("a base")["revision"] == 404, "{said}");
+
+    let plain = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    let (is_done, said) = detcd(&["archive-now", "--endpoints", &plain.endpoints()[0]]);
+    assert!(!is_done && said.contains("without --archive-url"), "{said}");
 }

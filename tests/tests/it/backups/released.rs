@@ -45,3 +45,16 @@ fn an_archive_of_the_first_format_restores() {
         assert_eq!(client.leases().await.expect("it answers").leases().len(), 1);
     });
 }
+
+/// After a restart, release 0.3.0 has uploaded all entries again, and then restored this time as revision 2.
+#[test]
+fn a_time_selects_by_the_first_stamps_in_an_archive_of_0_3_0() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/6dbba0c-archive.tar.gz");
+    run(Path::new("tar"), &["-xzf", packed, "-C", text(folder.path())]);
+    let [archive, time, file] = ["archive", "time", "backup.db"].map(|name| folder.path().join(name));
+    let time = std::fs::read_to_string(time).expect("the sample has it");
+    let (is_done, said) = detcd(&["verify", text(&archive), "--time", &time, "--save", text(&file)]);
+    let selected = "revision 6 (written by 2026-12-31T21:45:33.204Z, next change at 2026-12-31T21:45:34.077Z)";
+    assert!(is_done && said.contains(selected), "{said}");
+}

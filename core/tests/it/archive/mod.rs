@@ -1,63 +1,133 @@
 //! Archivers and the reader, on a store in memory. The simulator adds faults; these tests check exact bounds, damage,
 //! keys and divergence.
 
+mod clones;
+mod health;
+mod keys;
+mod times;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::archive::{
-    Archive, ArchiveConfig, Archiver, Backlog, Break, Event, History, LIST_NAMES_MAX, MemberState, ReadError, Request,
-    Target,
+    Archive, ArchiveConfig, Archiver, Backlog, Break, Event, Health, History, MemberState, Objects, Page, ReadError,
+    Reply, Request, Target,
 };
 use detcd_core::encryption::{Entropy, Keyring, MasterKey};
 use detcd_core::log::{Entry, EntryKind};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::{Command, StateMachine};
-use detcd_core::types::{ClusterId, Revision, Term};
-use detcd_core::{Instant, Note, Outputs};
+use detcd_core::types::{ClusterId, NodeId, Revision, Term};
+use detcd_core::{Instant, NodeStatus, Note, Outputs, Phase, Readiness, Role};
 use prost::Message;
 
 type Store = BTreeMap<String, Bytes>;
 
-const HISTORY: History = History { cluster_id: ClusterId(7), incarnation: 9 };
+const HISTORY: History = History { cluster_id: ClusterId(7), incarnation: 9, branch: 0 };
+const PAGE_NAMES: usize = 20;
 const TICK_MS: u64 = 100;
 const BUFFER_BYTES: u64 = 200_000;
-const CONFIG: ArchiveConfig =
-    ArchiveConfig { lag_max: Duration::from_secs(10), retention: Duration::from_secs(400), object_bytes: 8_000 };
+const CONFIG: ArchiveConfig = ArchiveConfig {
+    lag_max: Duration::from_secs(10),
+    retention: Duration::from_secs(400),
+    object_bytes: 8_000,
+    idle_interval: Duration::from_secs(60),
+    read_interval: Duration::from_hours(19),
+    has_store_clock: false,
+};
 
 /// A member that applies what it is given.
 struct Member {
     state: StateMachine,
     archiver: Archiver,
     backlog: Backlog,
-    is_leader: bool,
+    status: NodeStatus,
     is_memory_scarce: bool,
     now_ms: u64,
+    /// The error of its wall clock.
+    offset_ms: i64,
+    /// All that it has applied, and all requests that it has made.
+    notes: Vec<Note>,
+    requests: Vec<Request>,
 }
 
 impl Member {
     fn new(is_leader: bool) -> Member {
-        let (state, backlog) = (StateMachine::genesis(HISTORY.cluster_id, &[]), Backlog::new(BUFFER_BYTES));
-        let archiver = Archiver::new(CONFIG, is_leader.into(), Entropy::new([is_leader.into(); 32]));
-        let mut member = Member { state, archiver, backlog, is_leader, is_memory_scarce: false, now_ms: 0 };
-        let cluster_version = Some(pb::ClusterVersion { version: 6, founding: HISTORY.incarnation });
+        Member::of(HISTORY, is_leader)
+    }
+
+    fn of(history: History, is_leader: bool) -> Member {
+        let role = if is_leader { Role::Leader } else { Role::Follower };
+        let mut member = Member {
+            state: StateMachine::genesis(history.cluster_id, &[]),
+            archiver: Archiver::new(CONFIG, is_leader.into(), Entropy::new([is_leader.into(); 32])),
+            backlog: Backlog::new(BUFFER_BYTES),
+            status: NodeStatus {
+                role,
+                term: Term(2),
+                leader: NodeId(1),
+                readiness: Readiness::Ready,
+                ..NodeStatus::of_phase(Phase::Serving)
+            },
+            is_memory_scarce: false,
+            now_ms: 0,
+            offset_ms: 0,
+            notes: Vec::new(),
+            requests: Vec::new(),
+        };
+        let cluster_version = Some(pb::ClusterVersion { version: 6, founding: history.incarnation });
         member.apply(pb::InternalRaftRequest { cluster_version, ..Default::default() });
         member
     }
 
     fn with<T>(&mut self, work: impl FnOnce(&mut Archiver, &mut Backlog, &MemberState<'_>) -> T) -> T {
-        let (view, now) = (&self.state.view(), Instant::from_millis(self.now_ms));
-        let Member { is_leader, is_memory_scarce, .. } = *self;
-        let state = MemberState { now, unix_ms: self.now_ms, view, is_leader, is_memory_scarce };
+        let state = MemberState {
+            now: Instant::from_millis(self.now_ms),
+            unix_ms: self.now_ms.saturating_add_signed(self.offset_ms),
+            view: &self.state.view(),
+            status: &self.status,
+            is_memory_scarce: self.is_memory_scarce,
+        };
         work(&mut self.archiver, &mut self.backlog, &state)
     }
 
     fn apply(&mut self, request: pb::InternalRaftRequest) {
-        let (index, term, data) = (self.state.applied().next(), Term(2), request.encode_to_vec().into());
+        let index = self.state.applied().next();
+        let term = self.status.term;
+        let entry = Entry { term, index, kind: EntryKind::Normal, data: request.encode_to_vec().into() };
         self.state.apply(index, &Command::from(request));
-        let applied = Note::Applied { index, term, state: self.state.digest() };
-        let notes = vec![Note::Applying(Entry { term, index, kind: EntryKind::Normal, data }), applied];
+        let notes = vec![Note::Applying(entry), Note::Applied { index, term, state: self.state.digest() }];
+        self.notes.extend(notes.clone());
         self.with(|_, backlog, state| backlog.record(&Outputs { notes, ..Outputs::default() }, state));
+    }
+
+    /// Restarts after a minute, in a new term. Entries that a checkpoint has overtaken come without their digests.
+    fn restart(&mut self, has_checkpoint: bool) {
+        self.now_ms += 60_000;
+        self.status.term.0 += 1;
+        self.archiver = Archiver::new(CONFIG, self.now_ms, Entropy::new([self.status.term.0 as u8; 32]));
+        self.backlog = Backlog::new(100 * BUFFER_BYTES);
+        let mut notes = self.notes.clone();
+        notes.retain(|note| !has_checkpoint || matches!(note, Note::Applying(_)));
+        self.with(|_, backlog, state| backlog.record(&Outputs { notes, ..Outputs::default() }, state));
+    }
+
+    fn lag(&self) -> Duration {
+        self.backlog.lag(Instant::from_millis(self.now_ms))
+    }
+
+    fn idle_for(&mut self, seconds: u64, store: &mut Store) {
+        (0..seconds * 1_000 / TICK_MS).for_each(|_| self.tick_if(store, |_| true));
+    }
+
+    /// Asserts that the member vouches for its state, and that the store restores that.
+    #[track_caller]
+    fn assert_archived(&self, store: &Store, keyring: &Keyring) {
+        assert_eq!(self.archiver.health(), Health::Ok);
+        assert_eq!(self.lag(), Duration::ZERO);
+        let mut archive = Archive::open(store, self.archiver.history().unwrap(), keyring).unwrap();
+        assert_eq!(archive.restore(Target::Newest).unwrap().digest(), self.state.digest());
     }
 
     /// Writes the next revision's number into a key, after `label`.
@@ -75,13 +145,20 @@ impl Member {
     /// Lets one tick pass, in which the store serves all requests that `accepts` accepts.
     fn tick_if(&mut self, store: &mut Store, accepts: impl Fn(&Request) -> bool) {
         self.now_ms += TICK_MS;
-        self.with(|archiver, backlog, state| {
-            archiver.expire(state);
-            while archiver.plan(state, backlog) {
-                let result = Some(archiver.request()).filter(&accepts).map(|request| serve(store, request));
-                archiver.complete(state.now, result);
-            }
-        });
+        self.with(|archiver, _, state| archiver.expire(state));
+        while self.step(store, &accepts) {}
+    }
+
+    /// Executes the next request, and returns whether there was one.
+    fn step(&mut self, store: &mut Store, accepts: impl Fn(&Request) -> bool) -> bool {
+        if !self.with(|archiver, backlog, state| archiver.plan(state, backlog)) {
+            return false;
+        }
+        let request = self.archiver.request();
+        self.requests.push(request.clone());
+        let reply = Some(request).filter(accepts).map(|request| serve(store, request, self.now_ms));
+        self.archiver.complete(Instant::from_millis(self.now_ms), reply);
+        true
     }
 
     /// Writes once per tick.
@@ -98,16 +175,34 @@ impl Member {
     }
 }
 
-fn serve(store: &mut Store, request: Request) -> Vec<String> {
+/// Executes a request. The peers have the right time, and the files have none.
+fn serve(store: &mut Store, request: Request, now_ms: u64) -> Reply {
     match request {
+        Request::ListHistories => return Reply::Histories(store.histories()),
         Request::List { dir, after } => {
-            let names = store.range(after..format!("{dir}0")).map(|(name, _)| name.clone());
-            return names.take(LIST_NAMES_MAX).collect();
+            let mut names = store.range(after + "\0"..dir + "0").map(|(name, _)| (name.clone(), 0));
+            let objects = names.by_ref().take(PAGE_NAMES).collect();
+            return Reply::Page(Page { objects, has_more: names.next().is_some() });
         }
+        Request::Get { name } => return Reply::Object(store.get(&name).cloned()),
+        Request::ReadPeerClock => return Reply::Time(now_ms),
+        Request::CatchUp => None,
         Request::Put { name, body } => store.insert(name, body),
         Request::Delete { name } => store.remove(&name),
     };
-    Vec::new()
+    Reply::Done
+}
+
+fn is_put(request: &Request, dir: &str) -> bool {
+    matches!(request, Request::Put { name, .. } if name.contains(&format!("/{dir}/")))
+}
+
+/// Returns a store and a leader that has written to it for a while.
+fn running(seconds: u64) -> (Store, Member) {
+    let mut store = Store::new();
+    let mut leader = Member::new(true);
+    leader.write_for(seconds, &mut store, true);
+    (store, leader)
 }
 
 fn open(store: &Store) -> Archive<'_> {
@@ -120,8 +215,7 @@ fn names(store: &Store, dir: &str) -> Vec<String> {
 
 /// Returns an archive with one base, and the newest revision.
 fn archived(seconds: u64) -> (Store, Revision) {
-    let (mut store, mut leader) = (Store::new(), Member::new(true));
-    leader.write_for(seconds, &mut store, true);
+    let (mut store, mut leader) = running(seconds);
     leader.flush(&mut store);
     (store, leader.revision())
 }
@@ -140,7 +234,7 @@ fn the_archive_is_within_the_lag_whether_the_leader_or_only_a_follower_reaches_i
             member.write_for(1, &mut store, true);
             let newest_ms = open(&store).spans().last().map_or(0, |span| span.last.unix_ms);
             assert!(member.now_ms - newest_ms <= 7_000, "{newest_ms} at {}", member.now_ms);
-            let lag = member.backlog.lag(Instant::from_millis(member.now_ms));
+            let lag = member.lag();
             assert!(lag <= Duration::from_secs(7), "{lag:?} at {} ms, as leader: {is_leader}", member.now_ms);
         }
     }
@@ -152,7 +246,9 @@ fn a_follower_uploads_nothing_while_the_leader_does() {
     for _ in 0..600 {
         members.iter_mut().for_each(|member| member.put("value"));
         members[0].tick_if(&mut store, |_| true);
-        members[1].tick_if(&mut store, |request| matches!(request, Request::List { .. }) || panic!("{request:?}"));
+        members[1].tick_if(&mut store, |request| {
+            matches!(request, Request::List { .. } | Request::ListHistories) || panic!("{request:?}")
+        });
     }
     assert!(members[1].archiver.restorable().unwrap().revision > 500);
 }
@@ -164,7 +260,7 @@ fn an_outage_leaves_no_gap_if_the_backlog_holds_it_and_a_new_base_if_not() {
         leader.write_for(10, &mut store, true);
         leader.write_for(outage_s, &mut store, false);
         assert!(leader.backlog.bytes() <= BUFFER_BYTES);
-        assert!(leader.backlog.lag(Instant::from_millis(leader.now_ms)).as_secs() >= outage_s);
+        assert!(leader.lag().as_secs() >= outage_s);
         leader.write_for(10, &mut store, true);
         leader.flush(&mut store);
         let mut archive = open(&store);
@@ -193,21 +289,15 @@ fn scarce_memory_shrinks_the_backlog_and_a_stalled_base_releases_its_view() {
 }
 
 #[test]
-fn a_base_is_reported_as_restorable_only_once_the_log_reaches_it() {
-    let (mut store, mut leader) = (Store::new(), Member::new(true));
-    let lists_bases = |request: &Request| matches!(request, Request::List { dir, .. } if dir.ends_with("/bases"));
-    while names(&store, "log").is_empty() {
-        leader.put("value");
-        leader.tick_if(&mut store, |request| !lists_bases(request));
-    }
+fn a_base_is_stored_only_once_the_log_reaches_it() {
+    let (mut store, mut leader) = running(0);
+    let has_segment = std::cell::Cell::new(false);
+    leader.tick_if(&mut store, |request| !has_segment.replace(is_put(request, "log")));
     leader.put("after the segment");
-    let is_segment = |request: &Request| matches!(request, Request::Put { name, .. } if name.contains("/log/"));
-    while names(&store, "bases").is_empty() {
-        leader.tick_if(&mut store, |request| !is_segment(request));
-    }
-    assert_eq!(leader.archiver.restorable(), None, "the next run of the log might not begin before the base");
-    // The segment is due at once, but a failed upload is retried only after a second.
-    (0..=1_000 / TICK_MS).for_each(|_| leader.tick_if(&mut store, |_| true));
+    (0..100).for_each(|_| leader.tick_if(&mut store, |request| !is_put(request, "log")));
+    assert!(names(&store, "bases").is_empty(), "nobody could tell it from a clone's");
+    assert_eq!(leader.archiver.restorable(), None);
+    leader.idle_for(6, &mut store);
     assert_eq!(leader.archiver.restorable().map(|point| point.revision), Some(leader.revision()));
 }
 
@@ -279,42 +369,6 @@ fn an_older_base_replaces_one_that_lacks_a_part() {
         archive.problems().iter().map(ToString::to_string).collect::<Vec<_>>(),
         [format!("{part}: it is missing")]
     );
-}
-
-#[test]
-fn the_newest_key_opens_what_former_keys_encrypted_and_not_the_reverse() {
-    let keyring = |active: u8| Keyring { active: Some(MasterKey::new(&[active; 32])), ..Keyring::default() };
-    let (mut store, mut leader) = (Store::new(), Member::new(true));
-    for active in 1..=3 {
-        leader.archiver.set_keyring(&keyring(active));
-        leader.write_for(10, &mut store, true);
-    }
-    leader.flush(&mut store);
-    let restore = |keyring, target| Archive::open(&store, HISTORY, &keyring).unwrap().restore(target);
-    assert_eq!(restore(keyring(3), Target::Newest).unwrap().digest(), leader.state.digest());
-    assert!(restore(keyring(1), Target::Revision(60)).is_ok());
-    let needed = keyring(2).active.unwrap().id();
-    let error = restore(keyring(1), Target::Newest).unwrap_err().to_string();
-    assert!(error.contains(&format!("it needs key {needed}")), "{error}");
-    assert!(restore(Keyring::default(), Target::Newest).unwrap_err().to_string().contains("no key was given"));
-}
-
-#[test]
-fn a_rolled_back_cluster_adds_nothing_to_the_archive_even_after_a_restart() {
-    let (mut store, _) = archived(30);
-    let before = store.clone();
-    let mut copy = Member::new(true);
-    for number in 0..600 {
-        copy.put(if number < 250 { "value" } else { "another history" });
-        copy.tick_if(&mut store, |_| true);
-    }
-    assert!(matches!(copy.archiver.take_events()[..], [Event::Diverged(_)]));
-    assert!(copy.backlog.lag(Instant::from_millis(copy.now_ms)).as_secs() >= 35);
-    (copy.archiver, copy.backlog) = (Archiver::new(CONFIG, 5, Entropy::new([5; 32])), Backlog::new(BUFFER_BYTES));
-    copy.write_for(30, &mut store, true);
-    assert!(open(&store).problems()[0].what.starts_with("two clusters"));
-    store.remove(&format!("{HISTORY}/log/diverged"));
-    assert!(store == before);
 }
 
 #[test]

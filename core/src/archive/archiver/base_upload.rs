@@ -1,7 +1,7 @@
 //! A base image that is being uploaded, part by part.
 
-use super::archiver::MemberState;
-use super::names::Base;
+use crate::archive::backlog::MemberState;
+use crate::archive::names::Base;
 use crate::log::SnapshotMeta;
 use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;

@@ -1,0 +1,95 @@
+//! Which keys a run of the log needs, and which of them a member's keys open. Both follow from the names in `keys/`,
+//! so they need no permission to get.
+
+use std::collections::BTreeSet;
+
+use crate::archive::names::{KeyLink, KeyUse};
+use crate::encryption::{KeyId, Keyring, MasterKey};
+use crate::types::LogIndex;
+
+/// A member's master keys.
+#[derive(Debug, Default)]
+pub(super) struct OwnKeys {
+    pub keyring: Keyring,
+    /// All that this process has had. An operator may remove one before the store has its link.
+    held: Vec<MasterKey>,
+}
+
+impl OwnKeys {
+    pub fn set(&mut self, keyring: &Keyring) {
+        for key in keyring.active.iter().chain(&keyring.previous) {
+            if !self.held.contains(key) {
+                self.held.push(key.clone());
+            }
+        }
+        self.keyring = keyring.clone();
+    }
+
+    pub fn active(&self) -> Option<KeyId> {
+        self.keyring.active.as_ref().map(MasterKey::id)
+    }
+
+    /// Returns the links by which the active key opens the others.
+    pub fn links(&self) -> impl Iterator<Item = KeyLink> {
+        let links = self.held.iter().filter_map(|old| Some(KeyLink { old: old.id(), new: self.active()? }));
+        links.filter(|link| link.old != link.new)
+    }
+
+    /// Returns the contents of one of [`OwnKeys::links`].
+    pub fn secret_of(&self, link: KeyLink) -> Vec<u8> {
+        self.held.iter().find(|key| key.id() == link.old).expect("keys stay held").archive_secret().into()
+    }
+}
+
+/// The parsed listing of `keys/`.
+#[derive(Debug, Default)]
+pub(super) struct ListedKeys {
+    pub links: BTreeSet<KeyLink>,
+    pub uses: BTreeSet<KeyUse>,
+}
+
+impl ListedKeys {
+    pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> ListedKeys {
+        let mut keys = ListedKeys::default();
+        for name in names {
+            keys.links.extend(KeyLink::parse(name));
+            keys.uses.extend(KeyUse::parse(name));
+        }
+        keys
+    }
+
+    fn used_since(&self, since: LogIndex) -> impl Iterator<Item = KeyId> {
+        self.uses.range(KeyUse { since, key: KeyId(0) }..).map(|used| used.key)
+    }
+
+    /// Returns whether the run that began after `since` has this key, or plaintext for `None`, and no other.
+    pub fn has_only(&self, since: LogIndex, key: Option<KeyId>) -> bool {
+        self.undeclared(since, key).is_none() && self.used_since(since).all(|used| Some(used) == key)
+    }
+
+    /// Returns the object that must be stored before `key` is used from `since` on.
+    pub fn undeclared(&self, since: LogIndex, key: Option<KeyId>) -> Option<KeyUse> {
+        key.map(|key| KeyUse { since, key }).filter(|used| !self.uses.contains(used))
+    }
+
+    /// Returns the links that `keyring` opens, in an order in which they can be read.
+    pub fn opened_links(&self, keyring: &Keyring) -> Vec<KeyLink> {
+        let mut opened = Vec::new();
+        while let Some(link) =
+            self.links.iter().find(|link| opens(keyring, &opened, link.new) && !opens(keyring, &opened, link.old))
+        {
+            opened.push(*link);
+        }
+        opened
+    }
+
+    /// Returns a key that is used from `since` on, and that `keyring` does not open.
+    pub fn unopened(&self, since: LogIndex, keyring: &Keyring) -> Option<KeyId> {
+        let links = self.opened_links(keyring);
+        self.used_since(since).find(|key| !opens(keyring, &links, *key))
+    }
+}
+
+fn opens(keyring: &Keyring, links: &[KeyLink], key: KeyId) -> bool {
+    keyring.get(key).is_ok() || links.iter().any(|link| link.old == key)
+}

@@ -1,0 +1,428 @@
+//! Keeps the archive restorable. Every member audits it. From each audit, the member that writes the log decides on
+//! the next base, deletion and read-through.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::audit::Audit;
+use super::backoff::Backoff;
+use super::base_upload::BaseUpload;
+use super::read_through::ReadThrough;
+use super::retention::{Deletion, Witness, newest_old_base};
+use super::{Archiver, Event, Health, Job, PAUSE_PERCENT};
+use crate::archive::backlog::{Backlog, MemberState};
+use crate::archive::catalog::Chain;
+use crate::archive::names::{Base, History, KeyLink, Point, index_of};
+use crate::archive::reader::Problem;
+use crate::archive::requests::{Listing, Page, Reply};
+use crate::seed;
+use crate::time::Instant;
+use crate::types::LogIndex;
+
+/// The longest time between two bases. A short retention shortens it.
+const BASE_INTERVAL: Duration = Duration::from_hours(24);
+
+/// A base is also due when the log since the last one exceeds this multiple of the store, plus this many objects. That
+/// keeps the time of a restore linear in the size of the store.
+const LOG_FACTOR_MAX: u64 = 4;
+const LOG_OBJECTS_MIN: u64 = 64;
+
+/// A base that has stored no part for this multiple of the lag is abandoned, to release its view.
+const STALL_FACTOR: u32 = 6;
+
+/// For each request of an audit, this many rounds or idle intervals pass until the next.
+const AUDIT_SPACING: u32 = 2;
+
+/// The longest pause between two bases that repair a break, in idle intervals.
+const REPAIR_INTERVALS_MAX: u32 = 60;
+
+/// After this many failed gets in a row, the archive is unverified, and each retry waits this many idle intervals.
+const GET_FAILURES_MAX: u32 = 3;
+const GET_RETRY_INTERVALS: u32 = 10;
+
+/// The result of the last audit, while it holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Verdict {
+    #[default]
+    Unknown,
+    NoBase,
+    /// The run can be restored from this base.
+    Restorable(Point),
+    Broken,
+    WrongKey,
+    Diverged,
+}
+
+/// The state of the work beside the log.
+#[derive(Debug, Default)]
+pub(super) struct Upkeep {
+    verdict: Verdict,
+    audit: Option<Audit>,
+    /// The audits since the verdict was last unknown, the requests of the last one, and the rounds since then.
+    audits: Backoff,
+    audit_requests: u32,
+    rounds: u32,
+    /// What the last audit has missed, and whether that has been reported.
+    lost: Option<(String, bool)>,
+    /// The bases of the last audit with their modification times, and the wall clock at its end.
+    bases: Vec<(Base, u64)>,
+    audited_ms: u64,
+    /// The newest base that has existed, and the backlog's total size when an audit first listed it.
+    newest_base: Option<(Base, Option<u64>)>,
+    pub upload: Option<BaseUpload>,
+    repairs: Backoff,
+    /// The links that other histories lack: those to store now, and those to try again after the next audit.
+    link_copies: Vec<(History, KeyLink)>,
+    failed_copies: Vec<(History, KeyLink)>,
+    reads_peer_clock: bool,
+    pub deletion: Option<Deletion>,
+    deleted_before: LogIndex,
+    pub reading: Option<ReadThrough>,
+    read_at: Option<Instant>,
+    failed_gets: Backoff,
+    /// The objects that are listed, but cannot be used.
+    pub unreadable: BTreeSet<String>,
+}
+
+impl Upkeep {
+    pub fn health(&self) -> Health {
+        match self.verdict {
+            Verdict::Unknown | Verdict::NoBase => Health::Pending,
+            Verdict::Restorable(_) if self.is_unverified() => Health::Unverified,
+            Verdict::Restorable(_) => Health::Ok,
+            Verdict::Broken => Health::Broken,
+            Verdict::WrongKey => Health::WrongKey,
+            Verdict::Diverged => Health::Diverged,
+        }
+    }
+
+    fn is_unverified(&self) -> bool {
+        self.failed_gets.attempts >= GET_FAILURES_MAX
+    }
+
+    pub fn has_seen_base(&self) -> bool {
+        self.newest_base.is_some()
+    }
+
+    pub fn audit_listing(&self) -> Option<&Listing> {
+        self.audit.as_ref()?.listing.as_ref()
+    }
+
+    /// Forgets the verdict, which makes an audit due.
+    pub fn distrust(&mut self) {
+        self.verdict = Verdict::Unknown;
+        self.audit_again();
+    }
+
+    fn audit_again(&mut self) {
+        self.audit = None;
+        self.audits = Backoff::default();
+    }
+
+    /// Forgets a good verdict that needs the segment which ends at `index`. Returns whether there was one.
+    pub fn distrust_unless_base_at(&mut self, index: LogIndex) -> bool {
+        let needs_segment = matches!(self.verdict, Verdict::Restorable(base) if base.index < index);
+        if needs_segment {
+            self.distrust();
+        }
+        needs_segment
+    }
+
+    /// Forgets all that was checked or read, and ends the pauses.
+    pub fn start_over(&mut self) {
+        self.distrust();
+        self.repairs = Backoff::default();
+        self.stop_reading();
+        self.read_at = None;
+    }
+
+    fn stop_reading(&mut self) {
+        self.reading = None;
+        self.failed_gets = Backoff::default();
+    }
+
+    /// Drops all work on a history that has diverged.
+    pub fn stop(&mut self, now: Instant) {
+        *self = Upkeep { verdict: Verdict::Diverged, audits: self.audits, ..Upkeep::default() };
+        self.audits.count(now);
+    }
+
+    pub fn copy_links(&mut self, copies: Vec<(History, KeyLink)>) {
+        self.link_copies = copies;
+        self.failed_copies.clear();
+    }
+
+    pub fn link_copied(&mut self, history: History, link: KeyLink, is_stored: bool) {
+        self.failed_copies.extend((!is_stored).then_some((history, link)));
+    }
+
+    /// Takes the reply to a request of the deletion. After a failure, the next audit starts over.
+    pub fn continue_deletion(&mut self, reply: Option<Reply>) {
+        let Some((mut deletion, reply)) = self.deletion.take().zip(reply) else { return };
+        if let Reply::Page(page) = reply {
+            deletion.add(page);
+        }
+        match deletion.is_complete() {
+            true => self.deleted_before = deletion.before,
+            false => self.deletion = Some(deletion),
+        }
+    }
+
+    fn note_base(&mut self, base: Base) {
+        if self.newest_base.is_none_or(|(newest, _)| newest.at.index < base.at.index) {
+            self.newest_base = Some((base, None));
+        }
+    }
+}
+
+impl Archiver {
+    /// Abandons a base that holds memory in vain. Call it regularly, also while a request is in flight.
+    pub fn expire(&mut self, member: &MemberState<'_>) {
+        // While memory is scarce, a base gets less time. It is not refused: the archive may need it.
+        let stall = self.config.lag_max * if member.is_memory_scarce { 1 } else { STALL_FACTOR };
+        if self.upkeep.upload.take_if(|upload| member.now.since(upload.progressed_at) > stall).is_some() {
+            self.events.push(Event::BaseAbandoned);
+        }
+    }
+
+    fn writes_log(&self, member: &MemberState<'_>) -> bool {
+        let writes = |is_own| is_own || member.is_leader() || self.demand.is_some();
+        self.log.ahead.is_none() && self.log.run.is_some_and(|run| writes(run.is_own))
+    }
+
+    pub(super) fn is_audit_due(&self, member: &MemberState<'_>, backlog: &Backlog) -> bool {
+        let spacing = AUDIT_SPACING * (self.upkeep.audit_requests + self.log.pages);
+        let longest = self.config.idle_interval * spacing;
+        let is_settled = self.upkeep.health().is_restorable() && self.log.ahead.is_none();
+        let first = if is_settled { longest } else { self.config.percent_of_lag(PAUSE_PERCENT) };
+        self.upkeep.audit.is_none()
+            && (self.upkeep.audits.is_over(member.now, first, longest)
+                || self.upkeep.rounds >= spacing
+                || self.is_base_due(member, backlog)
+                || self.is_read_due(member))
+    }
+
+    /// Begins an audit if one is due. That follows a round, so that it knows where the log ends.
+    pub(super) fn end_round(&mut self, member: &MemberState<'_>, backlog: &Backlog) {
+        self.upkeep.rounds += 1;
+        if self.is_audit_due(member, backlog) {
+            self.upkeep.audit = self.log.run.map(Audit::new);
+            self.upkeep.audits.count(member.now);
+            self.upkeep.rounds = 0;
+        }
+    }
+
+    pub(super) fn continue_audit(&mut self, page: Page) {
+        let audit = self.upkeep.audit.as_mut().expect("it has requested this page");
+        audit.add(page, &self.upkeep.unreadable);
+        // A key is declared before its first use, so the keys are listed last.
+        self.lists_keys |= audit.listing.is_none();
+    }
+
+    /// Acts on a complete audit, and reports a demand that has been met.
+    pub(super) fn advance_upkeep(&mut self, member: &MemberState<'_>, backlog: &Backlog) {
+        if !self.writes_log(member) {
+            self.upkeep.stop_reading();
+        }
+        let knows_keys = !self.lists_keys && self.unstored_link().is_none();
+        if let Some(audit) = self.upkeep.audit.take_if(|audit| knows_keys && audit.listing.is_none()) {
+            self.conclude(audit, member, backlog);
+        }
+        if let Verdict::Restorable(base) = self.upkeep.verdict
+            && (self.upkeep.read_at.is_some() || self.upkeep.is_unverified())
+            && self.demand.take_if(|index| *index <= base.index).is_some()
+        {
+            self.events.push(Event::DemandMet(base));
+        }
+    }
+
+    fn conclude(&mut self, audit: Audit, member: &MemberState<'_>, backlog: &Backlog) {
+        let chain = self.judge(&audit);
+        let upkeep = &mut self.upkeep;
+        audit.bases.iter().for_each(|(base, _)| upkeep.note_base(*base));
+        if let Some((_, log_bytes)) = &mut upkeep.newest_base {
+            log_bytes.get_or_insert(backlog.total_bytes());
+        }
+        upkeep.audit_requests = audit.pages + 1;
+        upkeep.rounds = 0;
+        upkeep.bases = audit.bases;
+        upkeep.audited_ms = member.unix_ms;
+        if !upkeep.failed_copies.is_empty() {
+            upkeep.link_copies.push(upkeep.failed_copies.remove(0));
+        }
+        if let Some(chain) = chain {
+            let index = chain.base.at.index;
+            upkeep.upload.take_if(|upload| upload.base.at.index <= index);
+            upkeep.unreadable.retain(|name| index_of(name).is_none_or(|damaged| damaged >= index));
+            let calm = self.config.idle_interval * 2 * REPAIR_INTERVALS_MAX;
+            if upkeep.repairs.is_over(member.now, calm, calm) {
+                upkeep.repairs = Backoff::default();
+            }
+            if self.is_read_due(member) {
+                let keyring = &self.own_keys.keyring;
+                self.upkeep.reading = Some(ReadThrough::new(&self.listed_keys.opened_links(keyring), &chain, keyring));
+            }
+            if self.writes_log(member) {
+                self.choose_witness(member, audit.newest_ms);
+            }
+        }
+        if self.is_base_due(member, backlog) {
+            if self.upkeep.verdict == Verdict::Broken {
+                self.upkeep.repairs.count(member.now);
+            }
+            self.upkeep.upload = Some(BaseUpload::begin(member, seed::draw(self.seed, &[member.now.as_nanos()])));
+        }
+    }
+
+    /// Sets the verdict, and returns the chain if it is restorable.
+    fn judge(&mut self, audit: &Audit) -> Option<Chain> {
+        let upkeep = &mut self.upkeep;
+        let newest = audit.bases.last().map(|(base, _)| base.at.index);
+        let chain = match upkeep.newest_base.filter(|(base, _)| Some(base.at.index) > newest) {
+            Some((base, _)) => Err(base.name()),
+            None => audit.chain(&upkeep.unreadable),
+        };
+        let lost_before = upkeep.lost.take();
+        if let Some(key) = self.listed_keys.unopened(audit.since(), &self.own_keys.keyring) {
+            self.events.extend((upkeep.verdict != Verdict::WrongKey).then_some(Event::WrongKey(key)));
+            upkeep.verdict = Verdict::WrongKey;
+            return None;
+        }
+        match (&chain, lost_before) {
+            (Ok(Some(chain)), _) => upkeep.verdict = Verdict::Restorable(chain.base.at),
+            (Ok(None), _) => upkeep.verdict = Verdict::NoBase,
+            (Err(lost), Some((before, is_reported))) if before == *lost => {
+                self.events.extend((!is_reported).then(|| Event::Broken(lost.clone())));
+                upkeep.verdict = Verdict::Broken;
+                upkeep.lost = Some((before, true));
+            }
+            // Listings are not atomic. The base may have expired meanwhile, so a second audit has to agree.
+            (Err(lost), _) => {
+                upkeep.distrust();
+                upkeep.lost = Some((lost.clone(), false));
+            }
+        }
+        chain.ok()?
+    }
+
+    fn is_base_due(&self, member: &MemberState<'_>, backlog: &Backlog) -> bool {
+        let upkeep = &self.upkeep;
+        let is_due = match upkeep.verdict {
+            Verdict::Unknown | Verdict::WrongKey | Verdict::Diverged => false,
+            Verdict::NoBase => true,
+            Verdict::Broken => upkeep.repairs.is_over(
+                member.now,
+                self.config.lag_max,
+                self.config.idle_interval * REPAIR_INTERVALS_MAX,
+            ),
+            Verdict::Restorable(base) => {
+                let (newest, log_bytes) = upkeep.newest_base.expect("an audit has listed one");
+                // A base from the future must not put off the next one.
+                let age = Duration::from_millis(member.unix_ms.abs_diff(newest.at.unix_ms));
+                let objects_bytes = LOG_OBJECTS_MIN * self.config.object_bytes as u64;
+                let bytes_max = LOG_FACTOR_MAX * member.view.stored_bytes() + objects_bytes;
+                let is_old = age >= BASE_INTERVAL.min(self.config.retention / 4)
+                    || log_bytes.is_some_and(|then| backlog.total_bytes() - then > bytes_max);
+                self.demand > Some(base.index) || is_old && !self.is_flushing && newest.at.index < member.view.applied()
+            }
+        };
+        is_due && upkeep.upload.is_none() && self.writes_log(member)
+    }
+
+    pub(super) fn part_stored(&mut self, now: Instant) {
+        if let Some(BaseUpload { base, .. }) = self.upkeep.upload.take_if(|upload| upload.part_stored(now)) {
+            self.events.push(Event::BaseStored(base.at));
+            self.upkeep.note_base(base);
+            self.upkeep.audit_again();
+        }
+    }
+
+    fn choose_witness(&mut self, member: &MemberState<'_>, newest_ms: u64) {
+        if self.config.has_store_clock {
+            self.begin_deletion(Witness::Store(newest_ms));
+        } else if member.view.members().count() == 1 {
+            self.begin_deletion(Witness::Files(newest_ms));
+        } else {
+            self.upkeep.reads_peer_clock = self.expired_before(Witness::Peer(u64::MAX)).is_some();
+        }
+    }
+
+    pub(super) fn peer_clock_read(&mut self, reply: Option<Reply>) {
+        self.upkeep.reads_peer_clock = false;
+        if let Some(Reply::Time(unix_ms)) = reply {
+            self.begin_deletion(Witness::Peer(unix_ms));
+        }
+    }
+
+    fn expired_before(&self, witness: Witness) -> Option<Point> {
+        let Upkeep { bases, audited_ms, deletion, deleted_before, .. } = &self.upkeep;
+        let kept = newest_old_base(bases, self.config.retention, *audited_ms, witness);
+        kept.filter(|kept| deletion.is_none() && kept.index > *deleted_before)
+    }
+
+    fn begin_deletion(&mut self, witness: Witness) {
+        if let Some(kept) = self.expired_before(witness) {
+            self.events.push(Event::Expired(kept));
+            self.upkeep.deletion = Some(Deletion::new(kept.index));
+        }
+    }
+
+    fn is_read_due(&self, member: &MemberState<'_>) -> bool {
+        matches!(self.upkeep.verdict, Verdict::Restorable(base) if self.demand <= Some(base.index))
+            && self.upkeep.reading.is_none()
+            && self.upkeep.read_at.is_none_or(|at| member.now.since(at) >= self.config.read_interval)
+            && !self.is_flushing
+            && self.writes_log(member)
+    }
+
+    pub(super) fn object_read(&mut self, now: Instant, reply: Option<Reply>) {
+        let history = self.own_history();
+        let upkeep = &mut self.upkeep;
+        let Some(Reply::Object(object)) = reply else { return upkeep.failed_gets.count(now) };
+        upkeep.failed_gets = Backoff::default();
+        let mut reading = upkeep.reading.take().expect("it has requested this object");
+        match (reading.check(history, object), reading.names.front()) {
+            (Err(what), Some(name)) => {
+                self.events.push(Event::Unreadable(Problem { object: history.join(name), what }));
+                upkeep.unreadable.insert(name.clone());
+                upkeep.distrust();
+            }
+            (_, Some(_)) => upkeep.reading = Some(reading),
+            (_, None) => {
+                upkeep.read_at = Some(now);
+                self.events.push(Event::Verified);
+            }
+        }
+    }
+
+    /// Returns the most urgent request beside the log.
+    pub(super) fn next_upkeep(&mut self, member: &MemberState<'_>) -> Option<Job> {
+        let upkeep = &mut self.upkeep;
+        if upkeep.audit_listing().is_some() {
+            return Some(Job::Audit);
+        }
+        // The name of a base has no digest, so it must follow a segment that others can compare.
+        if let Some(index) = upkeep.upload.as_ref().map(|upload| upload.base.at.index)
+            && let Some(run) = self.log.run.filter(|run| run.end.index >= index)
+        {
+            let undeclared = |since| self.listed_keys.undeclared(since, self.own_keys.active());
+            let used = undeclared(run.since.min(index)).and(undeclared(index));
+            return Some(used.map_or(Job::PutPart, Job::PutKeyUse));
+        }
+        let get_pause = match upkeep.is_unverified() {
+            true => self.config.idle_interval * GET_RETRY_INTERVALS,
+            false => self.config.percent_of_lag(PAUSE_PERCENT).min(self.config.idle_interval),
+        };
+        if let Some((history, link)) = upkeep.link_copies.pop() {
+            Some(Job::CopyKeyLink(history, link))
+        } else if self.is_flushing {
+            None
+        } else if upkeep.reading.is_some() && upkeep.failed_gets.is_over(member.now, get_pause, get_pause) {
+            Some(Job::Get)
+        } else if upkeep.reads_peer_clock {
+            Some(Job::ReadPeerClock)
+        } else {
+            upkeep.deletion.as_ref().map(|_| Job::Delete)
+        }
+    }
+}

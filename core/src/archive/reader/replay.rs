@@ -1,0 +1,67 @@
+//! Applies segments to a base.
+
+use super::Visit;
+use crate::archive::catalog::Goal;
+use crate::archive::names::{Segment, short};
+use crate::archive::object::Entries;
+use crate::config::{CLUSTER_VERSION, NodeConfig};
+use crate::node::{compression_backlog_bytes, decode_supported};
+use crate::state_machine::{Asker, Compressor, StateMachine, StoreView};
+use crate::types::{LogIndex, NodeId};
+
+/// A state to which segments are being applied.
+pub(super) struct Replay {
+    state: StateMachine,
+    goal: Goal,
+    /// The state at the goal, once it has been passed. The rest of the segment is applied to compare its digest.
+    found: Option<StoreView>,
+    /// The entry that has made the goal's revision, and the one that has made the next, if they were replayed.
+    pub made_by: Option<LogIndex>,
+    pub changed_by: Option<LogIndex>,
+    /// Values are compressed as by a member with these settings, so that the state takes as little memory.
+    config: NodeConfig,
+    compressor: Compressor,
+}
+
+impl Replay {
+    pub fn new(state: StateMachine, goal: Goal) -> Replay {
+        let config = NodeConfig::with_etcd_defaults(state.as_view().cluster_id(), NodeId(0), Vec::new(), 0);
+        let compressor = Compressor::new(config.compress_value_bytes_min);
+        Replay { state, goal, found: None, made_by: None, changed_by: None, config, compressor }
+    }
+
+    /// Returns the state at the goal.
+    pub fn view(&self) -> StoreView {
+        self.found.clone().unwrap_or_else(|| self.state.view())
+    }
+
+    pub fn apply(&mut self, segment: &Segment, contents: &Entries, visit: Visit<'_>) -> Result<(), String> {
+        let applied = self.state.applied();
+        for entry in contents.entries.iter().skip_while(|entry| entry.index <= applied) {
+            let command =
+                decode_supported(entry, self.state.as_view(), CLUSTER_VERSION).map_err(|it| it.to_string())?;
+            let revision = self.state.as_view().revision();
+            if self.goal == Goal::Entry(self.state.applied()) {
+                self.found = Some(self.state.view());
+            }
+            let before = (self.goal == Goal::Revision(revision)).then(|| self.state.view());
+            self.state.apply_for(entry.index, &command, Asker::IsElsewhere);
+            if self.state.as_view().revision() > revision {
+                visit(self.state.as_view());
+                self.found = self.found.take().or(before);
+                match self.found {
+                    Some(_) => self.changed_by = self.changed_by.or(Some(entry.index)),
+                    None => self.made_by = Some(entry.index),
+                }
+            }
+        }
+        let end = (self.state.applied(), self.state.as_view().revision(), short(self.state.digest()));
+        if end != (segment.end.index, segment.end.revision, segment.digest) {
+            return Err("it is foreign: its entries do not lead to the state that its name says".into());
+        }
+        if let Some(bytes) = compression_backlog_bytes(&self.config, &self.state).filter(|_| self.found.is_none()) {
+            self.state.compress(&mut self.compressor, bytes);
+        }
+        Ok(())
+    }
+}

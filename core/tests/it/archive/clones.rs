@@ -1,0 +1,49 @@
+//! Two clusters with one identity never pass for one.
+
+use super::*;
+
+/// Returns a member that shares 250 writes with [`archived`], and then has `own` others.
+fn forked(own: u64) -> Member {
+    let mut copy = Member::new(true);
+    (0..250 + own).for_each(|number| copy.put(if number < 250 { "value" } else { "another history" }));
+    copy
+}
+
+#[test]
+fn a_rolled_back_cluster_adds_nothing_until_the_marker_is_deleted_and_then_has_a_branch() {
+    // Without writes of its own, it has no digest that differs.
+    for own in [0, 100] {
+        let (mut store, _) = archived(30);
+        let before = store.clone();
+        let mut copy = forked(own);
+        copy.idle_for(40, &mut store);
+        assert_eq!(copy.archiver.health(), Health::Diverged);
+        assert!(copy.lag().as_secs() >= 35);
+        copy.restart(true);
+        copy.write_for(30, &mut store, true);
+        assert!(open(&store).problems()[0].what.starts_with("two clusters"));
+        store.remove(&format!("{HISTORY}/log/diverged"));
+        assert!(store.iter().filter(|(name, _)| !name.ends_with("/log/closed")).eq(&before));
+        for target in [Target::Newest, Target::Time(29_000)] {
+            assert!(open(&store).restore(target).unwrap_err().to_string().starts_with("two clusters"));
+        }
+        assert_restores(&mut open(&store), 200);
+
+        copy.idle_for(11, &mut store);
+        copy.assert_archived(&store, &Keyring::default());
+        store.retain(|name, _| !name.starts_with(&format!("{HISTORY}/")));
+        copy.restart(false);
+        copy.idle_for(1, &mut store);
+        assert_eq!(store.histories(), [History { branch: 1, ..HISTORY }]);
+        copy.assert_archived(&store, &Keyring::default());
+    }
+}
+
+#[test]
+fn a_log_whose_digest_cannot_be_compared_gets_a_new_base() {
+    let (mut store, _) = archived(30);
+    let mut copy = forked(100);
+    copy.restart(true);
+    copy.idle_for(1, &mut store);
+    copy.assert_archived(&store, &Keyring::default());
+}

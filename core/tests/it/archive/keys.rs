@@ -1,0 +1,65 @@
+//! One key opens the archive, or a member says that it does not.
+
+use super::*;
+
+/// The first is active.
+fn keyring(keys: &[u8]) -> Keyring {
+    let mut keys = keys.iter().map(|byte| MasterKey::new(&[*byte; 32]));
+    Keyring { active: keys.next(), previous: keys.collect(), ..Keyring::default() }
+}
+
+fn restore(store: &Store, key: u8, target: Target) -> Result<Revision, ReadError> {
+    Archive::open(store, HISTORY, &keyring(&[key])).unwrap().restore(target).map(|view| view.revision())
+}
+
+#[test]
+fn the_newest_key_opens_what_former_keys_encrypted_and_not_the_reverse() {
+    let (mut store, mut leader) = running(0);
+    for active in 1..=3 {
+        leader.archiver.set_keyring(&keyring(&[active]));
+        leader.write_for(10, &mut store, true);
+    }
+    leader.flush(&mut store);
+    leader.assert_archived(&store, &keyring(&[3]));
+    assert_eq!([1, 3].map(|key| restore(&store, key, Target::Revision(60))), [Ok(60), Ok(60)]);
+    let needed = keyring(&[3]).active.unwrap().id();
+    let error = restore(&store, 1, Target::Newest).unwrap_err().to_string();
+    assert!(error.contains(&format!("it needs key {needed}")), "{error}");
+    assert!(open(&store).restore(Target::Newest).unwrap_err().to_string().contains("no key was given"));
+}
+
+#[test]
+fn a_member_with_another_key_or_none_vouches_for_nothing_until_it_has_its_own_base() {
+    for own in [&[2][..], &[]] {
+        let (mut store, mut leader) = running(0);
+        let mut follower = Member::new(false);
+        leader.archiver.set_keyring(&keyring(&[1]));
+        follower.archiver.set_keyring(&keyring(own));
+        for _ in 0..20 {
+            [&mut leader, &mut follower].into_iter().for_each(|member| member.write_for(1, &mut store, true));
+        }
+        assert_eq!((follower.archiver.health(), follower.archiver.restorable()), (Health::WrongKey, None));
+        assert_eq!(follower.archiver.take_events(), [Event::WrongKey(keyring(&[1]).active.unwrap().id())]);
+        follower.status.role = Role::Leader;
+        follower.write_for(5, &mut store, true);
+        follower.idle_for(5, &mut store);
+        follower.assert_archived(&store, &keyring(own));
+    }
+}
+
+#[test]
+fn a_key_change_opens_earlier_histories_through_their_own_links_or_a_later_history() {
+    for is_read_only in [false, true] {
+        let (mut store, mut first) = running(0);
+        first.archiver.set_keyring(&keyring(&[1]));
+        first.write_for(10, &mut store, true);
+        let mut restored = Member::of(History { incarnation: 10, ..HISTORY }, true);
+        restored.archiver.set_keyring(&keyring(&[2, 1]));
+        let is_earlier = |name: &str| name.starts_with(&HISTORY.to_string());
+        restored
+            .tick_if(&mut store, |it| !(is_read_only && matches!(it, Request::Put { name, .. } if is_earlier(name))));
+        restored.assert_archived(&store, &keyring(&[2]));
+        store.retain(|name, _| is_read_only || is_earlier(name));
+        assert_eq!(restore(&store, 2, Target::Revision(50)), Ok(50));
+    }
+}

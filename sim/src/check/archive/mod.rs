@@ -1,0 +1,464 @@
+//! The `archive` checker: what the object store holds restores to what clients saw.
+//!
+//! * A revision that a member reports as restorable restores with that member's keys, from what the store has now.
+//! * It stays so for the retention, with the keys that the member's operator still has.
+//! * A revision that the listing offers restores to the keys of the history.
+//! * A time restores to the last write before it, also after a restart. It is refused only if the stamps leave a doubt.
+//! * No object is missing or unusable, whenever the archivers are interrupted.
+//! * There is no gap in entries that a member held in its backlog until it reported a later one.
+//! * A member uploads nothing that was archived before it started, and with a key no plaintext. None takes its own
+//!   cluster's objects for foreign.
+//!
+//! All rules but the first are checked on a copy of the store that loses nothing. Listings and restores are sampled, so
+//! that their cost stays proportional to what was archived.
+
+// `archive` requires: 7 An archive restores every revision
+// `archive` forbids: 7 An archive restores every revision
+
+mod names;
+mod times;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use detcd_core::archive::{Archive, History, Objects as _, Point, Span, Target};
+use detcd_core::backup::{Revisions, restore_view};
+use detcd_core::encryption::{Keyring, MasterKey};
+use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
+use detcd_core::time::nanos;
+use detcd_core::types::{ClusterId, LogIndex, NodeId, Revision};
+use detcd_core::{NodeConfig, NodeStatus, Note, Role, StoreView};
+
+use self::names::{Object, history_of};
+use self::times::{Step, Times};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use crate::history::{HistoryEvent, Nanos};
+use crate::key_file::{KEYS, KeyFile, key_bytes};
+use crate::machine::MachineId;
+use crate::observe::{ArchiveChange, KernelEvent, Observation, Observed};
+use crate::plan::ArchivePlan;
+use crate::prng::{below, nth};
+
+pub(super) const NAME: &str = "archive";
+
+/// What a backlog counts for an entry beside its data, and the part of it that remains while memory is low.
+const ENTRY_BYTES: u64 = 128;
+const LOW_MEMORY_PARTS: u64 = 16;
+
+/// How many restores to a time are repeated after each restart.
+const REPEATS: usize = 2;
+
+type Store = BTreeMap<String, Bytes>;
+
+/// The entries that a member has applied one by one since its last start or snapshot.
+#[derive(Clone, Copy, Debug)]
+struct Applied {
+    after: LogIndex,
+    bytes: u64,
+}
+
+/// One run of a member's process.
+#[derive(Debug, Default)]
+struct Process {
+    started_at: Nanos,
+    applied: Option<Applied>,
+    steps: Vec<Step>,
+    /// The last entry that earlier processes have applied.
+    replays_until: LogIndex,
+    /// The keys that it has had, and whether it has made a report since its start or the last damage.
+    keys: BTreeSet<u64>,
+    has_reported: bool,
+}
+
+/// What is expected of one history.
+#[derive(Debug, Default)]
+struct Expected {
+    /// The revisions that members have reported as restorable, each with the first such member.
+    promised: BTreeMap<Revision, MachineId>,
+    /// For each member, the last range of entries that it has reported without having had to drop one.
+    unbroken: BTreeMap<MachineId, (LogIndex, LogIndex)>,
+    /// Times, and the revisions that they have selected.
+    selected: Vec<(u64, Revision)>,
+    /// The last revision that is not a clone's, if one has written here.
+    forked_at: Option<Revision>,
+}
+
+/// Compares the archive with the history of revisions.
+#[derive(Debug)]
+pub(super) struct Archived {
+    plan: ArchivePlan,
+    has_low_memory: bool,
+    /// The time and the events of each revision from 2 on.
+    revisions: Vec<(Nanos, Arc<[Event]>)>,
+    processes: BTreeMap<MachineId, Process>,
+    /// The operator destroys a key once a process that had it has reported the archive restorable under another.
+    kept_keys: BTreeMap<MachineId, BTreeSet<u64>>,
+    histories: BTreeMap<History, Expected>,
+    lossless: Store,
+    stored_at: BTreeMap<String, Nanos>,
+    /// The steps in which the uploader of each segment has applied its entries.
+    uploads: BTreeMap<Bytes, Vec<Step>>,
+    changes: u64,
+    excuses: Excuses,
+}
+
+fn open(objects: &Store, history: History, keys: impl IntoIterator<Item = u64>) -> Result<Archive<'_>, String> {
+    let previous = keys.into_iter().map(|number| MasterKey::new(&key_bytes(number))).collect();
+    Archive::open(objects, history, &Keyring { previous, ..Keyring::default() })
+}
+
+impl Archived {
+    /// Returns `None` for a run without an archive.
+    pub(super) fn new(config: &CheckConfig) -> Option<Archived> {
+        Some(Archived {
+            plan: config.simulation.archive?,
+            has_low_memory: config.has_low_memory,
+            revisions: Vec::new(),
+            processes: BTreeMap::new(),
+            kept_keys: BTreeMap::new(),
+            histories: BTreeMap::new(),
+            lossless: Store::new(),
+            stored_at: BTreeMap::new(),
+            uploads: BTreeMap::new(),
+            changes: 0,
+            excuses: Excuses::default(),
+        })
+    }
+
+    fn is_retained(&self, revision: Revision, now: Nanos) -> bool {
+        let created = usize::try_from(revision - 2).ok().and_then(|at| self.revisions.get(at));
+        created.map_or(0, |(at, _)| *at) > now.saturating_sub(nanos(self.plan.config.retention))
+    }
+
+    fn stepped(&mut self, now: Nanos, machine: MachineId, notes: &[Note], status: &NodeStatus, view: &StoreView) {
+        let process = self.processes.entry(machine).or_default();
+        let mut first = None;
+        for note in notes {
+            match note {
+                Note::Installed { .. } => process.applied = None,
+                Note::Applying(entry) => {
+                    let applied =
+                        process.applied.get_or_insert(Applied { after: LogIndex(entry.index.0 - 1), bytes: 0 });
+                    applied.bytes += entry.data.len() as u64 + ENTRY_BYTES;
+                    first.get_or_insert(entry);
+                }
+                _ => {}
+            }
+        }
+        let before = process.steps.last().map_or(LogIndex(0), |step| step.end.index);
+        if view.applied() > before {
+            process.steps.push(Step {
+                first: before.next(),
+                end: Point {
+                    index: view.applied(),
+                    revision: view.revision(),
+                    unix_ms: self.plan.unix_ms(machine, now),
+                },
+                is_replay: view.applied() <= process.replays_until,
+                is_commit: status.role == Role::Leader && first.is_some_and(|entry| entry.term == status.term),
+            });
+        }
+    }
+
+    fn changed(&mut self, now: Nanos, objects: &Store, change: ArchiveChange<'_>) -> Result<(), String> {
+        let history = match change {
+            ArchiveChange::Sent { name, body, has_key: true, .. } if body.get(9 + name.len()) == Some(&0) => {
+                return Err(format!("{name} is plaintext, although its member has a key"));
+            }
+            ArchiveChange::Sent { machine, name, body, .. } => return self.sent(machine, name, body, objects),
+            ArchiveChange::Stored(name) => {
+                self.lossless.insert(name.into(), objects[name].clone());
+                self.stored_at.insert(name.into(), now);
+                self.history_of(name)?
+            }
+            ArchiveChange::Deleted(name) => {
+                self.deleted(name, objects);
+                self.history_of(name)?
+            }
+            ArchiveChange::Cloned(history, revision) => {
+                let forked_at = self.histories.entry(history).or_default().forked_at.get_or_insert(revision);
+                *forked_at = revision.min(*forked_at);
+                return Ok(());
+            }
+            ArchiveChange::Refused(machine, name) => match self.is_cloned(self.history_of(name)?) {
+                true => return Ok(()),
+                false => return Err(format!("{machine} takes {name} for foreign")),
+            },
+            ArchiveChange::Restorable { machine, history, point, keys, may_be_unaware } => {
+                let is_first = self.promise(machine, history, point, keys, may_be_unaware);
+                self.excuses.count_if(may_be_unaware, Excuse::ArchiveNotAudited);
+                if !may_be_unaware && (is_first || self.is_sampled(now)) {
+                    self.check_report(now, objects, machine, history, point.revision)?;
+                }
+                history
+            }
+            ArchiveChange::RunEnded(index) => return self.check_end(now, objects, index),
+        };
+        self.changes += 1;
+        match below(nth(now, self.changes), 1 + objects.len() as u64 / 32) {
+            0 => self.check_history(now, history, false),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_sampled(&self, now: Nanos) -> bool {
+        below(nth(nth(now, self.changes), 0), 1 + self.changes / 3) == 0
+    }
+
+    fn is_cloned(&self, history: History) -> bool {
+        self.histories.get(&history).is_some_and(|expected| expected.forked_at.is_some())
+    }
+
+    /// Returns the history of an object. Only a clone justifies a second one.
+    fn history_of(&self, name: &str) -> Result<History, String> {
+        let is_expected = |history: &History| match history.branch.checked_sub(1) {
+            Some(branch) => self.is_cloned(History { branch, ..*history }),
+            None => self.histories.keys().all(|other| other.trunk() == *history),
+        };
+        history_of(name).filter(is_expected).ok_or_else(|| format!("{name} is in an unexpected history"))
+    }
+
+    fn sent(&mut self, machine: MachineId, name: &str, body: &Bytes, objects: &Store) -> Result<(), String> {
+        let Some(Object::Segment(entries)) = Object::parse(name) else { return Ok(()) };
+        let process = &self.processes[&machine];
+        let steps = process.steps.iter().filter(|step| entries.contains(&step.end.index));
+        self.uploads.insert(
+            body.clone(),
+            steps.map(|step| Step { first: step.first.max(*entries.start()), ..*step }).collect(),
+        );
+        let had_first = |other: &&String| {
+            self.stored_at[*other] < process.started_at
+                && matches!(Object::parse(other), Some(Object::Segment(had)) if had.contains(entries.start()))
+                && history_of(other) == history_of(name)
+        };
+        objects
+            .keys()
+            .find(had_first)
+            .map_or(Ok(()), |other| Err(format!("{machine} uploads {other} again, as {name}")))
+    }
+
+    /// Deletes an object from the copy, and the lost bases that would have been deleted before it.
+    fn deleted(&mut self, name: &str, objects: &Store) {
+        self.lossless.remove(name);
+        let index = Object::parse(name).map(|object| object.index());
+        self.lossless.retain(|other, _| {
+            objects.contains_key(other)
+                || history_of(other) != history_of(name)
+                || !matches!(Object::parse(other), Some(Object::Base(at)) if Some(at.index) <= index)
+        });
+    }
+
+    /// Notes a report. Returns whether it is the member's first since its start, damage, or a change of its keys.
+    fn promise(
+        &mut self,
+        machine: MachineId,
+        history: History,
+        point: Point,
+        keys: &KeyFile,
+        may_be_unaware: bool,
+    ) -> bool {
+        let process = self.processes.entry(machine).or_default();
+        let expected = self.histories.entry(history).or_default();
+        expected.promised.entry(point.revision).or_insert(machine);
+        let bytes_max = self.plan.buffer_bytes / if self.has_low_memory { LOW_MEMORY_PARTS } else { 1 };
+        // A member has discarded what it has seen in an earlier branch.
+        if let Some(applied) = process.applied.filter(|applied| applied.bytes <= bytes_max && history.branch == 0) {
+            expected.unbroken.insert(machine, (applied.after, point.index));
+        }
+        let kept = self.kept_keys.entry(machine).or_default();
+        let before = kept.clone();
+        kept.retain(|key| keys.active.is_none() || !process.keys.contains(key));
+        kept.extend(keys.active.iter().chain(&keys.previous));
+        process.keys.extend(keys.active.iter().chain(&keys.previous));
+        !std::mem::replace(&mut process.has_reported, !may_be_unaware) || *kept != before
+    }
+
+    /// Restores what a member reports now, the oldest revision that it has reported, and some earlier times.
+    fn check_report(
+        &self,
+        now: Nanos,
+        objects: &Store,
+        machine: MachineId,
+        history: History,
+        revision: Revision,
+    ) -> Result<(), String> {
+        let expected = &self.histories[&history];
+        let restore = |objects, revision| {
+            let mut archive = open(objects, history, self.kept_keys[&machine].iter().copied())?;
+            self.check_revision(&mut archive, revision).map_err(|why| format!("{why}; {machine} has reported it"))
+        };
+        if self.is_retained(revision, now) {
+            restore(objects, revision)?;
+        }
+        if expected.forked_at.is_some() {
+            return Ok(());
+        }
+        let mut earlier = expected.promised.range(..revision);
+        if let Some((oldest, _)) = earlier.find(|(it, by)| **by == machine && self.is_retained(**it, now)) {
+            restore(&self.lossless, *oldest)?;
+        }
+        let mut archive = open(&self.lossless, history, 1..=KEYS)?;
+        let times = Times::new(history, &self.lossless, &self.uploads);
+        for (unix_ms, before) in expected.selected.iter().rev().take(REPEATS) {
+            if let Some(after) = self.check_time(&mut archive, &times, *unix_ms)?
+                && (after < *before || after > *before && !times.has_first_stamp(after, *unix_ms))
+            {
+                return Err(format!("time {unix_ms} has selected revision {before}, and now selects {after}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_end(&mut self, now: Nanos, objects: &Store, index: Option<LogIndex>) -> Result<(), String> {
+        let histories: BTreeSet<History> = self.histories.keys().copied().chain(objects.histories()).collect();
+        histories.iter().try_for_each(|history| self.check_history(now, *history, true))?;
+        let Some((history, index)) = histories.last().zip(index) else { return Ok(()) };
+        let newest = open(objects, *history, 1..=KEYS)?.restore(Target::Newest);
+        match newest.map_err(|error| format!("the newest revision cannot be restored: {error}"))? {
+            view if view.applied() < index => Err(format!("the archive ends before entry {index}")),
+            view => self.check_state(&view),
+        }
+    }
+
+    fn check_history(&mut self, now: Nanos, history: History, has_ended: bool) -> Result<(), String> {
+        let forked_at = self.histories.entry(history).or_default().forked_at;
+        let is_cloned = forked_at.is_some();
+        self.excuses.count_if(is_cloned, Excuse::ArchiveOfClone);
+        let mut archive = open(&self.lossless, history, 1..=KEYS)?;
+        let spans = archive.spans();
+        self.check_spans(now, &spans, &self.histories[&history])?;
+        if has_ended && !is_cloned {
+            archive.verify()?;
+        }
+        let restores = if has_ended { 3 } else { u64::from(self.is_sampled(now)) };
+        for draw in (1..=restores).map(|number| nth(nth(now, self.changes), number)) {
+            let Some(Span { bases, last, .. }) = spans.get(below(draw, spans.len().max(1) as u64) as usize) else {
+                break;
+            };
+            let revision =
+                bases[0].revision + below(nth(draw, 0), last.revision.abs_diff(bases[0].revision) + 1) as i64;
+            if forked_at.is_none_or(|forked_at| revision < forked_at) {
+                self.check_revision(&mut archive, revision)?;
+            }
+            if !is_cloned {
+                let age = below(nth(draw, 1), now.min(nanos(self.plan.config.retention)));
+                let unix_ms = ArchivePlan::true_unix_ms(now - age);
+                let selected =
+                    self.check_time(&mut archive, &Times::new(history, &self.lossless, &self.uploads), unix_ms)?;
+                let lasting = selected.filter(|selected| *selected < last.revision);
+                self.histories.entry(history).or_default().selected.extend(lasting.map(|it| (unix_ms, it)));
+            }
+        }
+        archive.problems().first().filter(|_| !is_cloned).map_or(Ok(()), |problem| Err(problem.to_string()))
+    }
+
+    fn check_spans(&self, now: Nanos, spans: &[Span], expected: &Expected) -> Result<(), String> {
+        let is_offered = |revision| spans.iter().any(|it| (it.bases[0].revision..=it.last.revision).contains(revision));
+        let shared = ..expected.forked_at.unwrap_or(Revision::MAX);
+        for (revision, machine) in expected.promised.range(shared).rev() {
+            if !self.is_retained(*revision, now) {
+                break;
+            } else if !is_offered(revision) {
+                return Err(format!("revision {revision} cannot be restored, although {machine} has reported that"));
+            }
+        }
+        for (machine, (after, last)) in &expected.unbroken {
+            let ends_early = |end: &Point| (*after..*last).contains(&end.index) && shared.contains(&end.revision);
+            if let Some(end) = spans.iter().map(|span| span.last).find(ends_early) {
+                return Err(format!("there is a gap after entry {}, although {machine} had the next", end.index));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), String> {
+        match archive.restore(Target::Revision(revision)) {
+            Ok(view) if view.revision() == revision => self.check_state(&view),
+            Ok(view) => Err(format!("revision {revision} is restored as revision {}", view.revision())),
+            Err(error) => Err(format!("revision {revision} cannot be restored: {error}")),
+        }
+    }
+
+    /// Returns the revision that a time selects, if it selects one.
+    fn check_time(&self, archive: &mut Archive<'_>, times: &Times, unix_ms: u64) -> Result<Option<Revision>, String> {
+        let is_offered = |span: &Span| (span.bases[0].unix_ms..span.last.unix_ms).contains(&unix_ms);
+        match archive.restore(Target::Time(unix_ms)) {
+            Ok(view) => {
+                let revision = view.revision();
+                let checked = times.check(unix_ms, view.applied(), revision);
+                checked.map_err(|why| format!("time {unix_ms} selects revision {revision}, but {why}"))?;
+                self.check_state(&view).map(|()| Some(revision))
+            }
+            Err(error) if archive.spans().iter().any(is_offered) && times.is_unambiguous(unix_ms) => {
+                Err(format!("time {unix_ms} cannot be restored: {error}"))
+            }
+            Err(_) => Ok(None),
+        }
+    }
+
+    fn check_state(&self, view: &StoreView) -> Result<(), String> {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let bumped = Revisions { bump: 1_000, mark_compacted: true };
+        let restored = restore_view(view, &config, bumped).map_err(|error| error.to_string())?;
+        self.check_keys(view.revision(), &restored.view())
+    }
+
+    fn check_keys(&self, revision: Revision, restored: &StoreView) -> Result<(), String> {
+        let count = usize::try_from(revision - 1).unwrap_or(usize::MAX);
+        let revisions = self.revisions.get(..count).ok_or(format!("revision {revision} has never existed"))?;
+        let mut keys: BTreeMap<&Bytes, &KeyValue> = BTreeMap::new();
+        for event in revisions.iter().flat_map(|(_, events)| events.iter()) {
+            let Some(kv) = &event.kv else { continue };
+            match event.r#type() {
+                EventType::Put => keys.insert(&kv.key, kv),
+                EventType::Delete => keys.remove(&kv.key),
+            };
+        }
+        match keys.iter().find(|(key, kv)| restored.get(key).as_ref() != Some(**kv)) {
+            Some((key, _)) => {
+                Err(format!("revision {revision} restores another {} than clients saw", key.escape_ascii()))
+            }
+            None if restored.key_count() != keys.len() as u64 => {
+                Err(format!("revision {revision} restores extra keys"))
+            }
+            None if restored.digest() != restored.recompute_digest() => Err("a restored digest is wrong".into()),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Checker for Archived {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::RARE_STEPS.and(Interest::FATES).and(Interest::CLIENTS_BUT_KV).and(Interest::KERNEL)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::History(HistoryEvent::Revision { events, .. }) => {
+                self.revisions.push((seen.at, Arc::clone(events)));
+            }
+            Observation::Opened { machine } => {
+                let process = self.processes.entry(machine).or_default();
+                let replays_until = process.steps.last().map_or(process.replays_until, |step| step.end.index);
+                *process = Process { started_at: seen.at, replays_until, ..Process::default() };
+            }
+            Observation::Stepped { machine, notes, status, view } => {
+                self.stepped(seen.at, machine, notes.all(), status, view)
+            }
+            Observation::Kernel(KernelEvent::Archive(objects, change)) => {
+                return self.changed(seen.at, objects, change).map_err(|what| Violation::safety(NAME, seen.at, what));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
