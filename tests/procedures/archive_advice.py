@@ -109,6 +109,11 @@ def test_the_original_resumes_once_the_clone_is_gone_and_the_marker_is_deleted(i
         assert it.restored_owner(source=it.folder / "other") == encode("clone")
         earlier = it.archive / re.search(r"subdirectory (\S+)", it.save("--revision", shared, succeeds=False))[1]
         assert it.restored_owner("--restore-to", shared, source=earlier) == encode("nobody")
+        undelete = ["undelete", "owner", "--endpoints", original.urls[0], "--revision", shared + 1, "--dry-run"]
+        assert "owner  clone" in run(it.detcd, *undelete, "--archive-url", earlier)
+        # As if an older release had continued the first branch.
+        (earlier / f"bases/{10**6:016}-9-{2**42}-{0:016}-0").touch()
+        assert "several histories" in it.save(succeeds=False)
         shutil.rmtree(earlier)
         original.stop()
         put_archived(original.start(), "again")

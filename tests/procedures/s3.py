@@ -161,6 +161,18 @@ def test_an_archive_is_unverified_until_its_member_may_get(s3):
         wait_for("the state", lambda: cluster.metric(url, 'detcd_archive_status{state="ok"}'))
 
 
+def test_an_offline_base_is_passed_over_and_replaced(s3):
+    with s3.member("--archive-url=s3://backups/cold", "--archive-max-lag=200ms") as cluster:
+        wait_for("a base", lambda: archived(cluster))
+        cluster.call("kv/put", {"key": encode("key")})
+        s3.command("archive-now", "--endpoints", cluster.urls[0])
+        newest = max(key for key in s3.keys("cold") if "/bases/" in key)
+        s3.front.fault = lambda it: it.url.path.endswith(newest) and error(403, "InvalidObjectState")
+        assert re.search("revision 2.*offline", s3.command("verify", "s3://backups/cold", "--save=db").stdout, re.DOTALL)
+        assert "read back" in s3.command("archive-now", "--endpoints", cluster.urls[0]).stdout
+        assert cluster.metric(cluster.urls[0], "detcd_archive_breaks_total") == 1
+
+
 def test_a_bucket_is_addressed_by_its_host_name(s3):
     s3.front.fault = lambda it: it.headers["Host"] != "backups.store.test" and error(400, "VirtualHostRequired")
     os.environ.update(AWS_ENDPOINT_URL="http://store.test", HTTP_PROXY=s3.endpoint)

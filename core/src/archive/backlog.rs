@@ -22,7 +22,8 @@ const STAMP_INTERVAL: Duration = Duration::from_millis(10);
 /// raise the NOMEMORY alarm.
 const SCARCE_PARTS: u64 = 16;
 
-/// For this long after it has found a leader, a follower may be applying what it has missed.
+/// For this long after it has found a leader, or after a stall of that length, a follower may be applying what it has
+/// missed.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 /// What continuous backup needs to know of a member.
@@ -51,7 +52,7 @@ impl MemberState<'_> {
 }
 
 /// Returns whether a member applies what its cluster commits.
-pub fn is_in_contact(status: &NodeStatus) -> bool {
+pub(super) fn is_in_contact(status: &NodeStatus) -> bool {
     let NodeStatus { role, leader, readiness, is_disk_full, .. } = *status;
     role == Role::Leader || leader != NodeId(0) && readiness >= Readiness::CaughtUp && !is_disk_full
 }
@@ -64,6 +65,8 @@ pub(super) struct Cut {
     pub until: Option<LogIndex>,
     /// The time of its predecessor. It also ends before and after a stamp that falls, so that names show each fall.
     pub previous_ms: u64,
+    /// Whether it ends before a delayed stamp, for which another member may have a better one.
+    pub skips_delayed: bool,
 }
 
 /// The position after a step. Only there is the revision known, so only there can a segment end.
@@ -76,8 +79,7 @@ struct Stamp {
     is_delayed: bool,
 }
 
-/// A bounded queue of applied entries. If it is full, the oldest are dropped, so it never delays the node. The newest
-/// stays, because a new run needs one.
+/// A bounded queue of applied entries. If it is full, the oldest are dropped, so it never delays the node.
 #[derive(Debug)]
 pub struct Backlog {
     /// The index before the first entry, and the short state digest there. A digest of 0 is unknown.
@@ -92,6 +94,10 @@ pub struct Backlog {
     behind_since: Option<Instant>,
     /// The last step in which the member was not in contact with its cluster.
     cut_off_at: Option<Instant>,
+    /// The last step, by both clocks. The monotonic one stands still while a machine is suspended.
+    stepped_at: Option<(Instant, u64)>,
+    /// The entry before the first, if it has a stamp.
+    discarded: Option<(Entry, Stamp)>,
 }
 
 impl Backlog {
@@ -106,15 +112,20 @@ impl Backlog {
             total_bytes: 0,
             behind_since: None,
             cut_off_at: None,
+            stepped_at: None,
+            discarded: None,
         }
     }
 
-    /// Adds the entries that a step has applied. The node must have [`crate::NodeConfig::notes_entries`] set. A step
-    /// that has applied nothing may be left out if the member [`is_in_contact`].
+    /// Adds the entries that a step has applied. The node must have [`crate::NodeConfig::notes_entries`] set. Of the
+    /// steps that apply nothing, it needs a few per second.
     pub fn record(&mut self, outputs: &Outputs, member: &MemberState<'_>) {
         let before = self.last();
         let view = member.view;
-        if !is_in_contact(member.status) {
+        let has_stalled = self.stepped_at.replace((member.now, member.unix_ms)).is_some_and(|(at, unix_ms)| {
+            member.now.since(at).max(Duration::from_millis(member.unix_ms.saturating_sub(unix_ms))) > CATCH_UP_TIME
+        });
+        if has_stalled || !is_in_contact(member.status) {
             self.cut_off_at = Some(member.now);
         }
         let is_catching_up = self.cut_off_at.is_some_and(|at| member.now.since(at) < CATCH_UP_TIME);
@@ -140,7 +151,7 @@ impl Backlog {
             self.stamp(member, is_delayed);
         }
         let bytes_max = if member.is_memory_scarce { self.bytes_max / SCARCE_PARTS } else { self.bytes_max };
-        while self.bytes > bytes_max && self.entries.len() > 1 {
+        while self.bytes > bytes_max {
             self.discard_through(self.start.0.next());
         }
     }
@@ -168,6 +179,7 @@ impl Backlog {
     fn restart_after(&mut self, index: LogIndex) {
         self.discard_through(self.last());
         self.start = (index, 0);
+        self.discarded = None;
     }
 
     fn set_last_digest(&mut self, digest: u64) {
@@ -229,8 +241,22 @@ impl Backlog {
         while let Some((entry, digest)) = self.entries.pop_front_if(|(entry, _)| entry.index <= index) {
             self.bytes -= size_of_entry(&entry);
             self.start = (entry.index, digest);
+            self.discarded = self.stamps.pop_front_if(|stamp| stamp.at.index <= entry.index).map(|it| (entry, it));
         }
-        while self.stamps.pop_front_if(|stamp| stamp.at.index <= index).is_some() {}
+    }
+
+    /// Takes the last entry back if there is no other, so that an idle member can begin a run.
+    pub(super) fn refill(&mut self) {
+        if let Some((entry, stamp)) = self.discarded.take_if(|_| self.entries.is_empty()) {
+            let (_, digest) = std::mem::replace(&mut self.start, (LogIndex(entry.index.0 - 1), 0));
+            self.bytes += size_of_entry(&entry);
+            self.entries.push_back((entry, digest));
+            self.stamps.push_back(stamp);
+        }
+    }
+
+    pub(super) fn begins_delayed(&self) -> bool {
+        self.stamps.front().is_some_and(|stamp| stamp.is_delayed)
     }
 
     /// Notes that everything before the first entry can be restored.
@@ -250,7 +276,11 @@ impl Backlog {
         let mut end = None;
         let mut entries = self.entries.iter().peekable();
         for Stamp { at, is_delayed, .. } in self.stamps.iter().copied() {
-            if taken.stamps.last().is_some_and(|previous| at.unix_ms < previous.unix_ms) {
+            if taken
+                .stamps
+                .last()
+                .is_some_and(|previous| at.unix_ms < previous.unix_ms || is_delayed && cut.skips_delayed)
+            {
                 break;
             }
             while let Some((entry, digest)) = entries.next_if(|(entry, _)| entry.index <= at.index) {

@@ -108,6 +108,7 @@ pub(super) struct Catalog {
     pub segments: Vec<Segment>,
     /// The newest point of any object, even of one that has been removed from the catalog.
     pub newest: Option<Point>,
+    pub first_without_base: Option<Point>,
     pub is_diverged: bool,
     pub is_closed: bool,
     /// The names that no archiver writes.
@@ -129,8 +130,9 @@ impl Catalog {
         catalog.bases.sort_unstable();
         catalog.segments.sort_unstable();
         catalog.newest = catalog.points().max();
-        // These are left over from a deletion, or were uploaded again after one.
+        // These are left over from a deletion, precede the first base, or have lost theirs.
         let oldest = catalog.bases.first().map_or(LogIndex(0), |base| base.at.index);
+        catalog.first_without_base = catalog.segments.first().map(|it| it.end).filter(|end| end.index < oldest);
         catalog.segments.retain(|segment| segment.end.index > oldest);
         catalog
     }

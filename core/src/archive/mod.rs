@@ -21,8 +21,8 @@ mod requests;
 mod timeline;
 
 pub use archiver::{ArchiveConfig, Archiver, Event, Health};
-pub use backlog::{Backlog, MemberState, is_in_contact};
+pub use backlog::{Backlog, MemberState};
 pub use catalog::{Break, Span, Target};
 pub use names::{History, Point};
 pub use reader::{Archive, Fetched, Objects, Problem, ReadError, Selected};
-pub use requests::{LIST_NAMES_MAX, Page, Reply, Request};
+pub use requests::{Contents, LIST_NAMES_MAX, MISSING, Page, Reply, Request};

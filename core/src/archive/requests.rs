@@ -42,6 +42,12 @@ pub enum Request {
     ReadPeerClock,
 }
 
+/// An object, or why a store that works does not return this one, such as [`MISSING`].
+pub type Contents = Result<Bytes, &'static str>;
+
+/// The object does not exist.
+pub const MISSING: &str = "it is missing";
+
 /// The result of a successful [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -51,8 +57,8 @@ pub enum Reply {
     Histories(Vec<History>),
     /// A part of a listing.
     Page(Page),
-    /// The object, if it exists.
-    Object(Option<Bytes>),
+    /// The object.
+    Object(Contents),
     /// A Unix time in milliseconds.
     Time(u64),
 }

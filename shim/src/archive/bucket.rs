@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::archive::History;
+use detcd_core::archive::{Contents, History, MISSING};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, RetryConfig};
 
-use super::failure::Failure;
+use super::failure::{Failure, Kind};
 use super::listing::Listing;
 use super::profile::Settings;
 use super::retry::Retry;
@@ -30,7 +30,7 @@ impl Bucket {
         let settings = Settings::from_env();
         let retry = Retry::new(host, retry_timeout, settings.variable("AWS_ACCESS_KEY_ID").is_none());
         let builder = configure(&settings, name)?.with_http_connector(http::Connector::new(host, settings)?);
-        let client = builder.build().map_err(|error| Failure::from(error).text)?;
+        let client = builder.build().map_err(|error| Failure::from(&error).text)?;
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Ok(Bucket { client, name: name.into(), prefix, retry })
     }
@@ -46,9 +46,14 @@ impl Bucket {
         self.retry.run(&self.action("delete", name), delete).await.map(drop)
     }
 
-    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
+    pub async fn get(&self, name: &str) -> Result<Contents, String> {
         let path = self.path(name)?;
-        let get = || async { found(async { self.client.get(&path).await?.bytes().await }.await) };
+        let get = || async {
+            match found(async { self.client.get(&path).await?.bytes().await }.await) {
+                Err(error) if Failure::from(&error).kind == Kind::Offline => Ok(Err("its storage class is offline")),
+                result => result.map(|object| object.ok_or(MISSING)),
+            }
+        };
         self.retry.run(&self.action("get", name), get).await
     }
 

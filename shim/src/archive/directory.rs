@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind::NotFound};
 use std::path::Path;
 
 use bytes::Bytes;
+use detcd_core::archive::{Contents, MISSING};
+use rustix::io::Errno;
 
 use crate::disk::durable;
 use crate::disk::fs::fs;
@@ -20,8 +22,11 @@ pub(super) fn put(path: &Path, body: &[u8], writer: u64) -> io::Result<()> {
     durable::sync_ancestors(path)
 }
 
-pub(super) fn get(path: &Path) -> io::Result<Option<Bytes>> {
-    existing(fs().read(path).map(Bytes::from))
+pub(super) fn get(path: &Path) -> io::Result<Contents> {
+    match existing(fs().read(path).map(Bytes::from)) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(Err("reading it gives an I/O error")),
+        result => result.map(|object| object.ok_or(MISSING)),
+    }
 }
 
 /// Deletes an object durably, and the two levels of directories above it if they are numbered and empty.

@@ -28,6 +28,8 @@ pub(super) enum Kind {
     Unreachable,
     /// The credentials have expired.
     Expired,
+    /// The object is in a storage class such as Glacier.
+    Offline,
     Permanent,
 }
 
@@ -47,6 +49,7 @@ impl Failure {
         let kind = match (head.status.as_u16(), code.as_str()) {
             (_, "ExpiredToken" | "ExpiredTokenException" | "TokenRefreshRequired") => Kind::Expired,
             (_, code) if BUSY_CODES.contains(&code) => Kind::Busy,
+            (_, "InvalidObjectState") => Kind::Offline,
             (501, _) => Kind::Permanent,
             // From a proxy or a load balancer.
             (500.., "") => Kind::Unreachable,
@@ -80,8 +83,8 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-impl From<object_store::Error> for Failure {
-    fn from(error: object_store::Error) -> Failure {
+impl From<&object_store::Error> for Failure {
+    fn from(error: &object_store::Error) -> Failure {
         let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
         causes.find_map(|cause| cause.downcast_ref::<Failure>()).cloned().unwrap_or_else(|| {
             let line = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");

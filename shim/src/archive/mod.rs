@@ -20,7 +20,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, MemberState, is_in_contact};
+use detcd_core::Instant;
+use detcd_core::archive::{ArchiveConfig, Archiver, Backlog, MemberState};
 use detcd_core::encryption::{Entropy, Keyring};
 use detcd_core::types::LogIndex;
 use tokio::sync::{oneshot, watch};
@@ -50,6 +51,8 @@ const BUFFER_PARTS: u64 = 8;
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Less than a day, so that the read-through does not always follow the daily base, when the log is short.
 const READ_INTERVAL: Duration = Duration::from_hours(19);
+/// The backlog sees steps that apply nothing this often, to notice a stall or the loss of the leader.
+const IDLE_STEP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stopping member may take to upload its backlog.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -70,6 +73,7 @@ pub struct ArchiveSettings {
 pub struct Feed {
     backlog: Arc<Mutex<Backlog>>,
     applied: LogIndex,
+    recorded_at: Instant,
 }
 
 /// An archiver that has not started yet.
@@ -99,7 +103,9 @@ fn unix_ms() -> u64 {
 impl Feed {
     /// Adds the entries that a step has applied. The archiver holds the lock only to copy or drop references.
     pub(crate) fn record(&mut self, step: &Step<'_>) {
-        if std::mem::replace(&mut self.applied, step.view.applied()) != self.applied || !is_in_contact(step.status) {
+        if step.view.applied() != self.applied || step.began.since(self.recorded_at) >= IDLE_STEP_INTERVAL {
+            self.applied = step.view.applied();
+            self.recorded_at = step.began;
             let Step { began: now, view, status, .. } = *step;
             let member =
                 MemberState { now, unix_ms: unix_ms(), view, status, is_memory_scarce: step.node.is_memory_scarce() };
@@ -135,7 +141,7 @@ impl Prepared {
     }
 
     pub(crate) fn feed(&self) -> Feed {
-        Feed { backlog: Arc::clone(&self.backlog), applied: LogIndex(0) }
+        Feed { backlog: Arc::clone(&self.backlog), applied: LogIndex(0), recorded_at: Instant::default() }
     }
 
     /// Starts the archiver on a thread of its own, so that compression and hashing delay no request.

@@ -60,9 +60,15 @@ impl<'a> ArchiveReader<'a> {
     /// Opens the newest branch of the only history. Of several, the newest need not be the right one: a cluster that
     /// has lost its data begins a history, too.
     pub fn open_only(&self, keyring: &Keyring) -> Result<Archive<'_>, String> {
-        let history = self.histories[0].newest_branch(&self.histories);
-        if self.histories.iter().all(|other| other.trunk() == history.trunk()) {
-            return Archive::open(self, history, keyring);
+        if self.histories.iter().all(|other| other.trunk() == self.histories[0].trunk()) {
+            let branches = self.histories.iter().map(|history| Archive::open(self, *history, keyring));
+            let mut branches = branches.collect::<Result<Vec<_>, String>>()?;
+            let last = branches.pop().expect("there is a history");
+            // After a rollback, release 0.3.0 continues the first branch.
+            let end_ms = |archive: &Archive<'_>| archive.newest().map(|point| point.unix_ms);
+            if branches.iter().all(|earlier| end_ms(earlier) <= end_ms(&last)) {
+                return Ok(last);
+            }
         }
         Err(format!("the archive has several histories; give one of {}", self.describe_histories()?))
     }

@@ -50,7 +50,7 @@ impl Retry {
                     self.has_succeeded.store(true, Relaxed);
                     return Ok(value);
                 }
-                Err(error) => Failure::from(error),
+                Err(error) => Failure::from(&error),
             };
             let error = format!("cannot {action}: {failure}");
             let left = self.timeout_for(failure.kind).saturating_sub(self.host.now().since(began));
@@ -67,7 +67,7 @@ impl Retry {
 
     fn timeout_for(&self, kind: Kind) -> Duration {
         match kind {
-            Kind::Permanent => Duration::ZERO,
+            Kind::Permanent | Kind::Offline => Duration::ZERO,
             Kind::Expired if !self.can_renew_credentials => Duration::ZERO,
             Kind::Unreachable | Kind::Expired if !self.has_succeeded.load(Relaxed) => {
                 self.timeout.min(FIRST_CONTACT_TIMEOUT)

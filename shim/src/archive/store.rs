@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::archive::{History, LIST_NAMES_MAX};
+use detcd_core::archive::{Contents, History, LIST_NAMES_MAX};
 use object_store::path::Path as ObjectPath;
 
 use super::bucket::Bucket;
@@ -138,8 +138,8 @@ impl Store {
         }
     }
 
-    /// Reads an object, if it exists.
-    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
+    /// Reads an object.
+    pub async fn get(&self, name: &str) -> Result<Contents, String> {
         match self {
             Store::Dir(host, root) => in_directory(host, root.join(name), directory::get).await,
             Store::S3(bucket) => bucket.get(name).await,

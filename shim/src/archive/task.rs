@@ -141,9 +141,12 @@ impl Task {
             (may_plan && self.archiver.plan(&member, &mut backlog), backlog.lag(now), backlog.bytes())
         };
         let health = self.archiver.health();
-        if health == Health::Unverified && before != health {
+        if health == Health::Unverified
+            && before != health
+            && let Some((error, _)) = self.errors.get(GET)
+        {
             tracing::warn!(
-                error = self.errors.get(GET).map(|(error, _)| error),
+                error,
                 "next-step" = "allow this member to get the archive's objects",
                 "the archive is unverified, because it cannot be read"
             );

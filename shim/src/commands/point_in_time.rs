@@ -102,6 +102,13 @@ pub(super) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<
     Ok(Archived { view, selected, warnings })
 }
 
+/// Returns a warning if the target is a time after the archive's end.
+pub(super) fn ends_earlier(archive: &Archive<'_>, target: Target) -> Option<String> {
+    let end_ms = archive.newest().unwrap_or_default().unix_ms;
+    matches!(target, Target::Time(unix_ms) if unix_ms > end_ms)
+        .then(|| format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)))
+}
+
 /// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision.
 pub(super) fn for_new_cluster(
     reader: &ArchiveReader<'_>,
@@ -110,10 +117,7 @@ pub(super) fn for_new_cluster(
 ) -> Result<(Archived, Revisions), String> {
     let mut archive = reader.open_only(keyring)?;
     let Archived { view, selected, mut warnings } = from_archive(&mut archive, point.target)?;
-    let end_ms = archive.newest().unwrap_or_default().unix_ms;
-    if matches!(point.target, Target::Time(unix_ms) if unix_ms > end_ms) {
-        warnings.push(format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)));
-    }
+    warnings.extend(ends_earlier(&archive, point.target));
     let mut revisions = point.revisions_of_archive();
     let highest = reader.highest_revision()?;
     let is_reused = view.revision().saturating_add(revisions.bump) < highest;

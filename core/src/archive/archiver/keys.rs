@@ -67,6 +67,11 @@ impl ListedKeys {
         self.undeclared(since, key).is_none() && self.used_since(since).all(|used| Some(used) == key)
     }
 
+    /// Returns whether a member with a key finds none declared: the run is plaintext, or release 0.3.0 has written it.
+    pub fn is_unknown(&self, since: LogIndex, key: Option<KeyId>) -> bool {
+        key.is_some() && self.used_since(since).next().is_none()
+    }
+
     /// Returns the object that must be stored before `key` is used from `since` on.
     pub fn undeclared(&self, since: LogIndex, key: Option<KeyId>) -> Option<KeyUse> {
         key.map(|key| KeyUse { since, key }).filter(|used| !self.uses.contains(used))

@@ -69,7 +69,7 @@ pub enum Health {
     Pending,
     /// The chain from the newest base is complete, and the member's keys open it.
     Ok,
-    /// The same by the listings, but the store does not let the member read the objects.
+    /// The same by the listings, but the store does not let the member read the objects, or their key is unknown.
     Unverified,
     /// An object of that chain is missing or damaged.
     Broken,
@@ -326,6 +326,9 @@ impl Archiver {
             }
             _ if self.failures.is_some_and(|(_, backoff)| backoff.attempts >= FAILURES_MAX) => Health::Unreachable,
             _ if run.is_none() || is_stale => Health::Pending,
+            Health::Ok if run.is_some_and(|run| self.listed_keys.is_unknown(run.since, self.own_keys.active())) => {
+                Health::Unverified
+            }
             found => found,
         };
         if self.health.is_restorable() {
@@ -392,7 +395,7 @@ impl Archiver {
         match (job, reply) {
             (Job::CopyKeyLink(history, link), reply) => self.upkeep.link_copied(history, link, reply.is_some()),
             (Job::ReadPeerClock, reply) => self.peer_clock_read(reply),
-            (Job::Delete, reply) => self.upkeep.continue_deletion(reply),
+            (Job::Delete, reply) => self.continue_deletion(reply),
             (Job::Get, reply) => self.object_read(now, reply),
             (_, None) => {
                 let (_, mut backoff) = self.failures.unwrap_or((kind, Backoff::default()));

@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-
 use crate::archive::catalog::Chain;
 use crate::archive::names::{History, KeyLink, Segment};
 use crate::archive::object::{self, Entries, archive_keys};
+use crate::archive::reader::Problem;
+use crate::archive::requests::Contents;
 use crate::encryption::{Keyring, MasterKey};
 
 /// One pass over a chain.
@@ -28,10 +28,14 @@ impl ReadThrough {
         }
     }
 
-    /// Checks the first of the names, and removes it if it is usable. An error says what is wrong with it.
-    pub fn check(&mut self, history: History, object: Option<Bytes>) -> Result<(), String> {
+    /// Checks the first of the names, and removes it if it is usable.
+    pub fn check(&mut self, history: History, object: Contents) -> Result<(), Problem> {
+        self.open(history, object).map_err(|what| Problem { object: history.join(&self.names[0]), what })
+    }
+
+    fn open(&mut self, history: History, object: Contents) -> Result<(), String> {
         let name = &self.names[0];
-        let plain = object::open(&history.join(name), &object.ok_or("it is missing")?, &self.keyring)?;
+        let plain = object::open(&history.join(name), &object?, &self.keyring)?;
         if let Some(link) = KeyLink::parse(name) {
             self.keyring.previous.push(MasterKey::of_archive_secret(link.old, &plain).ok_or("it holds no key")?);
         } else if let Some(segment) = Segment::parse(name) {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::archive::names::{BASES, Base, History, LOG, PARTS, Point, index_of};
+use super::read_through::ReadThrough;
+use crate::archive::names::{BASES, Base, History, LOG, PARTS, index_of};
 use crate::archive::requests::{Listing, Page, Request};
 use crate::types::LogIndex;
 
@@ -25,12 +26,12 @@ pub(super) fn newest_old_base(
     retention: Duration,
     unix_ms: u64,
     witness: Witness,
-) -> Option<Point> {
+) -> Option<Base> {
     let is_old = |then: u64, now: u64| Duration::from_millis(now.saturating_sub(then)) >= retention;
     let newest = bases.last()?.0.at.index;
     let mut found = None;
     let mut taken_ms = 0;
-    for (number, (Base { at, .. }, modified_ms)) in bases.iter().enumerate() {
+    for (number, (base @ Base { at, .. }, modified_ms)) in bases.iter().enumerate() {
         if at.index == newest || at.unix_ms > unix_ms {
             continue;
         }
@@ -46,7 +47,7 @@ pub(super) fn newest_old_base(
             }
         };
         if is_old(taken_ms, unix_ms) && agrees {
-            found = Some(*at);
+            found = Some(*base);
         }
     }
     found
@@ -59,14 +60,16 @@ const ORDER: [&str; 3] = [BASES, LOG, PARTS];
 #[derive(Debug)]
 pub(super) struct Deletion {
     pub before: LogIndex,
+    /// That base is read first, if the member may. If it is damaged, its revisions need the earlier one.
+    pub kept: Option<ReadThrough>,
     /// The directories that remain, and the names of their last page. Both are in reverse order.
     listings: Vec<Listing>,
     names: Vec<String>,
 }
 
 impl Deletion {
-    pub fn new(before: LogIndex) -> Deletion {
-        Deletion { before, listings: ORDER.into_iter().rev().map(Listing::of).collect(), names: Vec::new() }
+    pub fn new(before: LogIndex, kept: Option<ReadThrough>) -> Deletion {
+        Deletion { before, kept, listings: ORDER.into_iter().rev().map(Listing::of).collect(), names: Vec::new() }
     }
 
     pub fn is_complete(&self) -> bool {
@@ -75,6 +78,9 @@ impl Deletion {
 
     /// Returns the next request. If it fails, the deletion must end, to keep the order.
     pub fn request(&mut self, history: History) -> Request {
+        if let Some(name) = self.kept.as_ref().and_then(|kept| kept.names.front()) {
+            return Request::Get { name: history.join(name) };
+        }
         match self.names.pop() {
             Some(name) => Request::Delete { name: history.join(&name) },
             None => self.listings.last().expect("it is not complete").request(history),
@@ -98,6 +104,7 @@ impl Deletion {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::archive::Point;
 
     /// Returns the number of the newest old base. Each has a stamp and a modification time, and the retention is 70.
     fn kept(times: &[(u64, u64)], unix_ms: u64, witness: Witness) -> Option<u64> {
@@ -106,7 +113,7 @@ mod tests {
             (Base { at, upload: 0, parts: 0 }, *modified_ms)
         };
         let bases: Vec<_> = (0..).zip(times).map(base).collect();
-        newest_old_base(&bases, Duration::from_millis(70), unix_ms, witness).map(|at| at.index.0)
+        newest_old_base(&bases, Duration::from_millis(70), unix_ms, witness).map(|base| base.at.index.0)
     }
 
     fn regular() -> Vec<(u64, u64)> {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Archiver, Event, Job, PAUSE_PERCENT};
-use crate::archive::backlog::{Backlog, Cut, MemberState};
+use crate::archive::backlog::{Backlog, Cut, MemberState, is_in_contact};
 use crate::archive::names::{BASES, Base, CLOSED, DIVERGED, LOG, Point, Segment};
 use crate::archive::requests::Listing;
 use crate::time::Instant;
@@ -64,6 +64,8 @@ pub(super) struct Log {
     /// The segment that this round will upload once the keys are listed, and its other remaining requests.
     cut: Option<Cut>,
     jobs: VecDeque<Job>,
+    /// Since when the store has worked without anybody uploading the entries that have a delayed stamp here.
+    yields_since: Option<Instant>,
     /// Whether the last listing did not reach the backlog.
     has_gap: bool,
 }
@@ -93,6 +95,7 @@ impl Log {
     /// Ends the round, so that nothing is uploaded on the strength of an old listing.
     pub fn cancel_uploads(&mut self) {
         self.cut = None;
+        self.yields_since = None;
         self.jobs.clear();
     }
 
@@ -222,32 +225,41 @@ impl Archiver {
                 last = last.into_iter().chain([segment]).max_by_key(|it| (it.end.index, it.since));
             }
         }
-        let known = self.log.run.filter(|run| run.end.index == start);
+        let known = self.log.run.filter(|run| run.end.index == start && end == start);
         let run = match last {
-            Some(last) if self.log.compare(last, backlog) == Some(true) => Some(Run {
-                since: last.since,
-                end: last.end,
-                is_own: end == start && known.is_some_and(|it| it.is_own),
-            }),
+            Some(last) if self.log.compare(last, backlog) == Some(true) => {
+                Some(Run { since: last.since, end: last.end, is_own: known.is_some_and(|it| it.is_own) })
+            }
             Some(_) => None,
             // The last segment is lost, and an audit will say what that means.
             None => known.inspect(|_| self.lists_histories |= self.upkeep.distrust_unless_base_at(start)),
         };
         let has_grown = last.is_some() && end > start;
         self.set_run(run, has_grown && last.is_some_and(|last| last.after == last.since));
-        backlog.discard_through(last.map_or(start, |last| last.end.index));
+        backlog.discard_through(end);
         self.log.has_gap = last.is_none() && run.is_none();
-        // After an outage all members are overdue. Followers yield to one that makes progress.
+        if self.log.has_gap && self.log.ahead.is_none() {
+            backlog.refill();
+        }
+        self.log.yields_since.take_if(|_| has_grown || !backlog.begins_delayed());
+        self.plan_upload(segments, has_grown, member, backlog);
+    }
+
+    fn plan_upload(&mut self, segments: &[Segment], has_grown: bool, member: &MemberState<'_>, backlog: &Backlog) {
+        // After an outage all members are overdue. Followers yield to one that makes progress, or has better stamps.
         let is_overdue = self.is_overdue(member, backlog);
-        if self.log.ahead.is_none()
-            && backlog.oldest().is_some()
-            && (self.goes_first(member) || is_overdue && !has_grown)
-        {
+        let may_yield = !member.is_leader() && is_in_contact(member.status) && self.demand.is_none();
+        let yields = may_yield
+            && backlog.begins_delayed()
+            && member.now.since(*self.log.yields_since.get_or_insert(member.now)) < self.delay(member);
+        let is_due = self.goes_first(member) || is_overdue && !has_grown;
+        if is_due && !yields && self.log.ahead.is_none() && backlog.oldest().is_some() {
             let previous = segments.iter().filter(|segment| segment.end.index == backlog.start());
             self.log.cut = Some(Cut {
                 about_bytes: self.config.object_bytes as u64,
                 until: segments.iter().map(|segment| segment.after).find(|after| *after > backlog.start()),
                 previous_ms: previous.map(|segment| segment.end.unix_ms).max().unwrap_or(0),
+                skips_delayed: may_yield && !backlog.begins_delayed(),
             });
             return;
         }

@@ -13,7 +13,6 @@ use super::{Archiver, Event, Health, Job, PAUSE_PERCENT};
 use crate::archive::backlog::{Backlog, MemberState};
 use crate::archive::catalog::Chain;
 use crate::archive::names::{Base, History, KeyLink, Point, index_of};
-use crate::archive::reader::Problem;
 use crate::archive::requests::{Listing, Page, Reply};
 use crate::seed;
 use crate::time::Instant;
@@ -76,7 +75,8 @@ pub(super) struct Upkeep {
     failed_copies: Vec<(History, KeyLink)>,
     reads_peer_clock: bool,
     pub deletion: Option<Deletion>,
-    deleted_before: LogIndex,
+    /// The newest old base whose deletion is complete, or was dropped because that base is damaged.
+    handled_before: LogIndex,
     pub reading: Option<ReadThrough>,
     read_at: Option<Instant>,
     failed_gets: Backoff,
@@ -154,18 +154,6 @@ impl Upkeep {
 
     pub fn link_copied(&mut self, history: History, link: KeyLink, is_stored: bool) {
         self.failed_copies.extend((!is_stored).then_some((history, link)));
-    }
-
-    /// Takes the reply to a request of the deletion. After a failure, the next audit starts over.
-    pub fn continue_deletion(&mut self, reply: Option<Reply>) {
-        let Some((mut deletion, reply)) = self.deletion.take().zip(reply) else { return };
-        if let Reply::Page(page) = reply {
-            deletion.add(page);
-        }
-        match deletion.is_complete() {
-            true => self.deleted_before = deletion.before,
-            false => self.deletion = Some(deletion),
-        }
     }
 
     fn note_base(&mut self, base: Base) {
@@ -258,9 +246,8 @@ impl Archiver {
             if upkeep.repairs.is_over(member.now, calm, calm) {
                 upkeep.repairs = Backoff::default();
             }
-            if self.is_read_due(member) {
-                let keyring = &self.own_keys.keyring;
-                self.upkeep.reading = Some(ReadThrough::new(&self.listed_keys.opened_links(keyring), &chain, keyring));
+            if self.is_read_due(member) || self.upkeep.is_unverified() {
+                self.upkeep.reading = Some(self.read_through(&chain));
             }
             if self.writes_log(member) {
                 self.choose_witness(member, audit.newest_ms);
@@ -354,17 +341,40 @@ impl Archiver {
         }
     }
 
-    fn expired_before(&self, witness: Witness) -> Option<Point> {
-        let Upkeep { bases, audited_ms, deletion, deleted_before, .. } = &self.upkeep;
+    fn expired_before(&self, witness: Witness) -> Option<Base> {
+        let Upkeep { bases, audited_ms, deletion, handled_before, .. } = &self.upkeep;
         let kept = newest_old_base(bases, self.config.retention, *audited_ms, witness);
-        kept.filter(|kept| deletion.is_none() && kept.index > *deleted_before)
+        kept.filter(|kept| deletion.is_none() && kept.at.index > *handled_before)
     }
 
     fn begin_deletion(&mut self, witness: Witness) {
         if let Some(kept) = self.expired_before(witness) {
-            self.events.push(Event::Expired(kept));
-            self.upkeep.deletion = Some(Deletion::new(kept.index));
+            self.events.push(Event::Expired(kept.at));
+            let chain = Chain { base: kept, segments: Vec::new() };
+            let reading = (!self.upkeep.is_unverified()).then(|| self.read_through(&chain));
+            self.upkeep.deletion = Some(Deletion::new(kept.at.index, reading));
         }
+    }
+
+    /// Takes the reply to a request of the deletion. After a failure, the next audit starts over.
+    pub(super) fn continue_deletion(&mut self, reply: Option<Reply>) {
+        let Some((mut deletion, reply)) = self.upkeep.deletion.take().zip(reply) else { return };
+        let mut damage = None;
+        match (reply, &mut deletion.kept) {
+            (Reply::Object(object), Some(kept)) => damage = kept.check(self.own_history(), object).err(),
+            (Reply::Page(page), _) => deletion.add(page),
+            _ => {}
+        }
+        match deletion.is_complete() || damage.is_some() {
+            true => self.upkeep.handled_before = deletion.before,
+            false => self.upkeep.deletion = Some(deletion),
+        }
+        self.events.extend(damage.map(Event::Unreadable));
+    }
+
+    fn read_through(&self, chain: &Chain) -> ReadThrough {
+        let keyring = &self.own_keys.keyring;
+        ReadThrough::new(&self.listed_keys.opened_links(keyring), chain, keyring)
     }
 
     fn is_read_due(&self, member: &MemberState<'_>) -> bool {
@@ -382,8 +392,8 @@ impl Archiver {
         upkeep.failed_gets = Backoff::default();
         let mut reading = upkeep.reading.take().expect("it has requested this object");
         match (reading.check(history, object), reading.names.front()) {
-            (Err(what), Some(name)) => {
-                self.events.push(Event::Unreadable(Problem { object: history.join(name), what }));
+            (Err(problem), Some(name)) => {
+                self.events.push(Event::Unreadable(problem));
                 upkeep.unreadable.insert(name.clone());
                 upkeep.distrust();
             }

@@ -13,6 +13,7 @@ pub use self::select::{ReadError, Selected};
 use super::catalog::{Break, Catalog, Chain, Goal, Span};
 use super::names::{BASES, Base, DIVERGED, History, KEYS, KeyLink, LOG, Point, Segment};
 use super::object::{self, Entries, archive_keys};
+use super::requests::{Contents, MISSING};
 use super::timeline::Stamps;
 use crate::encryption::{Keyring, MasterKey};
 use crate::snapshot::SnapshotLoader;
@@ -20,8 +21,8 @@ use crate::state_machine::{StateMachine, StoreView};
 
 const TWO_CLUSTERS: &str = "two clusters with one identity have written here, so the last revisions may be either's";
 
-/// The contents of objects, in the order of their names: `None` for one that does not exist, or the store's error.
-pub type Fetched<'a> = Box<dyn Iterator<Item = Result<Option<Bytes>, String>> + 'a>;
+/// The contents of objects, in the order of their names, or the store's error.
+pub type Fetched<'a> = Box<dyn Iterator<Item = Result<Contents, String>> + 'a>;
 
 /// Synchronous read access to an object store.
 pub trait Objects {
@@ -49,7 +50,7 @@ impl Objects for BTreeMap<String, Bytes> {
     }
 
     fn fetch(&self, names: Vec<String>) -> Fetched<'_> {
-        Box::new(names.into_iter().map(|name| Ok(self.get(&name).cloned())))
+        Box::new(names.into_iter().map(|name| Ok(self.get(&name).cloned().ok_or(MISSING))))
     }
 }
 
@@ -119,6 +120,16 @@ impl<'a> Archive<'a> {
             self.keyring.previous.extend(key);
         }
         Ok(())
+    }
+
+    /// Returns whether two clusters have written to the history.
+    pub fn is_shared(&self) -> bool {
+        self.catalog.is_diverged || self.catalog.is_closed
+    }
+
+    /// Returns the end of the first segment, if the oldest base is later. Such segments are never read.
+    pub fn first_without_base(&self) -> Option<Point> {
+        self.catalog.first_without_base
     }
 
     /// Returns a warning if the history has diverged, and the operator has let the cluster continue in a new branch.
@@ -242,7 +253,7 @@ impl<'a> Archive<'a> {
     /// Passes the contents of objects to `take`. At the first unusable one, it notes the problem and returns false.
     fn read(&mut self, names: Vec<String>, take: &mut dyn FnMut(Bytes) -> Result<(), String>) -> Result<bool, String> {
         for (name, fetched) in names.iter().zip(self.objects.fetch(names.clone())) {
-            let plain = fetched?.ok_or("it is missing".into()).and_then(|it| object::open(name, &it, &self.keyring));
+            let plain = fetched?.map_err(String::from).and_then(|it| object::open(name, &it, &self.keyring));
             if let Err(what) = plain.and_then(&mut *take) {
                 self.problems.push(Problem { object: name.clone(), what });
                 return Ok(false);

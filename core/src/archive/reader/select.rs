@@ -93,7 +93,7 @@ impl Archive<'_> {
     /// # Errors
     /// Fails if the store does, if no usable objects lead to that state, or if a time does not identify one.
     pub fn select(&mut self, target: Target) -> Result<(StoreView, Selected), ReadError> {
-        let is_shared = self.catalog.is_diverged || self.catalog.is_closed;
+        let is_shared = self.is_shared();
         let goal = match target {
             Target::Revision(revision) => Goal::Revision(revision),
             Target::Newest if is_shared => {
@@ -147,9 +147,8 @@ impl Archive<'_> {
         let view = replay.view();
         let revision = view.revision();
         // If the base has that revision already, the first object that has it bounds its time.
-        let named = self.catalog.points().filter(|point| point.revision == revision).map(|point| point.index).min();
-        let made_by = replay.made_by.unwrap_or(named.unwrap_or(view.applied()));
-        let unix_ms = self.time_of(made_by)?.unwrap_or_default();
+        let named = self.catalog.points().filter(|point| point.revision >= revision).min().expect("it was restored");
+        let unix_ms = self.time_of(replay.made_by.unwrap_or(named.index))?.unwrap_or(named.unix_ms);
         let next_ms = replay.changed_by.map_or(Ok(None), |index| self.time_of(index))?;
         Ok((view, Selected { revision, unix_ms, next_ms }))
     }

@@ -47,3 +47,14 @@ fn a_log_whose_digest_cannot_be_compared_gets_a_new_base() {
     copy.idle_for(1, &mut store);
     copy.assert_archived(&store, &Keyring::default());
 }
+
+#[test]
+fn an_idle_cluster_with_an_empty_backlog_begins_its_branch() {
+    let (mut store, mut original) = running(25);
+    original.idle_for(10, &mut store);
+    forked(10).flush(&mut store);
+    original.idle_for(900, &mut store);
+    store.remove(&format!("{HISTORY}/log/diverged")).unwrap();
+    original.idle_for(300, &mut store);
+    original.assert_archived(&store, &Keyring::default());
+}

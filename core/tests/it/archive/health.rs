@@ -124,3 +124,13 @@ fn an_idle_member_makes_less_than_a_request_a_minute_and_a_busy_cluster_few_more
         assert!((10..=80).contains(&member.requests.len()), "{}", member.requests.len());
     }
 }
+
+#[test]
+fn retention_keeps_the_predecessor_of_a_damaged_base() {
+    let (mut store, mut leader) = running(250);
+    store.insert(names(&store, "bases").remove(1), "rot".into());
+    leader.write_for(340, &mut store, true);
+    assert_restores(&mut open(&store), 1_950);
+    leader.write_for(100, &mut store, true);
+    assert!(open(&store).spans()[0].bases[0].revision > 1_950);
+}

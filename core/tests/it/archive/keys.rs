@@ -63,3 +63,13 @@ fn a_key_change_opens_earlier_histories_through_their_own_links_or_a_later_histo
         assert_eq!(restore(&store, 2, Target::Revision(50)), Ok(50));
     }
 }
+
+#[test]
+fn a_member_with_a_key_does_not_call_a_log_ok_that_declares_none() {
+    let (mut store, _) = archived(10);
+    let mut follower = Member::new(false);
+    follower.archiver.set_keyring(&keyring(&[1]));
+    (0..100).for_each(|_| follower.put("value"));
+    follower.idle_for(1, &mut store);
+    assert_eq!(follower.archiver.health(), Health::Unverified);
+}

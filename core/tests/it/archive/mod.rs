@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::archive::{
-    Archive, ArchiveConfig, Archiver, Backlog, Break, Event, Health, History, MemberState, Objects, Page, ReadError,
-    Reply, Request, Target,
+    Archive, ArchiveConfig, Archiver, Backlog, Break, Event, Health, History, MISSING, MemberState, Objects, Page,
+    ReadError, Reply, Request, Target,
 };
 use detcd_core::encryption::{Entropy, Keyring, MasterKey};
 use detcd_core::log::{Entry, EntryKind};
@@ -184,7 +184,7 @@ fn serve(store: &mut Store, request: Request, now_ms: u64) -> Reply {
             let objects = names.by_ref().take(PAGE_NAMES).collect();
             return Reply::Page(Page { objects, has_more: names.next().is_some() });
         }
-        Request::Get { name } => return Reply::Object(store.get(&name).cloned()),
+        Request::Get { name } => return Reply::Object(store.get(&name).cloned().ok_or(MISSING)),
         Request::ReadPeerClock => return Reply::Time(now_ms),
         Request::CatchUp => None,
         Request::Put { name, body } => store.insert(name, body),

@@ -102,3 +102,23 @@ fn a_fast_clock_deletes_nothing_and_does_not_put_off_later_bases() {
     assert_restores(&mut open(&store), 5);
     assert!(names(&store, "bases").len() > bases);
 }
+
+#[test]
+fn a_follower_that_has_stalled_leaves_the_upload_to_the_leader_or_marks_its_stamps() {
+    for (has_leader, expected) in [(true, Ok(3)), (false, Err(vec![1, 3]))] {
+        let (mut store, mut leader) = running(0);
+        let mut follower = Member::new(false);
+        leader.idle_for(1, &mut store);
+        follower.now_ms = 3_000;
+        for member in [&mut leader, &mut follower] {
+            member.put("value");
+            member.put("value");
+        }
+        follower.flush(&mut store);
+        if has_leader {
+            leader.flush(&mut store);
+        }
+        follower.idle_for(10, &mut store);
+        assert_eq!(at(&store, 2_000), expected);
+    }
+}

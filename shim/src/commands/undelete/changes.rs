@@ -92,12 +92,8 @@ impl Changes {
         if let Some(why) = span.then.filter(|_| self.since == 0) {
             return Err(format!("after revision {}, {why}; give --revision or --time", span.last.revision));
         }
-        for base in span.bases.into_iter().rev() {
-            self.scan(archive, base, keys).map_err(|why| format!("{why}; give --revision or --time"))?;
-            if self.last_deletion().is_some() {
-                break;
-            }
-        }
+        self.extend_back(archive, keys, |changes| changes.last_deletion().is_some())
+            .map_err(|why| format!("{why}; give --revision or --time"))?;
         for (first, _, change) in self.rows() {
             self.all.entry(first).or_default().unix_ms =
                 change.index.map_or(Ok(None), |index| archive.time_of(index))?;
@@ -105,8 +101,27 @@ impl Changes {
         Ok(())
     }
 
+    /// Adds the changes before those that are known, base by base, until `is_enough` or a gap.
+    pub fn extend_back(
+        &mut self,
+        archive: &mut Archive<'_>,
+        keys: &Keys,
+        is_enough: impl Fn(&Changes) -> bool,
+    ) -> Result<(), String> {
+        let since = self.since;
+        let is_earlier = |base: &Point| since == 0 || base.revision < since;
+        let span = archive.spans().into_iter().rfind(|span| is_earlier(&span.bases[0]) && span.last.revision >= since);
+        for base in span.into_iter().flat_map(|span| span.bases).rev().filter(is_earlier) {
+            self.scan(archive, base, keys)?;
+            if is_enough(self) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the changes in an archive from a base up to the next one.
-    pub fn scan(&mut self, archive: &mut Archive<'_>, base: Point, keys: &Keys) -> Result<(), String> {
+    fn scan(&mut self, archive: &mut Archive<'_>, base: Point, keys: &Keys) -> Result<(), String> {
         let known = archive.problems();
         archive.scan(base, &mut |view| {
             let records = view.records_between(view.revision(), view.revision());

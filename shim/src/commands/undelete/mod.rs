@@ -20,7 +20,7 @@ use self::changes::Changes;
 use self::keys::Keys;
 pub use self::keys::Matching;
 use self::write_back::WriteBack;
-use super::point_in_time::{Archived, describe_selected, from_archive};
+use super::point_in_time::{Archived, describe_selected, ends_earlier, from_archive};
 use crate::archive::{ArchiveReader, Location};
 use crate::client::{CallError, Client, ClientFlags};
 use crate::encryption::KeyFlags;
@@ -93,8 +93,7 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
     let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
     let header = blocking.run(client.call::<pb::RangeResponse>("KV/Range", &first))?.header.unwrap_or_default();
     let history = archive.as_ref().and_then(|_| blocking.run(client.history()));
-    let named = archive.as_ref().and_then(|(location, _)| location.split_history());
-    let is_foreign = named.is_some_and(|(_, named)| Some(named.trunk()) != history);
+    let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(blocking, location, history))?;
     let sources = Sources { blocking, client, keys, revision: header.revision, archive, is_foreign, history };
     let changes = (args.target == Target::Newest).then(|| sources.find_deletion()).transpose()?;
     let deletion = changes.as_ref().and_then(Changes::last_deletion);
@@ -126,6 +125,13 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
     }
     sources.print_remainder(changes, revision, &existing);
     write_back.refusals()
+}
+
+/// Returns whether `location` names another history than `own`, or a branch of it that has diverged.
+fn is_foreign(blocking: &Blocking, location: &Location, own: Option<History>) -> Result<bool, String> {
+    let Some((_, named)) = location.split_history() else { return Ok(false) };
+    let reader = ArchiveReader::new(blocking, location)?;
+    Ok(Some(named.trunk()) != own || Archive::open(&reader, named, &Keyring::default())?.is_shared())
 }
 
 impl Sources<'_> {
@@ -166,13 +172,9 @@ impl Sources<'_> {
             Err(why) => return print(format!("warning: other deletions are unknown: {why}")),
         };
         if changes.since != 1 && self.archive.is_some() {
-            let known_from = if changes.since == 0 { revision } else { changes.since.min(revision) };
-            let scan = |archive: &mut Archive<'_>| {
-                let spans = archive.spans().into_iter().filter(|span| span.last.revision >= known_from);
-                let base = spans.flat_map(|span| span.bases).rfind(|base| base.revision < known_from);
-                base.map_or(Ok(()), |base| changes.scan(archive, base, &self.keys))
-            };
-            if let Err(why) = self.with_archive(|_| true, scan) {
+            let since = changes.since;
+            let scan = |archive: &mut Archive<'_>| changes.extend_back(archive, &self.keys, |it| it.since < revision);
+            if let Err(why) = self.with_archive(|newest| newest.revision >= since, scan) {
                 print(format!("warning: {why}"));
             }
         }
@@ -204,8 +206,11 @@ impl Sources<'_> {
             Target::Revision(revision) => newest.revision >= revision,
             Target::Newest => true,
         };
-        let Archived { view, selected, warnings } =
-            self.with_archive(is_current, |archive| from_archive(archive, target))?;
+        let Archived { view, selected, warnings } = self.with_archive(is_current, |archive| {
+            let mut archived = from_archive(archive, target)?;
+            archived.warnings.extend(ends_earlier(archive, target).filter(|_| self.is_foreign));
+            Ok(archived)
+        })?;
         warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
         print(format!("selected {}", describe_selected(&selected)));
         print(format!("the keys at revision {}, from the archive:", view.revision()));
@@ -240,7 +245,7 @@ impl Sources<'_> {
         loop {
             let mut archive = Archive::open(&reader, history, keyring)?;
             let newest = archive.spans().last().map(|span| span.last).unwrap_or_default();
-            if is_current(newest) || archive.caveat().is_some() {
+            if is_current(newest) {
                 return work(&mut archive);
             } else if seconds.next().is_none() {
                 let end = newest.revision;

@@ -33,7 +33,7 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
             true => Archive::open(&reader, *history, keyring)?,
             false => read_whole(&reader, *history, keyring)?,
         };
-        is_undamaged &= archive.problems().is_empty() && !archive.spans().is_empty();
+        is_undamaged &= is_whole(&archive);
         let url = format!("{}/{history}", reader.root);
         reports.push(if args.as_json {
             format!("{}\n", json(&url, *history, &archive))
@@ -42,6 +42,11 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
         });
     }
     Ok(Verified { text: reports.join(if args.as_json { "" } else { "\n" }), is_undamaged })
+}
+
+/// Returns whether no object is unusable, and a base leads to the newest one.
+fn is_whole(archive: &Archive<'_>) -> bool {
+    archive.problems().is_empty() && archive.spans().last().is_some_and(|span| span.then.is_none())
 }
 
 /// Reads all objects. If retention deletes some meanwhile, it begins again, a few times.
@@ -53,7 +58,11 @@ fn read_whole<'a>(reader: &'a ArchiveReader<'_>, history: History, keyring: &Key
         archive.verify()?;
         let problems = archive.problems();
         let lacks_key = |what: &str| what.starts_with("wrong encryption key") || what.contains("no key was given");
-        if archive.spans().is_empty() && !problems.is_empty() && problems.iter().all(|it| lacks_key(&it.what)) {
+        if reader.histories.len() == 1
+            && archive.spans().is_empty()
+            && !problems.is_empty()
+            && problems.iter().all(|it| lacks_key(&it.what))
+        {
             return Err(problems[0].to_string());
         } else if problems.is_empty() || retries.next().is_none() {
             return Ok(archive);
@@ -93,6 +102,11 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
 fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     let at = |point: Point| format!("{} ({})", point.revision, format_time(point.unix_ms));
     let (mut text, spans, problems) = (line("history", url), archive.spans(), archive.problems());
+    if let Some((first, span)) = archive.first_without_base().zip(spans.first())
+        && first.revision < span.bases[0].revision
+    {
+        text += &line("unread", format!("the segments from {} to the oldest base, which restore nothing", at(first)));
+    }
     for (number, Span { bases, last, then }) in spans.iter().enumerate() {
         text += &line("revisions", format!("{} to {}, from {} base(s)", at(bases[0]), at(*last), bases.len()));
         let why = if *then == Some(Break::Gap) { "" } else { ", because an object is missing or damaged" };
@@ -106,7 +120,7 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     problems.iter().for_each(|problem| text += &line("damaged", problem));
     text + &match spans.last() {
         None => line("intact", "nothing; there is no usable base"),
-        Some(span) if !problems.is_empty() => {
+        Some(span) if !is_whole(archive) => {
             line("intact", format!("the last revision that can be restored is {}", span.last.revision))
         }
         Some(_) if args.lists_only => line("ok", "no segment is missing; the objects were not read"),
@@ -123,7 +137,7 @@ fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
     let (spans, problems) = (archive.spans(), archive.problems());
     json!({
         "history": url, "cluster": format!("{:x}", history.cluster_id.0),
-        "whole": problems.is_empty() && !spans.is_empty(), "spans": spans.iter().map(span).collect::<Vec<_>>(),
+        "whole": is_whole(archive), "spans": spans.iter().map(span).collect::<Vec<_>>(),
         "damage": problems.iter().map(|it| json!({ "object": it.object, "what": it.what })).collect::<Vec<_>>(),
     })
 }

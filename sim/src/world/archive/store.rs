@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Excluded;
 
 use bytes::Bytes;
-use detcd_core::archive::{Objects as _, Page, Reply, Request};
+use detcd_core::archive::{MISSING, Objects as _, Page, Reply, Request};
 
 use crate::mark::Mark;
 use crate::observe::{ArchiveChange, KernelEvent};
@@ -32,7 +32,7 @@ impl World<'_> {
                 let objects = listed.by_ref().take(plan.page_names).collect();
                 Reply::Page(Page { objects, has_more: listed.next().is_some() })
             }
-            Request::Get { name } if !plan.denies_gets => Reply::Object(objects.get(&name).cloned()),
+            Request::Get { name } if !plan.denies_gets => Reply::Object(objects.get(&name).cloned().ok_or(MISSING)),
             Request::Put { name, body } => {
                 self.run.record.say(|| format!("stores {name} in the archive"));
                 self.run.record.bytes(name.as_bytes());

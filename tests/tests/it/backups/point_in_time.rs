@@ -204,7 +204,7 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
     let (is_done, said) = undelete(&["--overwrite"]);
     assert!(!is_done && said.contains("deleted since revision 5; give --archive-url"), "{said}");
 
-    // An entry that exceeds the backlog is dropped when the next one follows.
+    // An entry that exceeds the backlog is archived only if no other follows.
     change_and_compact(&cluster, &[("large", &"x".repeat(30_000)), ("k", ""), ("large", &"x".repeat(30_000))]);
     wait_until("a base after the gap", || has(" to 10 "));
     let (is_done, said) = undelete(&["--archive-url", url, "--dry-run"]);
@@ -234,6 +234,12 @@ fn undelete_does_not_guess_across_a_gap_a_compaction_or_two_histories() {
         text(&file.with_extension("dir")),
     ]);
     assert!(is_done && said.contains("clients may have seen revisions up to 10"), "{said}");
+
+    let bases = std::fs::read_dir(old.join("bases")).expect("it exists").map(|it| it.expect("a name").path());
+    let bases: std::collections::BTreeSet<PathBuf> = bases.collect();
+    bases.iter().skip(1).for_each(|base| std::fs::remove_file(base).expect("it is there"));
+    let (is_done, said) = detcd(&["verify", text(&old)]);
+    assert_eq!(is_done, !said.contains("nothing later can be restored"), "{said}");
 }
 
 #[test]
@@ -260,19 +266,21 @@ fn the_hints_of_undelete_lead_to_every_deleted_key_with_its_last_value() {
     assert!(detcd(&["archive-now", "--endpoints", endpoint]).0);
     let puts = [("k1", "last"), ("k2", "stale"), ("k3", "last"), ("k4", "last")];
     let losses = [("k1", ""), ("k2", "last"), ("k2", ""), ("keepalive", "last"), ("k3", "")];
-    change_and_compact(&cluster, &[&puts[..], &losses].concat());
+    change_and_compact(&cluster, &puts);
+    assert!(detcd(&["archive-now", "--endpoints", endpoint]).0);
+    change_and_compact(&cluster, &losses);
     with_client(&cluster, async |client| client.delete("k4", None).await.expect("it deletes"));
     let said = undelete(&["--dry-run"]);
-    assert!(said.contains("deletions before revision 11 were not searched; give --archive-url"), "{said}");
+    assert!(said.contains("deletions before revision 12 were not searched; give --archive-url"), "{said}");
 
     let from_archive = |more: &[&str]| undelete(&[&["--archive-url", text(&archive)], more].concat());
     let said = from_archive(&["--revision=5", "--dry-run"]);
     assert!(said.contains("1 deleted key(s) were written after revision 5"), "{said}");
     let said = from_archive(&[]);
-    assert!(said.contains("3 key(s) were deleted earlier, and stay deleted; --revision 7 restores 2 of"), "{said}");
-    let said = from_archive(&["--revision=7"]);
-    assert!(said.contains("1 key(s) were deleted earlier, and stay deleted; --revision 5 restores 1 of"), "{said}");
-    let said = from_archive(&["--revision=5"]);
+    assert!(said.contains("3 key(s) were deleted earlier, and stay deleted; --revision 8 restores 2 of"), "{said}");
+    let said = from_archive(&["--revision=8"]);
+    assert!(said.contains("1 key(s) were deleted earlier, and stay deleted; --revision 6 restores 1 of"), "{said}");
+    let said = from_archive(&["--revision=6"]);
     assert!(!said.contains("deleted") && !said.contains("searched"), "{said}");
     let all = with_client(&cluster, async |client| client.get("k", Some(GetOptions::new().with_prefix())).await);
     assert_eq!(all.expect("it reads").kvs().iter().map(|kv| kv.value()).collect::<Vec<_>>(), [b"last"; 5]);
