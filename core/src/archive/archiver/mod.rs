@@ -318,7 +318,7 @@ impl Archiver {
     /// archive, so that one which is cut off does not hide the lag of the others.
     fn report(&mut self, member: &MemberState<'_>, backlog: &mut Backlog) {
         let run = self.log.run.filter(|run| run.end.index == backlog.start());
-        let is_stale = !is_in_contact(member.status) || self.log.ahead.is_some_and(|it| it.end.index > backlog.last());
+        let is_stale = !is_in_contact(member.status) || self.log.is_behind(backlog);
         self.health = match self.upkeep.health() {
             found @ (Health::Broken | Health::WrongKey | Health::Diverged) => {
                 self.restorable = None;

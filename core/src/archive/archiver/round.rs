@@ -48,7 +48,7 @@ enum Outcome {
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub run: Option<Run>,
-    /// A segment with entries that this member had not applied. They may belong to another log.
+    /// The last segment, if it has entries that this member had not applied. They may belong to another log.
     pub ahead: Option<Segment>,
     /// No round starts before this.
     pub paused_until: Instant,
@@ -97,6 +97,11 @@ impl Log {
         self.cut = None;
         self.yields_since = None;
         self.jobs.clear();
+    }
+
+    /// Returns whether the archive ends in a state that this member has not reached, or not compared.
+    pub fn is_behind(&self, backlog: &Backlog) -> bool {
+        self.ahead.is_some_and(|segment| self.compare(&segment, backlog) != Some(true))
     }
 
     /// Returns whether `segment` ends in this member's state, or `None` if that is unknown.
@@ -214,7 +219,7 @@ impl Archiver {
     fn follow(&mut self, segments: &[Segment], member: &MemberState<'_>, backlog: &mut Backlog) {
         let start = backlog.start();
         self.log.uploaded = None;
-        self.log.ahead = segments.iter().find(|segment| segment.end.index > backlog.last()).copied();
+        self.log.ahead = segments.iter().copied().max_by_key(|it| it.end).filter(|it| it.end.index > backlog.last());
         // The WAL of a restarted member may begin before the archive. Nothing could be restored from those entries.
         let oldest_base = self.log.oldest_base.filter(|index| *index <= backlog.last());
         let mut end = start.max(oldest_base.unwrap_or_default());

@@ -58,3 +58,14 @@ fn an_idle_cluster_with_an_empty_backlog_begins_its_branch() {
     original.idle_for(300, &mut store);
     original.assert_archived(&store, &Keyring::default());
 }
+
+#[test]
+fn a_follower_that_has_passed_the_end_of_a_foreign_log_does_not_vouch_for_it() {
+    let (mut store, _) = archived(30);
+    let mut copy = forked(0);
+    copy.status.role = Role::Follower;
+    copy.tick_if(&mut store, |_| true);
+    (0..100).for_each(|_| copy.put("another history"));
+    copy.tick_if(&mut store, |_| true);
+    assert_eq!(copy.archiver.restorable(), None);
+}
