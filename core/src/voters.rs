@@ -51,6 +51,11 @@ impl Binding {
         }
     }
 
+    /// Returns whether the member counts in the quorum's size. `is_learner` is what clients see.
+    pub fn is_voter(self, is_learner: bool) -> bool {
+        !is_learner && self != Binding::Unbound
+    }
+
     /// Returns whether a directory other than `directory` is bound.
     pub fn excludes(self, directory: u64) -> bool {
         matches!(self, Binding::Bound(bound) if bound != directory)

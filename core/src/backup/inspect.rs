@@ -32,6 +32,8 @@ pub struct Inspected {
     /// The state for [`restore_revision`](super::restore_revision), if [`inspect_revision`] was given an available
     /// revision. It is the last state with that revision, or a later one whose history has it.
     pub wanted: Option<StoreView>,
+    /// The IDs in the directory's ID files. There is normally one.
+    pub directory_ids: Vec<u64>,
 }
 
 /// A checkpoint file found in a data directory.
@@ -121,7 +123,15 @@ pub fn inspect_revision(
     if is_whole && revision.is_some_and(|revision| revision < checkpointed) {
         wanted = rebuild(None, &log, revision).1;
     }
-    Inspected { log, checkpoints, newest, damage, oldest_revision, wanted }
+    Inspected {
+        log,
+        checkpoints,
+        newest,
+        damage,
+        oldest_revision,
+        wanted,
+        directory_ids: crate::wal::directory_ids(listing),
+    }
 }
 
 fn is_of_the_log(state: &StateMachine, log: &Salvaged) -> bool {

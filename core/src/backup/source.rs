@@ -14,6 +14,7 @@ use crate::log::EntryKind;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{MemberAction, MemberChange};
 use crate::types::{ClusterId, LogIndex, NodeId, Term};
+use crate::voters::Binding;
 use crate::wal::{ABSTENTION_FILE, ReadFile, Recovery};
 
 /// The data directory of a stopped detcd or etcd member, as a candidate for a restore.
@@ -29,6 +30,12 @@ pub struct Source {
     pub last: (Term, LogIndex),
     /// The members after that entry, with their IDs, names and whether they are learners.
     pub members: Vec<pb::Member>,
+    /// The directory's own IDs. There is normally one, and none for etcd's.
+    pub directory_ids: Vec<u64>,
+    /// The members' bindings after that entry. One that is not listed is [`Binding::Open`].
+    pub bindings: BTreeMap<NodeId, Binding>,
+    /// The cluster version after that entry, or 0 for etcd.
+    pub version: u64,
 }
 
 impl Source {
@@ -36,8 +43,39 @@ impl Source {
     pub fn of_member(found: &Inspected) -> Source {
         let Some(newest) = &found.newest else { return Source { owner: found.log.owner, ..Source::default() } };
         let (view, owner) = (&newest.view, found.log.owner);
-        let members = view.members().cloned().collect();
-        Source { owner, incarnation: view.founding(), last: (newest.term, view.applied()), members }
+        let mut directory_ids = found.directory_ids.clone();
+        // A member that starts without its ID file takes the ID from its own log, too.
+        directory_ids.extend(owner.filter(|_| found.directory_ids.is_empty()).map(|(own, _)| view.directory_of(own)));
+        Source {
+            owner,
+            incarnation: view.founding(),
+            last: (newest.term, view.applied()),
+            members: view.members().cloned().collect(),
+            directory_ids,
+            bindings: view.members().map(|member| NodeId(member.id)).map(|id| (id, view.binding_of(id))).collect(),
+            version: view.version(),
+        }
+    }
+
+    fn binding_of(&self, member: NodeId) -> Binding {
+        self.bindings.get(&member).copied().unwrap_or_default()
+    }
+
+    /// Returns the members that count in the size of the quorum.
+    pub fn voters(&self) -> impl Iterator<Item = &pb::Member> {
+        self.members.iter().filter(|member| self.binding_of(NodeId(member.id)).is_voter(member.is_learner))
+    }
+
+    /// Returns the voter whose acknowledgements came from the directory `other`, according to this one's log.
+    pub fn voter_of(&self, other: &Source) -> Option<NodeId> {
+        let (member, _) = other.owner?;
+        let counts = |directory: &u64| self.binding_of(member).counts(*directory, self.version);
+        // Term 1 has no leader. A log that ends there may be that of a wiped member, which has bootstrapped again.
+        let is_bound = match other.last.0 {
+            term if term <= Term(1) => term == self.last.0,
+            _ => other.directory_ids.iter().chain([&0]).any(counts),
+        };
+        (is_bound && self.voters().any(|voter| voter.id == member.0)).then_some(member)
     }
 
     /// Returns why a detcd data directory may lack entries that its member acknowledged, although it is not damaged.
@@ -68,7 +106,7 @@ impl Source {
                 MemberAction::Update { .. } | MemberAction::Bind { .. } | MemberAction::Unbind => {}
             }
         }
-        Ok(Source { owner: log.owner, incarnation: 0, last: log.last, members: members.into_values().collect() })
+        Ok(Source { owner: log.owner, last: log.last, members: members.into_values().collect(), ..Source::default() })
     }
 }
 

@@ -78,7 +78,7 @@ impl StoreView {
 
     /// Returns the Raft configuration of this state.
     pub fn conf_state(&self) -> ConfState {
-        let is_voter = |id: &NodeId| !self.is_learner(*id) && self.binding_of(*id) != Binding::Unbound;
+        let is_voter = |id: &NodeId| self.binding_of(*id).is_voter(self.is_learner(*id));
         let (voters, learners) = self.members().map(|member| NodeId(member.id)).partition(is_voter);
         ConfState { voters, learners, ..ConfState::default() }
     }

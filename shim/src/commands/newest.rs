@@ -1,6 +1,6 @@
 //! Picks the newest of several members' data directories, and tells whether it has every acknowledged write.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::Source;
@@ -9,8 +9,8 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 
 /// The directories that have been read so far, and what was read from the newest one.
 pub(super) struct Selection<T> {
-    /// The members whose logs are intact, with the term of their last entry.
-    compared: BTreeMap<NodeId, Term>,
+    /// The directories whose logs are intact.
+    compared: Vec<Source>,
     /// The first directory with a cluster incarnation ID, or else with a cluster ID.
     reference: Option<(PathBuf, Source)>,
     newest: Option<Selected<T>>,
@@ -25,7 +25,7 @@ pub(super) struct Selected<T> {
 
 impl<T> Selection<T> {
     pub(super) fn new() -> Selection<T> {
-        Selection { compared: BTreeMap::new(), reference: None, newest: None }
+        Selection { compared: Vec::new(), reference: None, newest: None }
     }
 
     /// Adds a directory. One that is not intact may lack entries that its member acknowledged.
@@ -33,7 +33,7 @@ impl<T> Selection<T> {
     /// # Errors
     /// Fails if it belongs to another cluster than an earlier one, because their logs cannot be compared.
     pub(super) fn add(&mut self, dir: &Path, source: Source, is_intact: bool, contents: T) -> Result<(), String> {
-        if let Some((id, cluster_id)) = source.owner {
+        if let Some((_, cluster_id)) = source.owner {
             if let Some((other_dir, other)) = &self.reference {
                 let is_split = other.incarnation != source.incarnation && other.incarnation.min(source.incarnation) > 0;
                 if is_split || other.owner.is_some_and(|(_, other_id)| other_id != cluster_id) {
@@ -43,7 +43,7 @@ impl<T> Selection<T> {
             if self.reference.as_ref().is_none_or(|(_, other)| other.incarnation == 0) {
                 self.reference = Some((dir.into(), source.clone()));
             }
-            self.compared.extend(is_intact.then_some((id, source.last.0)));
+            self.compared.extend(is_intact.then(|| source.clone()));
         }
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
         let rank = |source: &Source| (source.last, source.owner);
@@ -57,15 +57,15 @@ impl<T> Selection<T> {
     ///
     /// # Panics
     /// Panics if no directory was added.
-    pub(super) fn finish(mut self) -> (Selected<T>, Option<String>) {
+    pub(super) fn finish(self) -> (Selected<T>, Option<String>) {
         let newest = self.newest.expect("there is a directory");
-        // Term 1 has no leader. A log that ends there may be that of a wiped member, which has bootstrapped again.
-        self.compared.retain(|_, term| *term > Term(1) || *term == newest.source.last.0);
-        let voters = || newest.source.members.iter().filter(|member| !member.is_learner);
-        let own = newest.source.owner.map(|(id, _)| id.0);
-        let missing = || voters().filter(|member| !self.compared.contains_key(&NodeId(member.id)));
-        let others: Vec<_> = missing().filter(|member| Some(member.id) != own).collect();
-        let is_covered = self.compared.len() > 1 && missing().count() <= voters().count() / 2;
+        let compared: BTreeSet<NodeId> = self.compared.iter().filter_map(|it| newest.source.voter_of(it)).collect();
+        let voters = || newest.source.voters();
+        let missing = || voters().filter(|member| !compared.contains(&NodeId(member.id)));
+        // The newest directory's own member is named only if another directory is bound to it.
+        let own = newest.source.voter_of(&newest.source);
+        let others: Vec<_> = missing().filter(|member| Some(NodeId(member.id)) != own).collect();
+        let is_covered = compared.len() > 1 && missing().count() <= voters().count() / 2;
         let warning = (!is_covered && !others.is_empty()).then(|| {
             format!(
                 "the other members ({}) may have acknowledged newer writes, or may still be running; stop them, and \
@@ -96,6 +96,7 @@ pub(super) fn position((term, index): (Term, LogIndex)) -> String {
 #[cfg(test)]
 mod tests {
     use detcd_core::types::ClusterId;
+    use detcd_core::voters::{BINDINGS_SINCE, Binding};
 
     use super::*;
 
@@ -152,6 +153,21 @@ mod tests {
         let warns =
             |term| select([(source(1, 3, (term, 7)), true), (source(2, 3, (1, 3)), true)]).map(|it| it.1.is_some());
         assert_eq!([2, 1].map(warns), [Ok(true), Ok(false)]);
+    }
+
+    #[test]
+    fn only_the_directory_that_the_newest_log_binds_counts_for_a_voter() {
+        let warns = |third: Binding, other: u64| {
+            let mut sources = [source(1, 3, (2, 9)), source(other, 3, (2, 7))];
+            sources[0].bindings = (1..).map(NodeId).zip([Binding::Bound(1), Binding::Bound(2), third]).collect();
+            sources[0].version = BINDINGS_SINCE;
+            sources[0].directory_ids = vec![1];
+            sources[1].directory_ids = vec![other];
+            select(sources.map(|it| (it, true))).expect("they are of one cluster").1.is_some()
+        };
+        let bindings = [Binding::Bound(3), Binding::Bound(4), Binding::Unbound, Binding::Open];
+        assert_eq!(bindings.map(|third| warns(third, 3)), [false, true, true, true]);
+        assert_eq!(bindings.map(|third| warns(third, 2)), [false; 4]);
     }
 
     #[test]
