@@ -160,8 +160,7 @@ impl Member {
         let calls = Arc::new(Calls::new(host.clone(), Arc::clone(&inbox), Arc::clone(&published), timeout, calls_max));
         let start_copier = |interval| Copier::start(&host, Arc::clone(&dir), Arc::clone(&published), interval);
         let copier = config.backups.database_copy_interval.map(start_copier).transpose()?;
-        let listens = config.peer_urls_in_use();
-        let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, listens);
+        let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes, &config);
         let mut tasks = start_after_loading(&config, &calls, (links, peer_ports), dir, &metrics);
 
         let (stopping, stops) = watch::channel(false);

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::round_trip::probe;
 use super::{Dialer, Identity, Inbound, Outboxes, dial};
+use crate::config::Config;
 use crate::config::urls::Url;
 use crate::net::port::Port;
 use crate::runtime::driver::Published;
@@ -26,6 +27,8 @@ pub struct Links {
     inbound: Arc<Inbound>,
     /// This member's peer URLs according to its flags. They may be newer than those in the member list.
     listens: Vec<Url>,
+    /// The peer URLs in `--initial-cluster`, by name. They are all that a member has after the whole cluster has moved.
+    configured: BTreeMap<String, Vec<Url>>,
 }
 
 /// The task that maintains an outgoing connection, and the peer URLs that it dials.
@@ -36,16 +39,17 @@ struct Link {
 }
 
 impl Links {
-    /// Creates the links of a member that listens at `listens` and whose node sends through `outboxes`.
+    /// Creates the links of a member whose node sends through `outboxes`.
     pub fn new(
         dialer: Dialer,
         published: Arc<Published>,
         inbox: Arc<Inbox>,
         outboxes: Outboxes,
-        listens: Vec<Url>,
+        config: &Config,
     ) -> Links {
         let inbound = Inbound::new(dialer.host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone());
-        Links { dialer, published, inbox, outboxes, inbound, listens }
+        let configured = config.initial_cluster.iter().cloned().collect();
+        Links { dialer, published, inbox, outboxes, inbound, listens: config.peer_urls_in_use(), configured }
     }
 
     /// Lets whoever may connect as a peer add a member, through `calls`.
@@ -60,6 +64,7 @@ impl Links {
 
     /// Maintains an outgoing connection to every current peer until the future is dropped.
     pub async fn dial(self) {
+        self.log_other_urls();
         let mut links = BTreeMap::new();
         let local_urls = watch::Sender::new(self.listens.clone());
         let (mut status, mut newcomers) = (self.published.status(), self.inbound.newcomers());
@@ -84,6 +89,20 @@ impl Links {
         std::future::pending::<()>().await;
     }
 
+    fn log_other_urls(&self) {
+        let own = self.published.status().borrow().member;
+        for member in self.published.view().members().filter(|member| member.id != own.0) {
+            let recorded: Vec<Url> = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+            for url in self.configured.get(&member.name).into_iter().flatten().filter(|url| !recorded.contains(url)) {
+                tracing::warn!(
+                    "remote-peer-name" = member.name, "recorded-urls" = member.peer_ur_ls.join(","), %url,
+                    "next-step" = "correct the flag, or run `etcdctl member update`",
+                    "--initial-cluster has another peer URL than the member list; trying both"
+                );
+            }
+        }
+    }
+
     /// Updates the links to match the membership: drops those to removed members, dials new ones, and passes changed
     /// URLs to the existing ones.
     fn relink(
@@ -99,7 +118,12 @@ impl Links {
         for member in view.members() {
             let mut urls = parse(member.id, &member.peer_ur_ls);
             let announced = wanted.remove(&NodeId(member.id)).unwrap_or_default();
-            urls.extend(announced.into_iter().filter(|url| !member.peer_ur_ls.contains(&url.to_string())));
+            let configured = self.configured.get(&member.name).filter(|_| member.id != local.0);
+            for url in announced.iter().chain(configured.into_iter().flatten()) {
+                if !urls.contains(url) {
+                    urls.push(url.clone());
+                }
+            }
             wanted.insert(NodeId(member.id), urls);
             self.outboxes.counted.set_known(local, NodeId(member.id), true);
         }

@@ -65,3 +65,19 @@ fn a_member_finds_the_others_who_have_all_moved_while_it_was_down() {
     });
     write_everywhere(&cluster, &[2, 0, 1], "all are there");
 }
+
+#[test]
+fn a_cluster_whose_addresses_have_all_changed_finds_its_members_by_their_flags() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "before");
+    let new = [0, 1, 2].map(|_| format!("http://127.0.0.1:{}", free_port()));
+    let all = [0, 1, 2].map(|place| format!("{}={}", cluster.members()[place].name(), new[place])).join(",");
+    for (place, url) in new.iter().enumerate() {
+        cluster.kill(place);
+        let flags = [["--listen-peer-urls", url], ["--initial-advertise-peer-urls", url], ["--initial-cluster", &all]];
+        add_flags(&mut cluster, place, flags.as_flattened());
+    }
+    cluster.start_all().expect("they elect a leader");
+    write_everywhere(&cluster, &[0, 1, 2], "after");
+    assert!(cluster.members()[0].log().contains("has another peer URL than the member list"));
+}
