@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::database_copy::{self, Copier};
 use crate::disk::marks_link::MarksLink;
+use crate::disk::own_directories::OwnDirectories;
 use crate::disk::{DataDir, DataDirError, Disk, Done};
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
@@ -121,6 +122,8 @@ pub struct Member {
     tasks: Vec<Task>,
     archiving: Option<Archiving>,
     copier: Option<Copier>,
+    /// `None` in a simulation, whose volumes have no mounts.
+    directories: Option<OwnDirectories>,
 }
 
 impl Member {
@@ -136,9 +139,7 @@ impl Member {
         let dialer = Dialer::new(host.clone(), Tls::new(host.clone(), config.peer_tls.clone())?, &config);
         let users = Users::new(host.clone(), &config.users)?;
         let keys = Keys::load_in_background(&host, &config).await.map_err(StartError::Keys)?;
-        let archive =
-            config.backups.archive.as_ref().map(|it| archive::Prepared::new(&host, it, config.memory_limit_bytes));
-        let archive = archive.transpose().map_err(StartError::Archive)?;
+        let archive = archive::Prepared::of(&host, &config).map_err(StartError::Archive)?;
         let peer_ports = open(&host, "listen-peer-urls", &config.listen_peer_urls, &dialer.tls).await?;
         let client_ports = open(&host, "listen-client-urls", &config.listen_client_urls, &tls).await?;
         let probe_ports = open(&host, "listen-metrics-urls", &config.listen_metrics_urls, &tls).await?;
@@ -147,6 +148,7 @@ impl Member {
         force_new_cluster::check(&config)?;
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let (dir, node) = prepare_directory(&config, &host, &keys, &dialer).await?;
+        let directories = host.simulated().is_none().then(|| OwnDirectories::open(&dir));
         let inbox = Arc::new(Inbox::default());
         let (timeout, calls_max) = (node.request_timeout(), node.calls_waiting_max);
         let metrics = Metrics::new(&config);
@@ -195,6 +197,7 @@ impl Member {
             tasks,
             archiving,
             copier,
+            directories,
         })
     }
 
@@ -247,6 +250,14 @@ impl Member {
         let ended = end.wait_for(Option::is_some).await;
         // The channel closes without a result only if the node's thread panicked.
         ended.ok().and_then(|end| end.clone()).unwrap_or(End::Panicked)
+    }
+
+    /// Waits until a path of the member no longer leads to the directory that it has opened, and returns that path.
+    pub(crate) async fn moved(&self) -> std::path::PathBuf {
+        match &self.directories {
+            Some(directories) => directories.moved(&self.host).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Shuts down gracefully: transfers leadership, drains client connections and finishes pending disk writes.

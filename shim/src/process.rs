@@ -53,6 +53,9 @@ pub fn log_warnings(config: &Config, given: &FlagValues) {
     }
 }
 
+const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
+                     it. Mount the volumes before the member starts";
+
 /// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member
 /// was removed from its cluster, so that a supervisor which restarts failed services leaves it stopped.
 pub async fn run(
@@ -103,6 +106,7 @@ pub async fn run(
             tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
             return Ok(Some(next_signal().await));
         }
+        path = member.moved() => return Err((SERVER_ERROR, format!("{} {MOVED}", path.display()))),
         signal = next_signal() => signal,
     };
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };

@@ -33,6 +33,7 @@ pub(crate) use self::reading::{ArchiveReader, format_time};
 pub use self::store::Location;
 use self::store::Store;
 use self::task::{Executor, Task};
+use crate::config::Config;
 use crate::observe::memory::limit_bytes;
 use crate::observe::metrics::ArchiveMetrics;
 use crate::peers::Dialer;
@@ -116,7 +117,11 @@ impl Feed {
 
 impl Prepared {
     /// Checks the settings and the environment. The store need not be reachable.
-    pub(crate) fn new(host: &Host, settings: &ArchiveSettings, memory_limit_flag: i64) -> Result<Prepared, String> {
+    pub(crate) fn of(host: &Host, config: &Config) -> Result<Option<Prepared>, String> {
+        config.backups.archive.as_ref().map(|it| Prepared::new(host, it, config.memory_limit_bytes)).transpose()
+    }
+
+    fn new(host: &Host, settings: &ArchiveSettings, memory_limit_flag: i64) -> Result<Prepared, String> {
         let ArchiveSettings { ref location, lag_max, retention, buffer_bytes } = *settings;
         let store = Store::open(host, location, Duration::ZERO).map_err(|why| format!("--archive-url: {why}"))?;
         let random = host.seed().and_then(|seed| Ok((seed, Entropy::new(host.entropy()?))));

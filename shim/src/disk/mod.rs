@@ -13,6 +13,7 @@ pub(crate) mod etcd_files;
 pub(crate) mod fs;
 pub(crate) mod marks_link;
 mod os;
+pub(crate) mod own_directories;
 mod read_only;
 mod reclaim;
 pub mod wal_dir;

@@ -62,3 +62,23 @@ fn data_beyond_repair_is_moved_aside_only_while_the_others_have_a_quorum() {
     let lost = files().find(|file| file.is_dir()).expect("the data is kept");
     assert!(fs::read_dir(lost).expect("readable").count() > 1);
 }
+
+#[test]
+fn a_member_exits_when_its_volume_arrives_late_and_that_volume_no_longer_counts() {
+    let mut cluster = replacing();
+    let dir = cluster.members()[2].data_dir();
+    let [volume, hidden, file] = ["volume", "hidden", "saved.db"].map(|name| cluster.folder().join(name));
+    cluster.terminate(2).expect("it stops");
+    fs::rename(&dir, &volume).expect("it is unmounted");
+    cluster.restart(2).or_else(|_| cluster.restart(2)).expect("it replaces itself");
+    block_on(put(&cluster.members()[1].client_url(), "acknowledged")).expect("they write");
+    fs::rename(&dir, &hidden).and_then(|()| fs::rename(&volume, &dir)).expect("it is mounted");
+    assert!(!cluster.wait_exit(2, WITHIN).expect("it exits").success());
+    assert!(cluster.members()[2].log().contains("no longer leads to this member's directory"));
+
+    cluster.terminate(1).expect("it stops");
+    let mut verify = std::process::Command::new(launch::detcd());
+    let output = verify.arg("verify").args([&cluster.members()[1].data_dir(), &dir]).arg("--save").arg(file).output();
+    let said = String::from_utf8(output.expect("it runs").stdout).expect("text");
+    assert!(said.contains("may have acknowledged newer writes"), "{said}");
+}
