@@ -168,7 +168,9 @@ def test_an_offline_base_is_passed_over_and_replaced(s3):
         s3.command("archive-now", "--endpoints", cluster.urls[0])
         newest = max(key for key in s3.keys("cold") if "/bases/" in key)
         s3.front.fault = lambda it: it.url.path.endswith(newest) and error(403, "InvalidObjectState")
-        assert re.search("revision 2.*offline", s3.command("verify", "s3://backups/cold", "--save=db").stdout, re.DOTALL)
+        assert re.search(
+            "revision 2.*offline", s3.command("verify", "s3://backups/cold", "--save=db").stdout, re.DOTALL
+        )
         assert "read back" in s3.command("archive-now", "--endpoints", cluster.urls[0]).stdout
         assert cluster.metric(cluster.urls[0], "detcd_archive_breaks_total") == 1
 

@@ -77,6 +77,8 @@ pub(super) struct Upkeep {
     pub deletion: Option<Deletion>,
     /// The newest old base whose deletion is complete, or was dropped because that base is damaged.
     handled_before: LogIndex,
+    /// The last such base that has passed. A store that denies deletions must not have it read again and again.
+    cleared_before: LogIndex,
     pub reading: Option<ReadThrough>,
     read_at: Option<Instant>,
     failed_gets: Backoff,
@@ -351,7 +353,9 @@ impl Archiver {
         if let Some(kept) = self.expired_before(witness) {
             self.events.push(Event::Expired(kept.at));
             let chain = Chain { base: kept, segments: Vec::new() };
-            let reading = (!self.upkeep.is_unverified()).then(|| self.read_through(&chain));
+            let (oldest, _) = self.upkeep.bases[0];
+            let is_needed = kept.at.index > oldest.at.index.max(self.upkeep.cleared_before);
+            let reading = (is_needed && !self.upkeep.is_unverified()).then(|| self.read_through(&chain));
             self.upkeep.deletion = Some(Deletion::new(kept.at.index, reading));
         }
     }
@@ -362,7 +366,10 @@ impl Archiver {
         let mut damage = None;
         match (reply, &mut deletion.kept) {
             (Reply::Object(object), Some(kept)) => damage = kept.check(self.own_history(), object).err(),
-            (Reply::Page(page), _) => deletion.add(page),
+            (Reply::Page(page), _) => {
+                self.upkeep.cleared_before = deletion.before;
+                deletion.add(page);
+            }
             _ => {}
         }
         match deletion.is_complete() || damage.is_some() {

@@ -134,3 +134,15 @@ fn retention_keeps_the_predecessor_of_a_damaged_base() {
     leader.write_for(100, &mut store, true);
     assert!(open(&store).spans()[0].bases[0].revision > 1_950);
 }
+
+#[test]
+fn denied_deletions_delay_nothing_and_have_no_base_read_twice() {
+    let (mut store, mut leader) = running(0);
+    for _ in 0..7_000 {
+        leader.put("value");
+        leader.tick_if(&mut store, |request| !matches!(request, Request::Delete { .. }));
+        assert!(leader.lag().as_secs() < 5);
+    }
+    leader.requests.retain(|request| matches!(request, Request::Get { name } if name.contains("/bases/")));
+    assert!(leader.requests.len() > 1 && leader.requests.windows(2).all(|pair| pair[0] != pair[1]));
+}

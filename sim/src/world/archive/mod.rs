@@ -170,7 +170,8 @@ impl World<'_> {
         let has_faults = now < self.run.plan.heal_at;
         let is_down = has_faults && (is_cut || permille(period, plan.outage_permille));
         let fails = is_down || has_faults && permille(draw, plan.failure_permille);
-        let (mut latency_ns, lag_ns) = (1 + below(nth(draw, 0), plan.latency_ns), nanos(plan.config.lag_max));
+        let mut latency_ns = 1 + below(nth(draw, 0), plan.latency_ns);
+        let lag_ns = nanos(plan.config.lag_max);
         if fails {
             let error_ns = 1 + below(nth(draw, 1), lag_ns / 2);
             self.run.after(error_ns, Event::Archiver { machine, boot, step: ArchiveStep::Reply(None) });
