@@ -27,7 +27,7 @@ struct Cli {
     /// Maximum number of seconds to search for each bug in each scenario
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Scenario to simulate while searching (default: swarm, and then drills if that checker may catch the bug)
+    /// Scenario to simulate while searching (default: swarm, drills or archive, by the checkers that the bug expects)
     #[arg(long, value_name = "SCENARIO")]
     scenario: Option<String>,
     /// Plant the bugs of testbed/server-sim/bugs, and search at the server level, by default with server-swarm,

@@ -86,8 +86,12 @@ impl PlantedBug {
         self.expect.is_empty() || self.expect.iter().any(|expected| expected == checker)
     }
 
-    /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug.
+    /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug. A bug that only the
+    /// checker `archive` catches gets that scenario, because few runs of `swarm` have an archive.
     pub fn scenarios(&self) -> &'static [&'static str] {
+        if self.expect == ["archive"] {
+            return &["archive"];
+        }
         self.scenarios_of(&SCENARIOS, &[&[drills::NAME]])
     }
 
@@ -157,6 +161,7 @@ mod tests {
         assert_eq!(scenarios(&["leases"]), ["swarm"]);
         assert_eq!(scenarios(&["drills"]), ["drills"]);
         assert_eq!(scenarios(&["drills", "work"]), ["swarm", "drills"]);
+        assert_eq!(scenarios(&["archive"]), ["archive"]);
         assert_eq!(scenarios(&[]), ["swarm", "drills"]);
         let has_drills = |name| crate::catalogue::one(name).expect("it is built in").scenario.drills;
         assert_eq!(SCENARIOS.map(has_drills), [false, true]);
