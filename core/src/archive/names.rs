@@ -31,6 +31,9 @@ pub(super) const CLOSED: &str = "log/closed";
 /// A base has at most this many parts, which bounds what a name can make a reader allocate.
 const PARTS_MAX: u64 = 1_000_000;
 
+/// Begins an upload ID that names its run. Those of release 0.3.0 are random.
+const RUN_MARK: u64 = 0xba5e;
+
 /// The identity of a log. A restored or forced cluster has a new one, and so a directory of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct History {
@@ -113,13 +116,23 @@ impl Point {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Base {
     pub at: Point,
-    /// A random number. Members store values differently, so the parts of two uploads must not mix.
+    /// See [`Base::upload_id`]. Members store values differently, so the parts of two uploads must not mix.
     pub upload: u64,
     /// The number of objects in `parts/`.
     pub parts: u64,
 }
 
 impl Base {
+    /// Returns the 16 bits of [`RUN_MARK`], the low 24 of the index before the base's run, and 24 random ones.
+    pub fn upload_id(since: LogIndex, random: u64) -> u64 {
+        RUN_MARK << 48 | (since.0 & 0xff_ffff) << 24 | random & 0xff_ffff
+    }
+
+    /// Returns whether it was stored for this run. One of an overlapping run may have another key, or be a clone's.
+    pub fn is_of_run(&self, since: LogIndex) -> bool {
+        self.at.index > since && (self.upload >> 48 != RUN_MARK || self.upload == Base::upload_id(since, self.upload))
+    }
+
     pub fn name(&self) -> String {
         format!("{BASES}/{}-{:016x}-{}", self.at.name(), self.upload, self.parts)
     }

@@ -59,7 +59,7 @@ impl Audit {
     fn newest_bases(&self) -> impl Iterator<Item = Base> {
         let bases = self.bases.iter().rev().map(|(base, _)| *base);
         let newest = bases.clone().map(|base| base.at.index).find(|index| *index <= self.run.end.index);
-        bases.filter(move |base| Some(base.at.index) == newest && base.at.index > self.run.since)
+        bases.filter(move |base| Some(base.at.index) == newest && base.is_of_run(self.run.since))
     }
 
     /// Returns the start of the oldest run that has a part in the chain.
@@ -76,11 +76,6 @@ impl Audit {
         let Some(base) = self.newest_bases().find(|base| lost_part(base).is_none()) else {
             return self.newest_bases().find_map(|base| lost_part(&base)).map_or(Ok(None), Err);
         };
-        // The base may belong to another run that overlaps this one, and whose digests nobody has compared.
-        let may_own_base = |other: &Segment| other.since != self.run.since && other.after < base.at.index;
-        if self.segments.iter().any(|other| may_own_base(other) && other.end.index < self.run.end.index) {
-            return Ok(None);
-        }
         let chain = Chain::new(base, &self.segments, |point| point.index < self.run.end.index);
         match chain.end().index {
             end if end < self.run.end.index => Err(format!("the segment after {}-*", Segment::prefix(end))),

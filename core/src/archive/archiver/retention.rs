@@ -39,7 +39,8 @@ pub(super) fn newest_old_base(
         taken_ms = taken_ms.max(at.unix_ms);
         let agrees = match witness {
             Witness::Store(now) => is_old(*modified_ms, now),
-            Witness::Peer(now) => is_old(taken_ms.max(*modified_ms), now),
+            // That peer may have stamped the base, so the member's clock must agree with the file's time, too.
+            Witness::Peer(now) => is_old(taken_ms.max(*modified_ms), now.min(unix_ms)),
             Witness::Files(now) => {
                 let times = bases[number..].iter().map(|(_, modified_ms)| *modified_ms).chain([now]);
                 let longest = times.clone().zip(times.skip(1)).map(|(from, to)| to.saturating_sub(from)).max();
@@ -142,5 +143,7 @@ mod tests {
         times[1] = (9_000, 9_000);
         times[8] = (0, 0);
         assert_eq!(kept(&times, 200, Witness::Peer(200)), Some(3));
+        times[4].0 = 0;
+        assert_eq!(kept(&times, 200, Witness::Peer(9_000)), Some(3));
     }
 }

@@ -255,11 +255,12 @@ impl Archiver {
                 self.choose_witness(member, audit.newest_ms);
             }
         }
-        if self.is_base_due(member, backlog) {
+        if let Some(run) = self.log.run.filter(|_| self.is_base_due(member, backlog)) {
             if self.upkeep.verdict == Verdict::Broken {
                 self.upkeep.repairs.count(member.now);
             }
-            self.upkeep.upload = Some(BaseUpload::begin(member, seed::draw(self.seed, &[member.now.as_nanos()])));
+            let id = Base::upload_id(run.since, seed::draw(self.seed, &[member.now.as_nanos()]));
+            self.upkeep.upload = Some(BaseUpload::begin(member, id));
         }
     }
 

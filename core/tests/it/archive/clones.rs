@@ -69,3 +69,14 @@ fn a_follower_that_has_passed_the_end_of_a_foreign_log_does_not_vouch_for_it() {
     copy.tick_if(&mut store, |_| true);
     assert_eq!(copy.archiver.restorable(), None);
 }
+
+#[test]
+fn the_base_of_another_run_does_not_count_for_one_that_fills_in_its_lost_segments() {
+    let (mut store, _) = archived(110);
+    names(&store, "log").iter().skip(3).for_each(|name| drop(store.remove(name)));
+    let mut copy = forked(1_000);
+    copy.now_ms = 50_000;
+    copy.restart(true);
+    copy.tick_if(&mut store, |_| true);
+    copy.assert_archived(&store, &Keyring::default());
+}
