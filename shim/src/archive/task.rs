@@ -183,7 +183,8 @@ impl Task {
         let (last, logged_at) = self.errors.entry(request).or_default();
         error.clone_into(last);
         // The policies of release 0.3.0 deny gets. That makes the archive unverified, and is no failure to archive.
-        if request == GET {
+        // Once gets have worked, a failed one is reported, because it can hold up deletions.
+        if request == GET && self.metrics.verified_at.get() == 0 {
             return;
         }
         self.metrics.failures.inc();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::read_through::ReadThrough;
+use crate::archive::Point;
 use crate::archive::names::{BASES, Base, History, LOG, PARTS, index_of};
 use crate::archive::requests::{Listing, Page, Request};
 use crate::types::LogIndex;
@@ -61,6 +62,8 @@ const ORDER: [&str; 3] = [BASES, LOG, PARTS];
 #[derive(Debug)]
 pub(super) struct Deletion {
     pub before: LogIndex,
+    /// The position of that base, until the deletion has been reported.
+    pub unreported: Option<Point>,
     /// That base is read first, if the member may. If it is damaged, its revisions need the earlier one.
     pub kept: Option<ReadThrough>,
     /// The directories that remain, and the names of their last page. Both are in reverse order.
@@ -69,8 +72,9 @@ pub(super) struct Deletion {
 }
 
 impl Deletion {
-    pub fn new(before: LogIndex, kept: Option<ReadThrough>) -> Deletion {
-        Deletion { before, kept, listings: ORDER.into_iter().rev().map(Listing::of).collect(), names: Vec::new() }
+    pub fn new(base: Point, kept: Option<ReadThrough>) -> Deletion {
+        let listings = ORDER.into_iter().rev().map(Listing::of).collect();
+        Deletion { before: base.index, unreported: Some(base), kept, listings, names: Vec::new() }
     }
 
     pub fn is_complete(&self) -> bool {
@@ -105,7 +109,6 @@ impl Deletion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::Point;
 
     /// Returns the number of the newest old base. Each has a stamp and a modification time, and the retention is 70.
     fn kept(times: &[(u64, u64)], unix_ms: u64, witness: Witness) -> Option<u64> {

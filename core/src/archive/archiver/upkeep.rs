@@ -352,12 +352,11 @@ impl Archiver {
 
     fn begin_deletion(&mut self, witness: Witness) {
         if let Some(kept) = self.expired_before(witness) {
-            self.events.push(Event::Expired(kept.at));
             let chain = Chain { base: kept, segments: Vec::new() };
             let (oldest, _) = self.upkeep.bases[0];
             let is_needed = kept.at.index > oldest.at.index.max(self.upkeep.cleared_before);
             let reading = (is_needed && !self.upkeep.is_unverified()).then(|| self.read_through(&chain));
-            self.upkeep.deletion = Some(Deletion::new(kept.at.index, reading));
+            self.upkeep.deletion = Some(Deletion::new(kept.at, reading));
         }
     }
 
@@ -368,6 +367,7 @@ impl Archiver {
         match (reply, &mut deletion.kept) {
             (Reply::Object(object), Some(kept)) => damage = kept.check(self.own_history(), object).err(),
             (Reply::Page(page), _) => {
+                self.events.extend(deletion.unreported.take().map(Event::Expired));
                 self.upkeep.cleared_before = deletion.before;
                 deletion.add(page);
             }

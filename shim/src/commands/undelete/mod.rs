@@ -202,7 +202,8 @@ impl Sources<'_> {
             return Err(format!("{why}; give --archive-url"));
         }
         let is_current = |newest: Point| match target {
-            Target::Time(unix_ms) => newest.unix_ms > unix_ms || newest.revision >= self.revision,
+            // A stamp after the time may come from a fast clock, which only later entries reveal.
+            Target::Time(_) => newest.revision >= self.revision,
             Target::Revision(revision) => newest.revision >= revision,
             Target::Newest => true,
         };
