@@ -43,6 +43,8 @@ mod released;
 pub mod seed;
 #[doc(hidden)]
 pub mod snapshot;
+#[doc(hidden)]
+pub mod start;
 pub mod state_machine;
 pub mod testing;
 pub mod time;

@@ -2,7 +2,7 @@
 
 use detcd_core::HaltReason;
 
-use crate::bootstrap::replace;
+use crate::bootstrap::directory;
 use crate::config::flags::FlagValues;
 use crate::config::{Config, config_file};
 use crate::member::Member;
@@ -53,9 +53,6 @@ pub fn log_warnings(config: &Config, given: &FlagValues) {
     }
 }
 
-const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
-                     it. Mount the volumes before the member starts";
-
 /// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member
 /// was removed from its cluster, so that a supervisor which restarts failed services leaves it stopped.
 pub async fn run(
@@ -96,7 +93,7 @@ pub async fn run(
         biased;
         end = running => {
             if let Err(End::Halted(reason)) = &end {
-                replace::record_halt(&config, reason, &member.published().view());
+                directory::record_halt(&config, reason, &member.published().view());
             }
             exit_result(end, &advice)?;
             if !config.adds_itself || !has_served {
@@ -106,7 +103,6 @@ pub async fn run(
             tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
             return Ok(Some(next_signal().await));
         }
-        path = member.moved() => return Err((SERVER_ERROR, format!("{} {MOVED}", path.display()))),
         signal = next_signal() => signal,
     };
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
@@ -141,6 +137,8 @@ fn exit_result(end: Result<std::convert::Infallible, End>, advice: &str) -> Resu
         }
         Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {advice}"),
         Err(End::Halted(reason)) => reason.to_string(),
+        Err(End::NotStarted(error)) => return Err((START_FAILED, error)),
+        Err(End::Failed(error)) => error,
         Err(End::Panicked) => {
             "internal error (see the panic above); the member stopped to protect the cluster's data".into()
         }

@@ -25,7 +25,7 @@ pub(crate) fn directory_id_file(id: u64) -> FileName {
 }
 
 /// Returns the IDs of all ID files in a directory listing. There is normally one.
-pub(crate) fn directory_ids(listing: &Listing) -> Vec<u64> {
+pub fn directory_ids(listing: &Listing) -> Vec<u64> {
     let id = |(file, _): &(String, u64)| {
         let name = file.strip_prefix(WAL_DIR)?.strip_prefix('/')?.strip_suffix(EXTENSION)?;
         u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16)

@@ -96,12 +96,13 @@ use crate::encryption::Keyring;
 use crate::types::{ClusterId, NodeId};
 
 pub use crate::types::WriteId;
-pub(crate) use directory_id::{directory_id_file, directory_ids, draw_directory_id};
+pub use directory_id::directory_ids;
+pub(crate) use directory_id::{directory_id_file, draw_directory_id};
 pub(crate) use entries::{decode_entries, encode_entries};
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub(crate) use recover::{Rebuild, read_failed};
 pub(crate) use watermark::Membership;
-pub use watermark::{is_marks_link, is_plaintext, marks_link, recorded_incarnation_id};
+pub use watermark::{is_marks_link, is_plaintext, marks_link, recorded_incarnation_id, recorded_last_index};
 pub use writer::{Claim, Progress, Writer, WriterStart};
 
 /// The WAL directory, relative to the data directory.

@@ -234,6 +234,11 @@ pub fn recorded_incarnation_id(bytes: &[u8]) -> Option<u64> {
     Some(read_watermarks(bytes)?.newest.membership?.founding).filter(|id| *id != 0)
 }
 
+/// Returns the last index that the contents of [`MARKS_FILE`] record as durable, if they are valid.
+pub fn recorded_last_index(bytes: &[u8]) -> Option<LogIndex> {
+    Some(read_watermarks(bytes)?.newest.durable.last_index)
+}
+
 /// Returns whether the contents of [`MARKS_FILE`] are valid, and those of a member that does not encrypt its files.
 pub fn is_plaintext(marks: &[u8]) -> bool {
     read_watermarks(marks).is_some_and(|read| read.newest.key.is_none())

@@ -93,3 +93,10 @@ fn the_example_is_a_scenario() {
     let scenario = Scenario::parse("mine.toml", example).expect("it is right");
     assert!(scenario.expect.marks.iter().all(|mark| crate::coverage_marks::check(mark).is_ok()));
 }
+
+#[test]
+fn the_manual_has_the_rules_of_a_start() {
+    use detcd_core::start::Rule;
+    let row = |rule: &Rule| format!("| `{}` | {} | {} |\n", rule.name(), rule.action().name(), rule.evidence());
+    super::check("docs/server/starting.md", "## The rules", &Rule::ALL.iter().map(row).collect::<String>());
+}

@@ -113,16 +113,7 @@ async fn force(
     dir: &Arc<DataDir>,
     dialer: &Dialer,
 ) -> Result<Vec<String>, ForceError> {
-    let perform = RefCell::new(performer(Arc::clone(dir)));
-    let read = |file: &str, offset, len| {
-        let read = DiskAction::Read { file: file.into(), offset, len };
-        match perform.borrow_mut()(read)? {
-            DiskReply::Data(bytes) => Ok(bytes),
-            DiskReply::Done => unreachable!("a read gives data"),
-        }
-    };
-    let keyring = encryption.as_ref().map(|it| it.keyring.clone()).unwrap_or_default();
-    let survivor = Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(ForceError::Halted)?;
+    let survivor = find_survivor(node, encryption.as_ref(), dir)?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
     if survivor.is_independent() {
         return Ok(Vec::new());
@@ -133,11 +124,24 @@ async fn force(
     let cluster = survivor.cluster_id();
     let checks: Vec<_> = others.iter().map(|other| check_unreachable(config, cluster, other, dialer)).collect();
     futures_util::future::try_join_all(checks).await?;
-    survivor.go_on_alone(node, encryption, &mut *perform.borrow_mut()).map_err(ForceError::Halted)?;
+    survivor.go_on_alone(node, encryption, &mut performer(Arc::clone(dir))).map_err(ForceError::Halted)?;
     Ok(others
         .iter()
         .map(|other| if other.name.is_empty() { NodeId(other.id).to_string() } else { other.name.clone() })
         .collect())
+}
+
+fn find_survivor(node: &NodeConfig, keys: Option<&Encryption>, dir: &Arc<DataDir>) -> Result<Survivor, ForceError> {
+    let perform = RefCell::new(performer(Arc::clone(dir)));
+    let read = |file: &str, offset, len| {
+        let read = DiskAction::Read { file: file.into(), offset, len };
+        match perform.borrow_mut()(read)? {
+            DiskReply::Data(bytes) => Ok(bytes),
+            DiskReply::Done => unreachable!("a read gives data"),
+        }
+    };
+    let keyring = keys.map(|it| it.keyring.clone()).unwrap_or_default();
+    Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(ForceError::Halted)
 }
 
 /// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data.
@@ -153,7 +157,7 @@ async fn check_unreachable(
         }
         tracing::info!("remote-peer-name" = other.name, %url, "checking that the other member is not running");
         match occupant(dialer, &url, ANSWER_TIME_MAX).await {
-            Occupant::Nobody => {}
+            Occupant::Nobody | Occupant::Empty => {}
             Occupant::MemberOf(other_cluster) if other_cluster != cluster => {}
             Occupant::MemberOf(_) | Occupant::Unknown => {
                 return Err(ForceError::IsAnswered { member: NodeId(other.id), url });

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::config::peering::SrvDiscovery;
 use crate::config::urls::Url;
 use crate::disk::DataDir;
-use crate::disk::wal_dir::holds_checkpoint;
+use crate::disk::wal_dir::{holds_checkpoint, is_unpaired};
 use crate::runtime::host::Host;
 
 /// How long a member's own name may fail to resolve, as in etcd. A new pod's record appears after the pod starts.
@@ -25,7 +25,11 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 /// Fails if discovery does not find this member, or if the two sets of URLs resolve to different addresses.
 pub async fn resolve(mut config: Config, host: &Host) -> Result<Config, JoinError> {
     // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
-    if holds_checkpoint(&config.data_dir) && !super::replace::is_pending(&config.data_dir) {
+    let is_unpaired = config.wal_dir.as_deref().is_some_and(|wal| is_unpaired(&config.data_dir, wal));
+    if holds_checkpoint(&config.data_dir)
+        && !(is_unpaired && config.replaces_itself)
+        && !super::directory::is_replacement_pending(&config.data_dir)
+    {
         (config.peering.discovery, config.token_discovery) = (None, None);
     }
     if let Some(discovery) = config.token_discovery.clone() {

@@ -1,37 +1,17 @@
-//! Joins an existing cluster. A member without data fetches the member list from the peers in `--initial-cluster`,
-//! finds its own ID there by its peer URLs, and saves the list so that it can restart before it has received a
-//! snapshot.
+//! The member list with which a member joins. It is saved, so that the member can restart before it has a snapshot.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{ClusterId, NodeId};
-use detcd_core::voters::BINDINGS_SINCE;
+use detcd_core::start::Report;
+use detcd_core::types::NodeId;
 use detcd_core::{Member, NodeConfig};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message;
 
-use super::initial_cluster::{list, same_urls};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
-use crate::observe::member_status::MemberStatus;
-use crate::peers::{Dialer, introduction, measure, request_addition};
-use crate::runtime::host::Host;
-
-/// How long to keep asking the peers. A lagging peer may not know yet that this member was added.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two rounds of requests to the peers.
-const PAUSE: Duration = Duration::from_millis(200);
-/// The additional pause after all peers have refused to add this member, which each of them logs.
-const ADDITION_PAUSE: Duration = Duration::from_secs(1);
-/// How long a bootstrapping member waits to learn whether it has been started before. When all members start together,
-/// none answers this early.
-const BOOTSTRAP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
-/// The same with `--auto-replace`. Flags that have changed since the bootstrap describe another cluster, whose member
-/// no peer would ever correct.
-const REPLACE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::peers::{MemberList, peer_urls};
 
 /// The reason why a member cannot join or bootstrap, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +35,18 @@ pub enum JoinError {
         and add it again, or start it with --auto-replace"
     )]
     Bootstrapped(NodeId),
+    /// The member at these peer URLs has started under another name.
+    #[error(
+        "--auto-replace: member {0} has already been bootstrapped at these peer URLs, under another name; correct \
+        --name, or remove that member and add this one"
+    )]
+    OtherName(NodeId),
+    /// The data directory has belonged to a cluster, and the flags name no peer.
+    #[error(
+        "--data-dir: this member has belonged to a cluster, and does not bootstrap another; list its peers in \
+        --initial-cluster, or empty the directory"
+    )]
+    HasBelonged,
     /// No longer returned: an initial member that has not started yet joins like any other.
     #[error("member {0} is an initial member that has not started yet")]
     LateFounder(NodeId),
@@ -97,250 +89,97 @@ pub enum JoinError {
     DataDir(#[from] DataDirError),
 }
 
-/// The cluster ID, own member ID and member list that a joining member got from its peers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joining {
-    cluster: ClusterId,
-    own: NodeId,
-    members: Vec<Member>,
-    /// The encoded `MemberListResponse`, for saving.
-    member_list: Vec<u8>,
-    /// Whether the member had served before, from another data directory.
-    replaces_directory: bool,
-    /// Whether it is an initial member that starts for the first time, and so has no release to go back to.
-    is_founder: bool,
+/// The fields that follow the `MemberListResponse` in `member/introduction`. They tell a newer list from an older one.
+#[derive(Clone, Copy, Message)]
+struct Position {
+    #[prost(uint64, tag = "1001")]
+    incarnation: u64,
+    #[prost(uint64, tag = "1002")]
+    applied: u64,
+}
+
+/// A peer's member list, with the ID of the joining member in its header.
+#[derive(Clone, Debug)]
+pub(super) struct Joining {
+    list: pb::MemberListResponse,
+    position: Position,
 }
 
 impl Joining {
-    /// Fetches the membership from the peers, or loads the copy saved by an earlier join. Returns `None` if the member
-    /// bootstraps, or has done so. `--initial-cluster-state new` allows that only if no peer shows otherwise.
-    ///
-    /// # Errors
-    /// Fails if the member cannot join.
-    pub async fn begin(config: &Config, dialer: &Dialer) -> Result<Option<Joining>, JoinError> {
-        let saved = DataDir::introduction(&config.data_dir);
-        if DataDir::holds_member(&config.data_dir) {
-            return saved?.map(|member_list| Joining::from_saved(&member_list, config)).transpose();
-        }
-        if !config.joins && !saved.is_ok_and(|saved| saved.is_some()) {
-            // This check is best effort. If no peer answers in time, the peers reject a wiped member later.
-            let timeout = if config.replaces_itself || config.adds_itself {
-                REPLACE_CHECK_TIMEOUT
-            } else {
-                BOOTSTRAP_CHECK_TIMEOUT
-            };
-            let has_begun = dialer.host.within(timeout, has_cluster_begun(config, dialer)).await;
-            if has_begun != Some(true) {
-                return Ok(None);
-            }
-        }
-        Joining::fetch(config, dialer).await.map(Some)
+    pub fn new(answer: MemberList, own: NodeId) -> Joining {
+        let Report { incarnation, applied, .. } = answer.report();
+        let mut list = answer.list;
+        list.header.get_or_insert_default().member_id = own.0;
+        Joining { list, position: Position { incarnation, applied } }
     }
 
-    /// Asks the peers for the membership until one lists this member.
-    pub(crate) async fn fetch(config: &Config, dialer: &Dialer) -> Result<Joining, JoinError> {
-        if config.other_peer_urls().is_empty() {
-            return Err(JoinError::NobodyToAsk);
+    /// Loads the saved list, if there is one.
+    pub fn load(config: &Config) -> Result<Option<Joining>, JoinError> {
+        let Some(bytes) = DataDir::introduction(&config.data_dir)? else { return Ok(None) };
+        let damaged = |error: prost::DecodeError| JoinError::Damaged(error.to_string());
+        let position = Position::decode(&bytes[..]).map_err(damaged)?;
+        let mut list = pb::MemberListResponse::decode(&bytes[..]).map_err(damaged)?;
+        let own = &mut list.header.get_or_insert_default().member_id;
+        // Early releases left the ID of the peer in the header.
+        let by_urls = list.members.iter().find(|member| peer_urls(member) == config.advertised_peer_urls());
+        *own = by_urls.filter(|_| position.applied == 0).map_or(*own, |member| member.id);
+        if list.members.iter().all(|member| member.id != *own) {
+            return Err(JoinError::Damaged(format!("it does not contain member {}", NodeId(*own))));
         }
-        let (begun, mut logged) = (dialer.host.now(), String::new());
-        loop {
-            match fetch_member_list(config, dialer).await {
-                Ok(joining) => return Ok(joining),
-                Err(error @ JoinError::Bootstrapped(_)) => return Err(error),
-                Err(error) if dialer.host.now() - begun > JOIN_TIMEOUT && !config.adds_itself => return Err(error),
-                Err(error) => {
-                    let error = match error {
-                        JoinError::NotAdded(own) if config.adds_itself => add_self(config, dialer, own).await,
-                        other => other.to_string(),
-                    };
-                    if error != logged {
-                        tracing::warn!(error, "failed to get cluster response");
-                    }
-                    logged = error;
-                    dialer.host.sleep(PAUSE).await;
-                }
-            }
-        }
+        Ok(Some(Joining { list, position }))
     }
 
-    /// Returns the ID under which the member joins.
-    pub(crate) fn member_id(&self) -> NodeId {
-        self.own
-    }
-
-    /// Loads the member list that was saved at the join. If no member has the advertised peer URLs any more, the saved
-    /// member ID applies.
-    fn from_saved(member_list: &[u8], config: &Config) -> Result<Joining, JoinError> {
-        let list =
-            pb::MemberListResponse::decode(member_list).map_err(|error| JoinError::Damaged(error.to_string()))?;
-        let id = list.header.as_ref().map_or(0, |header| header.member_id);
-        let own = list.members.iter().find(|member| peer_urls(member) == config.advertised_peer_urls());
-        let own = own.map_or(id, |own| own.id);
-        if list.members.iter().all(|member| member.id != own) {
-            return Err(JoinError::Damaged(format!("it does not contain member {}", NodeId(own))));
-        }
-        Ok(Joining::of(list, NodeId(own), &config.name))
-    }
-
-    /// Builds the state of member `own` from a peer's member list. The list is saved with `own` in its header.
-    fn of(mut list: pb::MemberListResponse, own: NodeId, name: &str) -> Joining {
-        let header = list.header.get_or_insert_default();
-        header.member_id = own.0;
-        let cluster = ClusterId(header.cluster_id);
-        let mut members: Vec<Member> = list.members.iter().map(Member::from).collect();
-        members.iter_mut().filter(|member| member.id == own).for_each(|own| own.name = name.to_string());
-        let replaces_directory = list.members.iter().any(|member| member.id == own.0 && has_started(member));
-        Joining { cluster, own, members, member_list: list.encode_to_vec(), replaces_directory, is_founder: false }
-    }
-
-    /// Saves the member list in the data directory, in case the member is killed before it receives a snapshot.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn save(&self, dir: &DataDir) -> Result<(), DataDirError> {
-        dir.introduce(&self.member_list)
+        dir.introduce(&[self.list.encode_to_vec(), self.position.encode_to_vec()].concat())
+    }
+
+    pub fn report(&self) -> Report {
+        let Position { incarnation, applied } = self.position;
+        Report { incarnation, applied, ..MemberList { list: self.list.clone(), unix_ns: None, status: None }.report() }
+    }
+
+    pub fn other_peer_urls(&self) -> impl Iterator<Item = Url> {
+        let own = self.list.header.unwrap_or_default().member_id;
+        self.list.members.iter().filter(move |member| member.id != own).flat_map(peer_urls)
     }
 
     /// Returns `node` with the IDs and members of the cluster being joined.
-    pub fn configure(self, node: NodeConfig) -> NodeConfig {
-        let Joining { cluster: cluster_id, own: node_id, members, replaces_directory, is_founder, .. } = self;
-        let holds_version = node.holds_version && !is_founder;
+    pub fn configure(&self, name: &str, node: NodeConfig) -> NodeConfig {
+        let report = self.report();
+        let mut members: Vec<Member> = self.list.members.iter().map(Member::from).collect();
+        members.iter_mut().filter(|member| member.id == report.from).for_each(|own| own.name = name.to_string());
         NodeConfig {
-            cluster_id,
-            node_id,
+            cluster_id: report.cluster,
+            node_id: report.from,
             members,
             may_found: false,
             joins: true,
-            replaces_directory,
-            holds_version,
+            replaces_directory: report.member(report.from).is_some_and(|own| own.has_started),
             ..node
         }
     }
 }
 
-fn is_of_cluster(list: &pb::MemberListResponse, cluster: ClusterId) -> bool {
-    list.header.as_ref().is_some_and(|header| header.cluster_id == cluster.0)
-}
-
-/// Returns whether an initial member has ever started. Its name is listed before that, but not its client URLs.
-fn has_started(initial_member: &pb::Member) -> bool {
-    !initial_member.client_ur_ls.is_empty()
-}
-
-/// Returns a member's valid peer URLs, sorted.
-fn peer_urls(member: &pb::Member) -> Vec<Url> {
-    let mut urls: Vec<Url> = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-    urls.sort();
-    urls
-}
-
-/// Returns whether `member` of `list` is the initial member that the flags describe.
-fn is_own_founder(config: &Config, list: &pb::MemberListResponse, member: &pb::Member) -> bool {
-    let (cluster, founders) = config.members();
-    is_of_cluster(list, cluster) && founders.iter().any(|it| it.id.0 == member.id && it.name == config.name)
-}
-
-/// Finds this member by its URLs or its initial ID, or else one whose URLs resolve to the same addresses. One that has
-/// not started is preferred, because a new member may have got the address of one that is gone.
-async fn find_own<'a>(host: &Host, config: &Config, list: &'a pb::MemberListResponse) -> Option<&'a pb::Member> {
-    let (members, own_urls) = (&list.members, config.advertised_peer_urls());
-    let by_urls = members.iter().find(|member| peer_urls(member) == own_urls);
-    if let Some(own) = by_urls.or_else(|| members.iter().find(|member| is_own_founder(config, list, member))) {
-        return Some(own);
-    }
-    let mut candidates: Vec<&pb::Member> = members.iter().collect();
-    candidates.sort_by_key(|member| !member.name.is_empty());
-    for member in candidates {
-        if same_urls(host, &peer_urls(member), own_urls).await.unwrap_or(false) {
-            return Some(member);
-        }
-    }
-    None
-}
-
-/// Asks all peers at once, so that absent ones delay nothing, until one lists this member as added. Some may not have
-/// heard of it yet, or may list an earlier member with its URLs; their answers count only if there is no better one.
-async fn fetch_member_list(config: &Config, dialer: &Dialer) -> Result<Joining, JoinError> {
-    let (mut unknown, mut started, mut late, mut silent) = (None, None, None, Vec::new());
-    let mut answers = FuturesUnordered::new();
-    for url in config.other_peer_urls() {
-        answers.push(async move { introduction(dialer, url).await.map_err(|error| format!("{url}: {error}")) });
-    }
-    while let Some(answer) = answers.next().await {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                silent.push(error);
-                continue;
-            }
-        };
-        let Some(own) = find_own(&dialer.host, config, &answer).await.cloned() else {
-            unknown = Some(JoinError::NotAdded(list(config.advertised_peer_urls())));
-            continue;
-        };
-        let is_late = is_own_founder(config, &answer, &own) && !has_started(&own);
-        let joining = Joining { is_founder: is_late, ..Joining::of(answer, NodeId(own.id), &config.name) };
-        if own.name.is_empty() {
-            return Ok(joining);
-        }
-        *(if is_late { &mut late } else { &mut started }) = Some(joining);
-    }
-    silent.sort();
-    match (unknown, started) {
-        (Some(error), _) => Err(error),
-        (None, Some(joining)) if config.replaces_itself => {
-            if peer_statuses(config, dialer).await.iter().all(|peer| peer.cluster_version < BINDINGS_SINCE) {
-                return Err(JoinError::CannotReplace("has cluster version 6 or later"));
-            }
-            tracing::warn!("local-member-id" = %joining.own, "this member has lost its data; replacing it");
-            Ok(joining)
-        }
-        (None, Some(joining)) => Err(JoinError::Bootstrapped(joining.own)),
-        (None, None) => late.ok_or(JoinError::NoAnswer(silent.join("; "))),
-    }
-}
-
-/// Asks the peers in turn to add this member, whose peer URLs are `own`. Returns why it cannot join yet.
-async fn add_self(config: &Config, dialer: &Dialer, own: String) -> String {
-    let mut refusals = Vec::new();
-    for url in config.other_peer_urls() {
-        match request_addition(dialer, url, own.clone()).await {
-            Ok(()) => return "this member has added itself, and waits to be listed".into(),
-            Err(error) => refusals.push(format!("{url}: {error}")),
-        }
-    }
-    dialer.host.sleep(ADDITION_PAUSE).await;
-    format!("cannot add this member yet: {}", refusals.join("; "))
-}
-
-/// Returns the status of each member in `--initial-cluster` that answers.
-pub(super) async fn peer_statuses(config: &Config, dialer: &Dialer) -> Vec<MemberStatus> {
-    let mut probes = Vec::new();
-    for url in config.other_peer_urls() {
-        probes.push(measure(dialer, std::slice::from_ref(url)));
-    }
-    futures_util::future::join_all(probes).await.into_iter().filter_map(|probe| probe.ok()?.status).collect()
-}
-
-/// Returns whether a peer shows that this member, which has no data, must not bootstrap: it has been added, removed or
-/// started before, or the peer has restored data and waits for a quorum.
-async fn has_cluster_begun(config: &Config, dialer: &Dialer) -> bool {
-    let mut answers = FuturesUnordered::new();
-    for url in config.other_peer_urls() {
-        answers.push(introduction(dialer, url));
-    }
-    while let Some(answer) = answers.next().await {
-        let Ok(list) = answer else { continue };
-        let is_ours = is_of_cluster(&list, config.members().0);
-        let has_data = list.header.as_ref().is_some_and(|header| header.revision > 1);
-        let is_restored = is_ours && has_data && !list.members.iter().any(has_started);
-        let own = find_own(&dialer.host, config, &list).await;
-        if own.map_or(is_ours || config.adds_itself, |own| own.name.is_empty() || has_started(own) || is_restored) {
-            return true;
-        }
-    }
-    false
-}
-
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::config::flags::{self, Command};
+
+    /// Member 8 of cluster 0xc1 at `http://own:1`, as release 0.3.0 saved it.
+    const RELEASED: &[u8] = b"\x0a\x05\x08\xc1\x01\x10\x08\x12\x10\x08\x08\x1a\x0chttp://own:1";
+
+    #[test]
+    fn a_saved_list_of_any_release_keeps_the_id_wherever_the_member_listens_later() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let line = [format!("--data-dir={}", folder.path().display())];
+        let Ok(Command::Run(given)) = flags::parse(line, []) else { panic!("invalid flags") };
+        let config = Config::new(&given).expect("valid flags");
+        let load = || Joining::load(&config).expect("it is valid").expect("it exists");
+        let dir = DataDir::open(folder.path()).expect("a directory");
+        dir.introduce(RELEASED).expect("written");
+        let released = load().report();
+        assert_eq!((released.cluster.0, released.from.0, released.applied), (0xc1, 8, 0));
+        Joining { position: Position { incarnation: 7, applied: 9 }, ..load() }.save(&dir).expect("written");
+        assert_eq!(load().report(), Report { incarnation: 7, applied: 9, ..released });
+    }
+}

@@ -5,8 +5,8 @@ use std::io;
 use crate::archive::Location;
 use crate::commands::restore::{Restore, restore_with};
 use crate::config::Config;
+use crate::disk::durable;
 use crate::disk::fs::fs;
-use crate::disk::{DataDir, durable};
 use crate::runtime::host::Host;
 
 /// The directory within the data directory that is restored first. It becomes the member's with one rename, so that an
@@ -16,10 +16,6 @@ const STAGING_DIR: &str = "restoring";
 /// Restores the data directory of a member that would otherwise bootstrap, if its flags ask for that.
 pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(), String> {
     let Some((source, point)) = config.backups.restore_from.clone() else { return Ok(()) };
-    if !config.has_valid_initial_cluster || DataDir::holds_member(&config.data_dir) {
-        tracing::warn!("ignoring --restore-from, because this member has data");
-        return Ok(());
-    }
     // An invalid URL may have a password or a signature, and must not be logged.
     Location::of_source(&source)?;
     tracing::info!(source = %source.display(), "restoring the data directory");

@@ -24,7 +24,7 @@ use crate::archive::{ArchiveReader, Location};
 use crate::config::Config;
 use crate::config::flags::FlagValues;
 use crate::disk::fs::{File, OpenMode, fs};
-use crate::disk::{DataDir, ReadOnlyDir, etcd_files, performer, wal_dir};
+use crate::disk::{DataDir, Marker, ReadOnlyDir, etcd_files, performer, wal_dir};
 use crate::encryption::{self, KeySource, Keys};
 use crate::runtime::blocking::Blocking;
 use crate::runtime::host::Host;
@@ -109,7 +109,7 @@ pub fn restore(args: &Restore) -> Result<String, String> {
 /// Like [`restore`], with `config` in place of the flags in `args`.
 pub(crate) fn restore_with(args: &Restore, config: &Config) -> Result<String, String> {
     let dir = config.data_dir.display();
-    if !wal_dir::is_unused(&config.data_dir) {
+    if !wal_dir::is_unused(&config.data_dir) && !Marker::Unusable.is_alone(&config.data_dir) {
         return Err(format!("--data-dir: {dir} is not empty"));
     }
     if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
@@ -159,6 +159,7 @@ fn write_directory(
 ) -> Result<(), String> {
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
+    Marker::Unusable.set(&config.data_dir, false).map_err(|error| error.to_string())?;
     let mut progress = Progress::new(&Host::start(), "writing the data directory", view.stored_bytes());
     let mut perform = performer(Arc::new(opened));
     let mut perform = |action: DiskAction| {

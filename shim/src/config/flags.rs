@@ -87,6 +87,8 @@ flags! {
          empty. Defaults to this member alone";
     "initial-cluster-state", "new",
         "'new' to bootstrap a cluster, or 'existing' to join the running cluster listed in --initial-cluster";
+    "initial-cluster-require-all", "false",
+        "Bootstrap a cluster only once every member in --initial-cluster has agreed, instead of a majority";
     "initial-cluster-token", "etcd-cluster",
         "Token used at bootstrap to give distinct IDs to clusters whose members have the same URLs";
     "discovery-srv", "",
@@ -288,6 +290,7 @@ const SWITCHES: &[&str] = &[
     "force-new-cluster",
     "hold-cluster-version",
     "compress-values",
+    "initial-cluster-require-all",
     "initial-corrupt-check",
     "peer-auto-tls",
     "peer-client-cert-auth",

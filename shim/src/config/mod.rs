@@ -75,6 +75,8 @@ pub struct Config {
     pub peering: Peering,
     /// Whether a member without data joins a running cluster (`--initial-cluster-state=existing`).
     pub joins: bool,
+    /// `--initial-cluster-require-all`.
+    pub requires_all_founders: bool,
     /// Whether `--force-new-cluster` is set.
     pub forces_new_cluster: bool,
     /// Whether this member, if it is a learner, requests its own promotion once it has caught up.
@@ -187,8 +189,7 @@ impl Config {
         check_unsupported(given, has_data)?;
         let ((heartbeat_interval, election_timeout), peering) = (timing(given)?, Peering::new(given)?);
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
-        let mut listen_client_urls = urls(given, "listen-client-urls", Url::parse_list_to_bind)?;
-        listen_client_urls.extend(more_urls(given, "listen-client-http-urls")?);
+        let listen_client_urls = listen_client_urls(given)?;
         let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
         let listen_peer_urls = urls(given, "listen-peer-urls", Url::parse_list_to_bind)?;
         Ok(Config {
@@ -219,6 +220,7 @@ impl Config {
             access: Access { hosts: names(given, "host-whitelist"), origins: names(given, "cors") },
             advertise_client_urls: advertise_client_urls(given)?,
             joins: either(given, "initial-cluster-state", ["new", "existing"])? || peering::is_joining(given),
+            requires_all_founders: switch(given, "initial-cluster-require-all")?,
             adds_itself: switch(given, "auto-join")?,
             forces_new_cluster: switch(given, "force-new-cluster")?,
             seeks_promotion: switch(given, "auto-promote-learner")?,
@@ -496,6 +498,11 @@ fn urls<E: ToString>(
     parse: impl Fn(&str) -> Result<Vec<Url>, E>,
 ) -> Result<Vec<Url>, ConfigError> {
     parse(text(given, name)).map_err(|error| invalid(name, error))
+}
+
+fn listen_client_urls(given: &FlagValues) -> Result<Vec<Url>, ConfigError> {
+    let for_grpc = urls(given, "listen-client-urls", Url::parse_list_to_bind)?;
+    Ok([for_grpc, more_urls(given, "listen-client-http-urls")?].concat())
 }
 
 fn advertise_client_urls(given: &FlagValues) -> Result<Vec<Url>, ConfigError> {

@@ -22,7 +22,7 @@ pub(crate) enum Marker {
     Forced,
     /// The member bootstrapped a cluster of its own, although its ID belongs to another one.
     Displaced,
-    /// The member's data is of no use, and `--auto-replace` may move it aside.
+    /// The member's data is lost or of no use, and `--auto-replace` may move it aside.
     Unusable,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
@@ -43,6 +43,12 @@ impl Marker {
         fs().exists(&self.path(data_dir))
     }
 
+    /// Returns whether a data directory has nothing else.
+    pub(crate) fn is_alone(self, data_dir: &Path) -> bool {
+        let count = |dir: &Path| super::wal_dir::names_in(dir).filter(|name| name != "lost+found").count();
+        self.is_set(data_dir) && count(data_dir) == 1 && count(&data_dir.join("member")) == 1
+    }
+
     /// Durably creates or removes it.
     pub(crate) fn set(self, data_dir: &Path, is_set: bool) -> Result<(), DataDirError> {
         if is_set == self.is_set(data_dir) {
@@ -50,6 +56,8 @@ impl Marker {
         }
         let file = self.path(data_dir);
         if is_set {
+            create(&data_dir.join("member"))?;
+            sync_with_ancestors(data_dir)?;
             fs().open(&file, OpenMode::Create).map_err(refused("create", &file))?;
         } else {
             fs().remove_file(&file).map_err(refused("remove", &file))?;
@@ -194,6 +202,17 @@ impl DataDir {
     /// Durably creates or removes `member/forced`, the marker that [`DataDir::is_forced`] checks.
     pub fn set_forced(&self, is_forced: bool) -> Result<(), DataDirError> {
         Marker::Forced.set(&self.path, is_forced)
+    }
+
+    /// Returns whether [`DataDir::move_aside`] has anything to move.
+    pub(crate) fn holds_files(&self) -> Result<bool, DataDirError> {
+        let is_moved = |file: &str| file.matches('/').count() == 2 && !file.ends_with(super::wal_dir::ID_FILE);
+        Ok(files_of(&self.path)?.iter().any(|(file, _)| is_moved(file)))
+    }
+
+    /// Lists a directory that is not open, with the files of `wal_dir` as those of `member/wal`.
+    pub(crate) fn listing_with_wal(path: &Path, wal_dir: &Path) -> Result<Listing, DataDirError> {
+        Ok(Listing { files: files_with_wal(path, wal_dir)? })
     }
 
     /// Moves the files of the WAL and the checkpoints into a subdirectory `name` of their directories, which may be on

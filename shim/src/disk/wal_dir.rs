@@ -15,7 +15,7 @@ use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
-use super::data_dir::{DataDirError, create, lock, refused, sync_with_ancestors};
+use super::data_dir::{DataDirError, Marker, create, lock, refused, sync_with_ancestors};
 use super::durable;
 use super::fs::fs;
 use crate::runtime::host::Host;
@@ -47,7 +47,9 @@ pub fn is_unused(dir: &Path) -> bool {
 /// Like [`attach`], but only checks the directories if the member is new, so that a failed join leaves no trace.
 pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     match wal_dir {
-        Some(wal_dir) if !fs().exists(&data_dir.join("member")) => check(data_dir, wal_dir),
+        Some(wal_dir) if !fs().exists(&data_dir.join("member")) || Marker::Unusable.is_alone(data_dir) => {
+            check(data_dir, wal_dir)
+        }
         _ => attach(data_dir, wal_dir),
     }
 }
@@ -67,15 +69,51 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErro
         return Err(DataDirError::Etcds(data_dir.into()));
     }
     check(data_dir, wal_dir)?;
+    // Another process may take one of them before they are locked.
+    link_locked(data_dir, wal_dir, || check(data_dir, wal_dir))
+}
+
+/// Returns whether [`attach`] fails only because the contents of the two directories do not belong together.
+pub(crate) fn is_unpaired(data_dir: &Path, wal_dir: &Path) -> bool {
+    let link = data_dir.join(WAL_DIR);
+    let has_other_wal = if is_same(&link, wal_dir) { !fs().is_symlink(&link) } else { holds_wal(&link) };
+    // Two volumes with data are the same member's only if one was taken for lost, and has come back.
+    let own = lineage(&data_dir.join("member"));
+    if holds_wal(wal_dir) && (holds_checkpoint(data_dir) || own.is_some()) && own != lineage(wal_dir) {
+        return Marker::Replacing.is_set(data_dir) && own.is_none();
+    }
+    let is_etcds = fs().exists(&data_dir.join(DATABASE)) && !holds_checkpoint(data_dir);
+    !has_other_wal
+        && !is_etcds
+        && !is_inside(data_dir, wal_dir)
+        && belong_together(data_dir, wal_dir).is_ok_and(|it| !it)
+}
+
+/// Pairs two directories whose files must then be moved aside. The ID is new, in case the lost volume returns.
+pub(crate) fn attach_for_replacement(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+    link_locked(data_dir, wal_dir, || {
+        Marker::Replacing.set(data_dir, true)?;
+        let id = data_dir.join("member").join(ID_FILE);
+        if fs().exists(&id) { fs().remove_file(&id).map_err(refused("remove", &id)) } else { Ok(()) }
+    })
+}
+
+/// Locks both directories, calls `prepare`, and then pairs and links them.
+fn link_locked(
+    data_dir: &Path,
+    wal_dir: &Path,
+    prepare: impl FnOnce() -> Result<(), DataDirError>,
+) -> Result<(), DataDirError> {
+    let link = data_dir.join(WAL_DIR);
     create(wal_dir).map_err(of_wal_dir)?;
     create(data_dir)?;
     let _locks = (lock(data_dir)?, lock(wal_dir).map_err(of_wal_dir)?);
-    // Another process may have taken one of them in the meantime.
-    check(data_dir, wal_dir)?;
     let member = data_dir.join("member");
+    let former = lineage(&member).or_else(|| lineage(wal_dir).filter(|_| holds_wal(wal_dir)));
+    prepare()?;
     create(&member)?;
     sync_with_ancestors(wal_dir).map_err(of_wal_dir)?;
-    pair(&member, wal_dir)?;
+    pair(&member, wal_dir, former)?;
     if !is_same(&link, wal_dir) {
         let linked = durable::sync_dir(&member).and_then(|()| replace_by_link(&link, data_dir, wal_dir));
         linked.map_err(refused("create the symlink", &link))?;
@@ -100,14 +138,13 @@ pub(super) fn check_id(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirErr
 
 /// Checks that `wal_dir` has the WAL of the member in `data_dir`, or that the member is new and `wal_dir` has no WAL.
 fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
-    let (member, link, checkpoints) = (data_dir.join("member"), data_dir.join(WAL_DIR), data_dir.join(CHECKPOINT_DIR));
+    let link = data_dir.join(WAL_DIR);
     let (own, other) = (data_dir.display(), wal_dir.display());
-    if [data_dir, member.as_path(), checkpoints.as_path()].into_iter().any(|dir| is_same(dir, wal_dir)) {
+    if is_inside(data_dir, wal_dir) {
         return Err(DataDirError::WalDir(format!(
             "{other} is part of --data-dir; give the WAL a directory of its own"
         )));
     }
-    let is_paired = read_id(&member, ID_FILE)?.is_some();
     check_id(data_dir, wal_dir)?;
     // Even with equal IDs: one of the two may be a stale copy, which lacks acknowledged writes.
     if holds_wal(&link) && !is_same(&link, wal_dir) {
@@ -116,16 +153,25 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
              move all files from there into an empty {other}"
         )));
     }
-    if is_paired {
-        return Ok(());
-    }
+    if belong_together(data_dir, wal_dir)? { Ok(()) } else { Err(mismatch(data_dir, wal_dir)) }
+}
+
+fn is_inside(data_dir: &Path, wal_dir: &Path) -> bool {
+    ["", "member", CHECKPOINT_DIR].into_iter().any(|name| is_same(&data_dir.join(name), wal_dir))
+}
+
+fn belong_together(data_dir: &Path, wal_dir: &Path) -> Result<bool, DataDirError> {
+    let member = data_dir.join("member");
+    let checkpoints = data_dir.join(CHECKPOINT_DIR);
     let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
-    let belongs = match holds_wal(wal_dir) {
+    if let Some(own) = read_id(&member, ID_FILE)? {
+        return Ok(found == Some(own));
+    }
+    Ok(match holds_wal(wal_dir) {
         // The operator has moved the WAL there. The node checks its member and cluster IDs.
         true => fs().is_dir(&checkpoints) && (found.is_none() || found == read_id(&member, NEW_ID_FILE)?),
         false => is_unused(&checkpoints),
-    };
-    if belongs { Ok(()) } else { Err(mismatch(data_dir, wal_dir)) }
+    })
 }
 
 /// Returns whether `etcdutl snapshot restore` may have written a directory with etcd's database: it leaves a snapshot
@@ -137,7 +183,7 @@ fn may_be_restored(data_dir: &Path, wal_dir: &Path) -> bool {
         || segments <= 1 && names_in(&data_dir.join(CHECKPOINT_DIR)).any(is_of_first_term)
 }
 
-fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
+pub(crate) fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
     let target = fs().read_link(wal_dir).ok().filter(|target| target.is_absolute());
     let (own, other) = (data_dir.display(), target.as_deref().unwrap_or(wal_dir).display());
     DataDirError::WalDir(match holds_wal(wal_dir) {
@@ -154,13 +200,14 @@ fn mismatch(data_dir: &Path, wal_dir: &Path) -> DataDirError {
 }
 
 /// Gives both directories the same ID, unless they have one.
-fn pair(member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+fn pair(member: &Path, wal_dir: &Path, lineage: Option<String>) -> Result<(), DataDirError> {
     if read_id(member, ID_FILE)?.is_some() {
         return Ok(());
     }
     let found = read_id(wal_dir, ID_FILE).map_err(of_wal_dir)?;
     if found.is_none() || found != read_id(member, NEW_ID_FILE)? {
-        let id = format!("{:016x}\n", Host::start().seed().map_err(refused("choose an ID for", wal_dir))?);
+        let mut id = format!("{:016x}\n", Host::start().seed().map_err(refused("choose an ID for", wal_dir))?);
+        lineage.inspect(|former| id.replace_range(..former.len(), former));
         let written = durable::write(&member.join(NEW_ID_FILE), id.as_bytes()).and_then(|()| durable::sync_dir(member));
         written.map_err(refused("write to", member))?;
         durable::replace(&wal_dir.join(ID_FILE), id.as_bytes())
@@ -168,6 +215,11 @@ fn pair(member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
             .map_err(of_wal_dir)?;
     }
     fs().rename(&member.join(NEW_ID_FILE), &member.join(ID_FILE)).map_err(refused("write to", member))
+}
+
+/// Returns the first half of a directory's ID, which stays when the other directory is replaced.
+fn lineage(dir: &Path) -> Option<String> {
+    String::from_utf8(read_id(dir, ID_FILE).ok()??.get(..8)?.to_vec()).ok()
 }
 
 fn read_id(dir: &Path, name: &str) -> Result<Option<Vec<u8>>, DataDirError> {
@@ -202,7 +254,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-fn names_in(dir: &Path) -> impl Iterator<Item = String> {
+pub(super) fn names_in(dir: &Path) -> impl Iterator<Item = String> {
     fs().read_dir(dir).into_iter().flatten().flatten().map(|name| name.to_string_lossy().into_owned())
 }
 

@@ -1,10 +1,11 @@
 //! What a member tells the consoles of its peers about itself. It names no key and no client.
 
+use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use detcd_core::config::RELEASE;
 use detcd_core::types::NodeId;
-use detcd_core::{MemoryUse, PeerRejection, Role};
+use detcd_core::{MemoryUse, PeerRejection, Role, StoreView};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::driver::Published;
@@ -32,6 +33,8 @@ pub struct MemberStatus {
     pub leader: u64,
     pub cluster_version: u64,
     pub incarnation: u64,
+    /// The ID of each member's bound directory, or 0.
+    pub directories: BTreeMap<u64, u64>,
 }
 
 /// A member's memory. The NOMEMORY alarm compares the sum of the used and the reserved bytes with the limit.
@@ -80,14 +83,19 @@ pub struct Usage {
 impl MemberStatus {
     /// Returns the status of this member.
     pub fn of(published: &Published) -> MemberStatus {
-        let (status, view) = (*published.status().borrow(), published.view());
+        MemberStatus::with_view(published, &published.view())
+    }
+
+    /// Returns the status that goes with `view`.
+    pub fn with_view(published: &Published, view: &StoreView) -> MemberStatus {
+        let status = *published.status().borrow();
         MemberStatus {
             id: status.member.0,
             version: RELEASE.into(),
             is_leader: status.role == Role::Leader,
             term: status.term.0,
-            commit: status.commit.0,
-            applied: status.applied.0,
+            commit: status.commit.max(view.applied()).0,
+            applied: view.applied().0,
             is_disk_full: status.is_disk_full,
             usage: *published.usage.lock().unwrap_or_else(PoisonError::into_inner),
             memory: *published.memory.lock().unwrap_or_else(PoisonError::into_inner),
@@ -95,6 +103,7 @@ impl MemberStatus {
             leader: status.leader.0,
             cluster_version: view.version(),
             incarnation: view.founding(),
+            directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,
                 reason: why.to_string(),

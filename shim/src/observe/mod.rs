@@ -14,5 +14,6 @@ pub(crate) mod probes;
 pub(crate) mod request_text;
 pub(crate) mod slowed;
 pub(crate) mod startup;
+pub(crate) mod status_changes;
 pub mod systemd;
 pub mod version;

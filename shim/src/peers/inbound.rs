@@ -8,21 +8,21 @@ use std::time::Duration;
 use bytes::BytesMut;
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::peer::{Speaker, removal_notice};
-use detcd_core::types::NodeId;
-use detcd_core::{NodeStatus, StoreView};
+use detcd_core::types::{ClusterId, NodeId};
+use detcd_core::{NodeStatus, Phase, StoreView};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, watch};
 
+use super::member_list::MemberList;
 use super::receive::Receiver;
 use super::return_path::ReturnWriter;
 use super::wire::{HandshakeStatus, Hello, Welcome, read_hello, write_frame, write_welcome};
-use super::{Outboxes, introduction};
+use super::{Outboxes, Starting, introduction};
 use crate::config::urls::Url;
 use crate::net::port::{Admitted, PendingHandshakes, Port};
 use crate::net::socket::origin;
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::observe::member_status::MemberStatus;
 use crate::runtime::calls::Calls;
 use crate::runtime::driver::Published;
 use crate::runtime::host::{Host, Task};
@@ -30,12 +30,18 @@ use crate::runtime::inbox::Inbox;
 
 /// The timeout of the handshake on an incoming connection.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long of that a connection may wait for the node to load its data.
+const LOAD_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long the connection stays open after the member list.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of connections whose handshake is in progress.
 const HANDSHAKES_MAX: u32 = 256;
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of peers whose announced URLs are remembered. It exceeds the size of any cluster.
 const NEWCOMERS_MAX: usize = 16;
+
+const UNREADY: Welcome = Welcome { verdict: HandshakeStatus::Unready, cluster: ClusterId(0), local: NodeId(0) };
 
 /// The receiving state for a peer that has connected.
 struct Other {
@@ -56,6 +62,7 @@ pub struct Inbound {
     rejected: LogRateLimiter,
     /// Set if new members may add themselves.
     pub(super) joins: OnceLock<Arc<Calls>>,
+    pub(super) starting: Arc<Starting>,
 }
 
 impl Inbound {
@@ -72,6 +79,7 @@ impl Inbound {
             inbox,
             rejected: LogRateLimiter::default(),
             joins: OnceLock::new(),
+            starting: Arc::default(),
         })
     }
 
@@ -118,9 +126,17 @@ impl Inbound {
         let first = stream.read_u8().await?;
         // Every HTTP method begins with a capital letter, and the handshake does not.
         if first.is_ascii_uppercase() {
-            return super::http::serve(first, stream, self.published.view(), self.joins.get()).await;
+            return self.serve_http(first, stream).await;
         }
         let hello = read_hello(&mut (&[first][..]).chain(&mut stream)).await?;
+        if hello == Hello::MEMBER_LIST_REQUEST {
+            // The remote end may not wait for all of it.
+            let sent = self.send_member_list(stream).await;
+            return sent.or_else(|error| if super::dialer::is_closed(&error) { Ok(()) } else { Err(error) });
+        }
+        if !self.wait_until_loaded().await {
+            return write_welcome(&mut stream, self.starting.welcome().unwrap_or(UNREADY)).await;
+        }
         let NodeStatus { phase, member: local, .. } = *self.published.status().borrow();
         if !phase.takes_part() {
             return Err(io::Error::other("this member is shutting down"));
@@ -129,9 +145,6 @@ impl Inbound {
         let cluster = view.cluster_id();
         let verdict = verdict(&view, local, hello, &self.outboxes);
         let welcome = Welcome { verdict, cluster, local };
-        if verdict == HandshakeStatus::Members {
-            return send_member_list(&self.host, stream, welcome, &self.published).await;
-        }
         if verdict == HandshakeStatus::Removed {
             send_removal_notice(&mut stream, welcome, &view, hello.from).await?;
         } else {
@@ -153,7 +166,9 @@ impl Inbound {
                 "ignored streaming request; ID mismatch: member {} dialled {}, but this is {local}",
                 hello.from, hello.to
             )),
-            HandshakeStatus::Members => unreachable!("handled above"),
+            HandshakeStatus::Members | HandshakeStatus::Empty | HandshakeStatus::Lost | HandshakeStatus::Unready => {
+                unreachable!("handled above")
+            }
             HandshakeStatus::Removed | HandshakeStatus::NotAMember => {
                 Some(format!("rejected stream from remote peer because it was removed: stop member {}", hello.from))
             }
@@ -165,6 +180,52 @@ impl Inbound {
         let name = view.members().find(|member| member.id == hello.from.0).map(|member| member.name.clone());
         let task = self.host.spawn(self.connection(stream, buffer, local, hello.from, name.unwrap_or_default()));
         *other.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        Ok(())
+    }
+
+    async fn wait_until_loaded(&self) -> bool {
+        let mut status = self.published.status();
+        let has_loaded = |status: &NodeStatus| !matches!(status.phase, Phase::Loading { .. });
+        self.host.within(LOAD_WAIT_MAX, status.wait_for(has_loaded)).await.is_some()
+    }
+
+    /// As in etcd, a founder lists the initial members before the others have started.
+    async fn serve_http(&self, first: u8, stream: Admitted) -> io::Result<()> {
+        let view = match self.starting.genesis().filter(|_| self.published.view().cluster_id().0 == 0) {
+            Some(genesis) => genesis,
+            None if self.wait_until_loaded().await => self.published.view(),
+            None => return Ok(()),
+        };
+        super::http::serve(first, stream, view, self.joins.get()).await
+    }
+
+    /// Sends the member list, or says why there is none. A prober may reply with its own.
+    async fn send_member_list(&self, mut stream: Admitted) -> io::Result<()> {
+        let NodeStatus { phase, member, .. } = *self.published.status().borrow();
+        let own = MemberList::of(&self.published, &self.host);
+        let welcome = match self.starting.welcome().filter(|_| own.is_none()) {
+            _ if phase == Phase::Halted => return Ok(()),
+            Some(welcome) => welcome,
+            None if member == NodeId(0) => UNREADY,
+            None => Welcome {
+                verdict: HandshakeStatus::Members,
+                cluster: self.published.view().cluster_id(),
+                local: member,
+            },
+        };
+        write_welcome(&mut stream, welcome).await?;
+        match &own {
+            Some(own) => own.write(&mut stream).await?,
+            None if welcome.verdict == HandshakeStatus::Members => return Ok(()),
+            None => {}
+        }
+        match (self.host.within(REPLY_WAIT_MAX, MemberList::read(&mut stream)).await, own) {
+            (Some(Ok(Some(other))), Some(own)) => {
+                self.published.meetings.record(self.host.now(), &own.report(), &other.report());
+            }
+            (Some(Ok(Some(other))), None) => self.starting.receive(&other, self.host.now()),
+            _ => {}
+        }
         Ok(())
     }
 
@@ -231,9 +292,7 @@ impl Inbound {
 }
 
 fn verdict(view: &StoreView, local: NodeId, hello: Hello, outboxes: &Outboxes) -> HandshakeStatus {
-    if hello == Hello::MEMBER_LIST_REQUEST {
-        HandshakeStatus::Members
-    } else if hello.cluster != view.cluster_id() {
+    if hello.cluster != view.cluster_id() {
         HandshakeStatus::OtherCluster
     } else if view.has_removed(hello.from) {
         HandshakeStatus::Removed
@@ -257,20 +316,4 @@ async fn send_removal_notice(stream: &mut Admitted, welcome: Welcome, view: &Sto
     write_frame(&mut both, &removal_notice(&speaker, to)).await?;
     stream.write_all(&both).await?;
     stream.flush().await
-}
-
-/// Sends the member list, and then the time and the status for a prober. The remote end may not wait for them.
-async fn send_member_list(
-    host: &Host,
-    mut stream: Admitted,
-    welcome: Welcome,
-    published: &Published,
-) -> io::Result<()> {
-    let send = async {
-        write_welcome(&mut stream, welcome).await?;
-        introduction::write_member_list(&mut stream, &published.view(), welcome.local).await?;
-        write_frame(&mut stream, &host.calendar_nanos().to_be_bytes()).await?;
-        write_frame(&mut stream, &serde_json::to_vec(&MemberStatus::of(published))?).await
-    };
-    send.await.or_else(|error| if super::dialer::is_closed(&error) { Ok(()) } else { Err(error) })
 }

@@ -5,14 +5,15 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use detcd_core::StoreView;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{ClusterId, LogIndex, NodeId};
+use detcd_core::start::Answer;
+use detcd_core::types::ClusterId;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::dialer::{Dialer, Dialled, is_closed};
-use super::wire::{HandshakeStatus, Hello, read_frame, read_welcome, write_frame, write_hello};
+use super::member_list::MemberList;
+use super::wire::{HandshakeStatus, Hello, Welcome, read_frame, read_welcome, write_frame, write_hello};
 use crate::config::urls::Url;
 
 /// Sends this member's peer URLs in one frame.
@@ -28,23 +29,8 @@ pub(super) async fn read_urls(stream: &mut (impl AsyncRead + Unpin), buffer: &mu
     urls.map_err(io::Error::other)
 }
 
-/// Sends the member list in `view` to a joining member. Fails if this member has not applied any entry yet.
-pub(super) async fn write_member_list(
-    stream: &mut (impl AsyncWrite + Unpin),
-    view: &StoreView,
-    local: NodeId,
-) -> io::Result<()> {
-    if view.applied() == LogIndex(0) {
-        return Err(io::Error::other("cannot send the member list: this member has not received a snapshot yet"));
-    }
-    let (cluster_id, member_id, revision) = (view.cluster_id().0, local.0, view.revision());
-    let header = pb::ResponseHeader { cluster_id, member_id, revision, ..Default::default() };
-    let list = pb::MemberListResponse { header: Some(header), members: view.members().cloned().collect() };
-    write_frame(stream, &list.encode_to_vec()).await
-}
-
-/// Fetches the member list from the member at `url`.
-pub async fn introduction(dialer: &Dialer, url: &Url) -> io::Result<pb::MemberListResponse> {
+/// Asks the member at `url` for its member list. The answer is a report if it sends one.
+pub async fn ask_for_members(dialer: &Dialer, url: &Url) -> io::Result<(Answer, Option<MemberList>)> {
     let stream = dialer.open(url).await?;
     dialer.handshake(async { ask(dialer.secure(stream, url).await?).await }).await
 }
@@ -54,6 +40,8 @@ pub async fn introduction(dialer: &Dialer, url: &Url) -> io::Result<pb::MemberLi
 pub enum Occupant {
     /// No member: connections fail, are closed without a byte as by a proxy without a backend, or get an HTTP response.
     Nobody,
+    /// A member without data.
+    Empty,
     /// A member of this cluster.
     MemberOf(ClusterId),
     /// Something that may be a member: it stays silent, or the TLS handshake fails.
@@ -66,7 +54,7 @@ pub async fn occupant(dialer: &Dialer, url: &Url, timeout: Duration) -> Occupant
     if url.is_tls() {
         let secured = async { Ok::<_, io::Error>(greet(dialer.secure(stream, url).await?).await) };
         match dialer.host.within(timeout, secured).await {
-            Some(Ok(member @ Occupant::MemberOf(_))) => return member,
+            Some(Ok(member @ (Occupant::MemberOf(_) | Occupant::Empty))) => return member,
             Some(Err(error)) if is_closed(&error) => {}
             // A member closes the connection after the TLS handshake if it rejects this one's address.
             _ => return Occupant::Unknown,
@@ -86,18 +74,28 @@ async fn greet(mut stream: Dialled) -> Occupant {
     match first.await {
         Ok(b'H') => Occupant::Nobody,
         Ok(first) => match read_welcome(&mut (&[first][..]).chain(stream)).await {
+            Ok(Welcome { verdict: HandshakeStatus::Empty | HandshakeStatus::Lost, .. }) => Occupant::Empty,
+            Ok(Welcome { verdict: HandshakeStatus::Unready, .. }) | Err(_) => Occupant::Unknown,
             Ok(welcome) => Occupant::MemberOf(welcome.cluster),
-            Err(_) => Occupant::Unknown,
         },
         Err(error) if is_closed(&error) => Occupant::Nobody,
         Err(_) => Occupant::Unknown,
     }
 }
 
-async fn ask(mut stream: Dialled) -> io::Result<pb::MemberListResponse> {
+async fn ask(mut stream: Dialled) -> io::Result<(Answer, Option<MemberList>)> {
     write_hello(&mut stream, Hello::MEMBER_LIST_REQUEST).await?;
-    match read_welcome(&mut stream).await?.verdict {
-        HandshakeStatus::Members => read(&mut stream, &mut BytesMut::new()).await,
+    let Welcome { verdict, cluster, local } = read_welcome(&mut stream).await?;
+    match verdict {
+        HandshakeStatus::Empty => {
+            Ok((Answer::Empty { member: local, founds: Some(cluster).filter(|id| id.0 != 0) }, None))
+        }
+        HandshakeStatus::Lost => Ok((Answer::Lost, None)),
+        HandshakeStatus::Unready => Ok((Answer::Unready, None)),
+        HandshakeStatus::Members => {
+            let list = MemberList::read(&mut stream).await?;
+            Ok((list.as_ref().map_or(Answer::Unready, |list| Answer::Report(list.report())), list))
+        }
         _ => Err(io::Error::other("the peer's version is too old to send its member list")),
     }
 }

@@ -9,7 +9,7 @@ use detcd_core::types::NodeId;
 use tokio::sync::watch;
 
 use super::round_trip::probe;
-use super::{Dialer, Identity, Inbound, Outboxes, dial};
+use super::{Dialer, Identity, Inbound, Outboxes, Starting, dial};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::net::port::Port;
@@ -17,7 +17,7 @@ use crate::runtime::driver::Published;
 use crate::runtime::host::Task;
 use crate::runtime::inbox::Inbox;
 
-/// All incoming and outgoing peer connections of a member. Use it only after the node has loaded its data.
+/// All incoming and outgoing peer connections of a member. Dial only after the node has loaded its data.
 #[derive(Clone)]
 pub struct Links {
     dialer: Dialer,
@@ -55,6 +55,11 @@ impl Links {
     /// Lets whoever may connect as a peer add a member, through `calls`.
     pub fn accept_joins(&self, calls: &Arc<crate::runtime::calls::Calls>) {
         self.inbound.joins.get_or_init(|| Arc::clone(calls));
+    }
+
+    /// Returns what the start shares with the peer ports.
+    pub fn starting(&self) -> Arc<Starting> {
+        Arc::clone(&self.inbound.starting)
     }
 
     /// Accepts peer connections on `port` until the future is dropped.

@@ -14,10 +14,13 @@ mod dialer;
 mod inbound;
 mod introduction;
 mod links;
+mod meetings;
+mod member_list;
 mod outbound;
 mod receive;
 mod return_path;
 mod round_trip;
+mod starting;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -29,10 +32,13 @@ use tokio::sync::watch;
 
 pub use dialer::Dialer;
 pub use inbound::Inbound;
-pub use introduction::{Occupant, introduction, occupant};
+pub use introduction::{Occupant, ask_for_members, occupant};
 pub use links::Links;
+pub use meetings::Meetings;
+pub use member_list::{MemberList, peer_urls};
 pub use outbound::dial;
 pub use round_trip::{ANSWERED_SINCE, measure};
+pub use starting::Starting;
 pub use wire::FRAME_BYTES_MAX;
 
 use outbound::Outbox;

@@ -64,6 +64,8 @@ pub struct Outbox {
     queue: Mutex<Queue>,
     /// Wakes the connection's task when the node's thread could not write everything.
     left: Notify,
+    /// Wakes the prober when the peer's URL leads to another cluster, or to a member that waits to start.
+    pub(super) probe_now: Notify,
 }
 
 /// The outbox for the peer that tests dial.
@@ -77,8 +79,8 @@ impl Default for Outbox {
 impl Outbox {
     /// Creates an empty queue with no connection.
     pub fn new(peer: NodeId, metrics: PeerMetrics) -> Outbox {
-        let (name, is_active, queue) = Default::default();
-        Outbox { peer, counted: metrics.of(peer), metrics, name, is_active, queue, left: Notify::new() }
+        let (name, is_active, queue, left, probe_now) = Default::default();
+        Outbox { peer, counted: metrics.of(peer), metrics, name, is_active, queue, left, probe_now }
     }
 
     /// Returns the peer's name, which is empty until an added member has started.
@@ -289,6 +291,10 @@ pub async fn dial(
                 host.sleep(PAUSE_MAX).await;
                 continue;
             }
+            Ok((_, Welcome { verdict: HandshakeStatus::Empty, .. })) => {
+                outbox.probe_now.notify_one();
+                (HandshakeStatus::Empty.reason().into(), None)
+            }
             Ok((_, Welcome { verdict, cluster, .. })) => (
                 format!("refused: {}", verdict.reason()),
                 (verdict == HandshakeStatus::OtherCluster).then_some(cluster),
@@ -297,6 +303,7 @@ pub async fn dial(
         };
         if logged.insert(url.clone(), error.clone()).as_ref() != Some(&error) {
             let name = outbox.name();
+            other_cluster.inspect(|_| outbox.probe_now.notify_one());
             match other_cluster {
                 Some(cluster) => tracing::error!(
                     "remote-peer-id" = %peer, "remote-peer-name" = name, %url, error,

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::sync::watch;
 
 use super::Dialer;
+use super::member_list::MemberList;
 use super::outbound::Outbox;
-use super::wire::{Hello, read_frame, read_welcome, write_hello};
+use super::wire::{HandshakeStatus, Hello, read_welcome, write_hello};
 use crate::config::urls::Url;
 use crate::observe::member_status::MemberStatus;
 use crate::runtime::driver::Published;
@@ -40,12 +40,12 @@ pub struct Measured {
 pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Receiver<Vec<Url>>, outbox: Arc<Outbox>) {
     let (mut failures, mut drifts) = (0, 0);
     loop {
-        dialer.host.sleep(EVERY).await;
-        if published.status().borrow().version < ANSWERED_SINCE {
+        let is_prompted = dialer.host.within(EVERY, outbox.probe_now.notified()).await.is_some();
+        if !is_prompted && published.status().borrow().version < ANSWERED_SINCE {
             continue;
         }
         let (peer, name, urls) = (outbox.peer, outbox.name(), urls.borrow().clone());
-        match measure(&dialer, &urls).await {
+        match measure_as(&dialer, &urls, Some(&published)).await {
             Ok(Measured { round_trip, drift, .. }) => {
                 outbox.counted.round_trips.observe(round_trip.as_secs_f64());
                 (failures, drifts) = (0, if drift > DRIFT_MAX { drifts + 1 } else { 0 });
@@ -74,10 +74,15 @@ pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Recei
 
 /// Probes the URLs in turn until one answers.
 pub async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
+    measure_as(dialer, urls, None).await
+}
+
+/// With `own`, both members learn it if they belong to different clusters.
+async fn measure_as(dialer: &Dialer, urls: &[Url], own: Option<&Published>) -> io::Result<Measured> {
     let mut failure = io::Error::other("the peer has no URL that can be dialled");
     for url in urls {
         let measured = match dialer.open(url).await {
-            Ok(stream) => dialer.handshake(async { ask(dialer, dialer.secure(stream, url).await?).await }).await,
+            Ok(stream) => dialer.handshake(async { ask(dialer, dialer.secure(stream, url).await?, own).await }).await,
             Err(error) => Err(error),
         };
         match measured {
@@ -88,20 +93,31 @@ pub async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
     Err(failure)
 }
 
-async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled) -> io::Result<Measured> {
+async fn ask(dialer: &Dialer, mut stream: super::dialer::Dialled, own: Option<&Published>) -> io::Result<Measured> {
     let host = &dialer.host;
     let (begun, earliest) = (host.now(), host.calendar_nanos());
     write_hello(&mut stream, Hello::MEMBER_LIST_REQUEST).await?;
-    read_welcome(&mut stream).await?;
+    let verdict = read_welcome(&mut stream).await?.verdict;
+    if matches!(verdict, HandshakeStatus::Empty | HandshakeStatus::Lost | HandshakeStatus::Unready) {
+        // The peer may be unable to dial this member.
+        if let Some(own) = own.and_then(|published| MemberList::of(published, host)) {
+            own.write(&mut stream).await?;
+        }
+        return Err(io::Error::other(verdict.reason()));
+    }
     let round_trip = host.now() - begun;
-    // The time follows the member list. The peer read its clock between `earliest` and `latest`.
-    let mut buffer = BytesMut::new();
-    read_frame(&mut stream, &mut buffer).await?;
-    let time = read_frame(&mut stream, &mut buffer).await?.and_then(|frame| frame.first_chunk().copied());
+    let answer = MemberList::read(&mut stream).await?;
+    // The peer read its clock between `earliest` and `latest`.
     let latest = host.calendar_nanos();
-    let drift =
-        time.map(u128::from_be_bytes).map_or(0, |at| earliest.saturating_sub(at).max(at.saturating_sub(latest)));
-    let status = read_frame(&mut stream, &mut buffer).await?.and_then(|frame| serde_json::from_slice(&frame).ok());
-    let unix_ms = time.and_then(|at| (u128::from_be_bytes(at) / 1_000_000).try_into().ok());
+    if let Some((published, other)) = own.zip(answer.as_ref().map(MemberList::report))
+        && let Some(own) = MemberList::of(published, host).filter(|own| own.report().is_apart_from(&other))
+    {
+        // The peer may know no URL of this member. An older release has closed the connection.
+        drop(own.write(&mut stream).await);
+        published.meetings.record(host.now(), &own.report(), &other);
+    }
+    let (time, status) = answer.map_or((None, None), |it| (it.unix_ns, it.status));
+    let drift = time.map_or(0, |at| earliest.saturating_sub(at).max(at.saturating_sub(latest)));
+    let unix_ms = time.and_then(|at| (at / 1_000_000).try_into().ok());
     Ok(Measured { round_trip, status, unix_ms, drift: Duration::from_nanos(drift.try_into().unwrap_or(u64::MAX)) })
 }

@@ -221,7 +221,8 @@ async fn a_removed_member_learns_of_its_removal_in_the_handshake() {
 #[tokio::test]
 async fn a_joining_member_gets_the_member_list() {
     let bench = bench().await;
-    let list = introduction(&Dialer::plain(&bench.host), &bench.url).await.expect("an answer");
+    let (_, answer) = ask_for_members(&Dialer::plain(&bench.host), &bench.url).await.expect("an answer");
+    let list = answer.expect("a list").list;
     assert_eq!(list.header.expect("a header").cluster_id, CLUSTER.0);
     assert_eq!(list.members.iter().map(|member| NodeId(member.id)).collect::<Vec<_>>(), [A, B]);
 }

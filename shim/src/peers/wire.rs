@@ -60,6 +60,13 @@ pub enum HandshakeStatus {
     Unknown,
     /// The member list was requested, and follows in one frame.
     Members,
+    /// The member list was requested from a member without data. The IDs are those of its flags; the cluster ID is 0 if
+    /// it only joins. Releases up to 0.3.0 take this and the later ones for a failed request.
+    Empty,
+    /// The member list was requested from a member that is loading its data.
+    Unready,
+    /// The member list was requested from a member that has belonged to a cluster, and has none of its data.
+    Lost,
 }
 
 impl HandshakeStatus {
@@ -75,6 +82,8 @@ impl HandshakeStatus {
             HandshakeStatus::Removed => "this member was removed from the cluster",
             HandshakeStatus::Unknown => "the peer asks for this member's URLs",
             HandshakeStatus::Members => "the peer sent its member list",
+            HandshakeStatus::Empty | HandshakeStatus::Lost => "the peer has no data yet",
+            HandshakeStatus::Unready => "the peer is starting",
         }
     }
 }
@@ -111,8 +120,10 @@ pub async fn read_welcome(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<W
     let mut bytes = [0; WELCOME_BYTES];
     stream.read_exact(&mut bytes).await?;
     let mut rest = &bytes[..];
-    use HandshakeStatus::{Members, NotAMember, OtherCluster, OtherMember, Removed, Taken, Unknown};
-    let verdicts = [Taken, OtherCluster, OtherMember, NotAMember, Removed, Unknown, Members];
+    use HandshakeStatus::{
+        Empty, Lost, Members, NotAMember, OtherCluster, OtherMember, Removed, Taken, Unknown, Unready,
+    };
+    let verdicts = [Taken, OtherCluster, OtherMember, NotAMember, Removed, Unknown, Members, Empty, Unready, Lost];
     let number = rest.get_u8();
     let verdict = verdicts.into_iter().find(|verdict| *verdict as u8 == number);
     let verdict =

@@ -99,6 +99,10 @@ pub enum End {
     Halted(HaltReason),
     /// The node's thread panicked, which is a bug in detcd. The panic message went to stderr.
     Panicked,
+    /// The member waited for its peers after [`crate::member::Member::start`] had returned, and then failed to start.
+    NotStarted(String),
+    /// The member has stopped its node, for this reason.
+    Failed(String),
 }
 
 /// The node's latest store view and status, readable from any thread.
@@ -115,6 +119,8 @@ pub struct Published {
     pub(crate) memory: Mutex<Option<MemoryStatus>>,
     /// The clients that had to wait for their turn.
     pub(crate) slowed: Slowed,
+    /// The meetings with other clusters.
+    pub(crate) meetings: crate::peers::Meetings,
 }
 
 /// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
@@ -132,6 +138,7 @@ impl Published {
             usage: Mutex::default(),
             memory: Mutex::default(),
             slowed: Slowed::default(),
+            meetings: Default::default(),
             view: Mutex::new(view),
             status: watch::Sender::new(status),
         }
@@ -259,6 +266,13 @@ impl<B: IoBackend> Driver<B> {
     /// Sets the smallest window of the fair queues, before the driver runs.
     pub(crate) fn with_window_min(self, window_min: u64) -> Driver<B> {
         Driver { calls: Pending::new(self.calls.calls_max(), window_min), ..self }
+    }
+
+    /// Makes the driver publish to a handle that is older than its node, before it runs.
+    pub(crate) fn publishing_to(self, published: Arc<Published>) -> Driver<B> {
+        published.publish_view(self.view.clone());
+        published.publish_status(self.status);
+        Driver { published, ..self }
     }
 
     /// Returns a handle to the node's published view and status.

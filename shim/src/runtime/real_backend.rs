@@ -123,7 +123,8 @@ pub async fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End
     let (backend, _node) = driver.into_parts();
     if how == End::Stopped {
         backend.disk.close(None).await;
-        end.send_replace(Some(how));
+        // A member that stops its own node has already said why.
+        end.send_modify(|end| _ = end.get_or_insert(how));
     } else {
         end.send_replace(Some(how));
         backend.disk.close(Some(DISK_TIME_MAX)).await;

@@ -32,13 +32,21 @@ choices! {
         /// Upgrade a cluster that started on an older release under `--hold-cluster-version`, then roll back or
         /// finalize.
         Upgrade = "upgrade",
+        /// Restart all members at once, in any order. A minority may have lost a volume, and has `--auto-replace`.
+        RestartAll = "restart-all",
+        /// Start a new member with `--auto-join`.
+        AutoJoin = "auto-join",
+        /// Restart all members at other peer URLs, and update the member list.
+        Move = "move",
+        /// Bootstrap an empty cluster at addresses of the present one, of which one member then returns.
+        Reinstall = "reinstall",
     }
 }
 
 choices! {
     /// A mistake in a [`Procedure`].
     pub enum Mistake in "operator" {
-        /// The first member of a grown cluster loses its volume, and restarts with flags that list only itself.
+        /// A member of a grown or restored cluster loses its volume, and restarts with flags that list only itself.
         StaleFlags = "stale-flags",
         /// A member starts before it is added, is promoted before it starts, or is added before its predecessor is
         /// removed. An upgrade is finalized too early.
@@ -54,6 +62,16 @@ choices! {
         OldMembers = "old-members",
         /// The survivor's volume is attached to the machine of another member before the force.
         MovedVolume = "moved-volume",
+        /// In a rolling reboot, each volume is mounted after its member has replaced itself.
+        LateMount = "late-mount",
+        /// The lost volume of a member that has replaced itself is attached again.
+        OldVolume = "old-volume",
+        /// Two of five members, which are a majority of their `--initial-cluster`, start first and empty.
+        LostFounders = "lost-founders",
+        /// A sole member is scaled to three by starting two empty ones with `new`.
+        ScaleWithNew = "scale-with-new",
+        /// Before a force, an empty member waits to replace itself. Afterwards it adds itself with that directory.
+        WaitingReplacement = "waiting-replacement",
     }
 }
 

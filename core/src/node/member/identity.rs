@@ -16,7 +16,9 @@ impl Member {
     pub(super) fn check_identity(&mut self, speaker: &Speaker, to: u64, body: &Body, out: &mut Outputs) -> bool {
         let (from, view) = (speaker.member, self.store.state.as_view());
         let is_for_another = to != 0 && to != self.ctx.speaker.directory;
-        if is_for_another && self.is_lone_bootstrap() {
+        // A candidate may be one stale member at a reused address, which must not stop a cluster that is in use.
+        let is_from_candidate = || matches!(body, Body::Raft(message) if requests_vote(message));
+        if is_for_another && self.is_lone_bootstrap() && (view.revision() <= 1 || !is_from_candidate()) {
             self.halt(HaltReason::Displaced { by: from });
             return false;
         }

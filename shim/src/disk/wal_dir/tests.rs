@@ -191,3 +191,16 @@ fn of_the_directories_of_etcd_only_those_that_etcdutl_restored_are_linked() {
     attach_existing(&data, Some(&wal)).expect("it can be converted");
     assert!(DataDir::holds_member(&data));
 }
+
+#[test]
+fn a_volume_that_comes_back_may_be_replaced_again_but_not_that_of_another_member() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [data, wal, other, other_wal, late] = ["a", "wal", "b", "b-wal", "late"].map(|name| folder.path().join(name));
+    attach(&data, Some(&wal)).and_then(|()| attach(&other, Some(&other_wal))).expect("they are new");
+    std::fs::write(wal.join("0.wal"), "").expect("written");
+    std::fs::rename(&data, &late).expect("it is unmounted");
+    assert!(is_unpaired(&data, &wal));
+    attach_for_replacement(&data, &wal).expect("they are paired");
+    assert_eq!([&data, &late, &other].map(|dir| is_unpaired(dir, &wal)), [false, true, false]);
+    assert!(attach(&other, Some(&wal)).is_err());
+}

@@ -249,6 +249,7 @@ impl Metrics {
         let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (size, _) = view.logical_bytes();
         let gauges = &self.gauges;
+        let has_met = calls.published().meetings.is_recent(calls.host().now());
         for (gauge, value) in [
             (&gauges.has_leader, i64::from(leader != NodeId(0))),
             (&gauges.is_leader, i64::from(role == Role::Leader)),
@@ -268,7 +269,7 @@ impl Metrics {
             (&gauges.is_version_held, i64::from(gauges.holds_version && view.version() < CLUSTER_VERSION)),
             (&gauges.keys, number(view.key_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
-            (&gauges.has_two_histories, i64::from(super::http::split_brain(&status, &view).is_some())),
+            (&gauges.has_two_histories, i64::from(has_met || super::http::split_brain(&status, &view).is_some())),
             (&gauges.files_used, fs().read_dir("/proc/self/fd".as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {

@@ -83,7 +83,7 @@ async fn a_probe_tries_each_url_and_compares_the_clocks() {
             let (mut stream, _) = listener.accept().await.expect("dialled");
             read_hello(&mut stream).await.expect("a hello");
             write_welcome(&mut stream, WELCOME).await.expect("written");
-            write_frame(&mut stream, b"members").await.expect("written");
+            write_frame(&mut stream, b"").await.expect("written");
             if let Some(time) = time {
                 write_frame(&mut stream, &time.to_be_bytes()).await.expect("written");
             }

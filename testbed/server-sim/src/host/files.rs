@@ -93,7 +93,10 @@ impl FileSystem for Process {
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let name = self.resolve(path, true)?;
-        self.on_volume(|volume| volume.metadata(&name))
+        self.on_volume(|volume| {
+            let hidden = volume.metadata(&name)?;
+            Ok(Metadata { device: hidden.device ^ u64::from(volume.mounted_over.is_some()), ..hidden })
+        })
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<io::Result<OsString>>> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use detcd::environment::{FileKind, LockMode, Metadata};
 use detcd_core::digest::Digest;
 use detcd_core::{DiskAction, DiskError, DiskReply};
-use detcd_sim::disk::Durable;
+use detcd_sim::disk::{Disk, Durable};
 use detcd_sim::drive::Drive;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
@@ -34,6 +34,9 @@ pub(crate) struct Volume {
     pub failed_at: Option<Nanos>,
     /// The number of changes after which the process is interrupted, and how.
     pub interrupt: Option<(u64, Interrupt)>,
+    /// A disk that was mounted over this one. The running process goes on with the hidden files, and can tell only by
+    /// the device numbers of its paths. The next process gets the mounted disk.
+    pub mounted_over: Option<Disk>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +64,7 @@ pub(crate) struct Call {
 impl Volume {
     pub fn new(machine: MachineId, odds: DiskOdds) -> Volume {
         let (drive, handles, versions, call) = Default::default();
-        Volume { drive, machine, odds, handles, versions, call, failed_at: None, interrupt: None }
+        Volume { drive, machine, odds, handles, versions, call, failed_at: None, interrupt: None, mounted_over: None }
     }
 
     /// Issues an action, and adds its latency to the running task's call.
@@ -124,6 +127,14 @@ impl Volume {
         self.durably(DiskAction::Append { file: name.into(), offset: 0, bytes: Bytes::copy_from_slice(contents) });
         self.durably(DiskAction::Sync { file: name.into() });
         self.durably(DiskAction::SyncDir { dir: "".into() });
+    }
+
+    /// Durably deletes everything below the top-level directory `dir`.
+    pub fn empty(&mut self, dir: &str) {
+        for name in self.names().into_iter().filter(|name| name.starts_with(&format!("{dir}/"))) {
+            self.durably(DiskAction::Remove { file: name.as_str().into() });
+            self.durably(DiskAction::SyncDir { dir: parent(&name).into() });
+        }
     }
 
     /// Flips the lowest bit of a byte of a file.

@@ -88,14 +88,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Changes the peer URL of the only member.
-    pub(super) async fn update_url(&self, url: &str) -> Kept {
-        let update = async |client: &mut Client| {
-            for member in client.member_list().await?.members() {
-                client.member_update(member.id(), [url.to_string()]).await?;
-            }
-            Ok(())
-        };
+    pub(super) async fn update_url(&self, id: u64, url: &str) -> Kept {
+        let update = async |client: &mut Client| client.member_update(id, [url.to_string()]).await.map(drop);
         self.retry(async || self.call("member update", update).await).await
     }
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use detcd_sim::disk::Disk;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
@@ -15,6 +16,9 @@ impl Operator {
     /// Adds a member on a spare machine, if there is one. A mistyped URL costs no quorum.
     pub(super) async fn grow(self: &Rc<Self>) -> Kept {
         let Some(machine) = self.pick_spare() else { return Ok(()) };
+        if self.services.borrow().len() == 1 && self.makes(Mistake::ScaleWithNew) {
+            self.scale_with_new().await;
+        }
         if self.makes(Mistake::MistypedUrl) {
             let id = self.add(&peer_url(&self.world, machine).replace(".sim", ".sin"), false).await?;
             self.wait_for_members().await.map_err(|error| format!("after a mistyped `member add`, {error}"))?;
@@ -86,6 +90,12 @@ impl Operator {
         self.ids.borrow()[&machine]
     }
 
+    /// Takes the volumes of a stopped member, and returns them.
+    pub(super) fn lose_all_volumes(&self, machine: MachineId) -> Disk {
+        self.forget_founder(machine);
+        self.wipe(machine)
+    }
+
     fn forget_founder(&self, machine: MachineId) {
         self.cluster.update(|it| Tended { lone_founder: it.lone_founder.filter(|founder| *founder != machine), ..it });
     }
@@ -97,11 +107,17 @@ impl Operator {
         self.unit(&listed).joining()
     }
 
-    /// Takes the volume of a member, and returns its unit. Flags that name no other member are brought up to date.
+    /// Takes the volumes of a member, and returns its unit.
     fn lose_volume(&self, machine: MachineId) -> Unit {
-        let (unit, members) = (self.power_off(machine), self.world.members());
-        self.wipe(machine);
-        self.forget_founder(machine);
+        let unit = self.power_off_to_rejoin(machine);
+        self.lose_all_volumes(machine);
+        unit
+    }
+
+    /// Cuts the power of a member, and returns its unit. Flags that name no other member are brought up to date.
+    fn power_off_to_rejoin(&self, machine: MachineId) -> Unit {
+        let unit = self.power_off(machine);
+        let members = self.world.members();
         let names_a_peer = unit.listed.iter().any(|other| *other != machine && members.contains(other));
         if names_a_peer { Unit { exits: FAILED_JOINS, ..unit } } else { self.joining_unit(machine) }
     }
@@ -110,10 +126,10 @@ impl Operator {
     /// before it is removed.
     pub(super) async fn replace(self: &Rc<Self>, restarts: bool) -> Kept {
         self.grow_to(3).await?;
-        let stale = self.cluster.get().lone_founder.filter(|_| self.makes(Mistake::StaleFlags));
-        let machine = stale.unwrap_or_else(|| self.pick_member());
+        let is_stale = self.makes(Mistake::StaleFlags);
+        let machine = self.cluster.get().lone_founder.filter(|_| is_stale).unwrap_or_else(|| self.pick_member());
         let id = self.dismiss(machine);
-        if stale.is_some() {
+        if is_stale {
             self.bootstrap_again(machine).await?;
         } else {
             let unit = self.lose_volume(machine);
@@ -131,11 +147,12 @@ impl Operator {
         self.join(machine).await
     }
 
-    /// Restarts the first member on an empty volume, with flags that list only itself. It founds a cluster, but exits
+    /// Restarts a member on an empty volume, with flags that list only itself. It founds a cluster, but exits
     /// once its former peers reach it, and again after a restart.
     async fn bootstrap_again(self: &Rc<Self>, machine: MachineId) -> Kept {
-        let unit = self.power_off(machine);
+        self.power_off(machine);
         self.wipe(machine);
+        let unit = self.unit(&[machine]);
         self.start(machine, Unit { cluster: self.found(Origin::Flags), exits: &[BOOTSTRAPPED], ..unit });
         self.wait_for_exits(machine, BOOTSTRAPPED, 2).await?;
         self.stop(machine).await;
@@ -151,7 +168,7 @@ impl Operator {
         let machine = self.pick(&founders).unwrap_or_else(|| self.pick_member());
         let id = self.dismiss(machine);
         let unit = self.lose_volume(machine);
-        self.start(machine, Unit { exits: ANY_EXIT, has_removed_id: !unit.joins, ..unit });
+        self.start(machine, Unit { exits: ANY_EXIT, ..unit });
         self.pause(5 * SECOND).await;
         self.remove(id).await?;
         self.pause(5 * SECOND).await;
@@ -163,13 +180,22 @@ impl Operator {
     /// Restarts a member that has lost its volume, with `--auto-replace`. It rejoins under its member ID.
     pub(super) async fn auto_replace(self: &Rc<Self>) -> Kept {
         self.grow_to(3).await?;
-        let (machine, ids) = (self.pick_member(), self.ids.borrow().clone());
-        let unit = self.lose_volume(machine);
+        if self.makes(Mistake::LateMount) {
+            return self.mount_late().await;
+        }
+        let machine = self.pick_member();
+        let unit = self.power_off_to_rejoin(machine).replacing();
+        if self.makes(Mistake::OldVolume) {
+            let old = self.lose_all_volumes(machine);
+            self.start(machine, unit.clone());
+            self.settle_replacements().await?;
+            self.stop(machine).await;
+            self.swap_volume(machine, old);
+        } else {
+            self.lose_any_volume(machine);
+        }
         self.maybe_interrupt(machine);
-        self.start(machine, Unit { replaces_itself: true, exits: &["cannot reach any member"], ..unit });
-        self.settle().await?;
-        // The other procedures expect that it does not replace itself.
-        self.edit(machine, |unit| unit.replaces_itself = false);
-        if *self.ids.borrow() == ids { Ok(()) } else { Err(format!("{machine} has rejoined under another member ID")) }
+        self.start(machine, unit);
+        self.settle_replacements().await
     }
 }

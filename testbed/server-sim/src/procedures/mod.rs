@@ -9,6 +9,7 @@ mod load;
 mod members;
 mod recovery;
 mod services;
+mod starts;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
@@ -105,10 +106,12 @@ impl Operator {
 
     fn is_possible(&self, procedure: Procedure) -> bool {
         let (machines, is_old) = (self.world.plan.nodes.count(), self.cluster.get().is_old);
+        let may_grow = self.world.members().len() < machines.min(MEMBERS_MAX);
         match procedure {
             Procedure::Restart => true,
             Procedure::Upgrade => is_old,
-            Procedure::Grow => self.world.members().len() < machines.min(MEMBERS_MAX),
+            Procedure::Grow => may_grow,
+            Procedure::AutoJoin => may_grow && !is_old,
             Procedure::Shrink => machines >= 2,
             _ => machines >= 3 && !is_old,
         }
@@ -127,6 +130,14 @@ impl Operator {
             Procedure::Force => self.force().await,
             Procedure::Restart => self.roll(&self.world.members(), |_| ()).await,
             Procedure::Upgrade => self.upgrade().await,
+            Procedure::RestartAll => self.restart_all().await,
+            Procedure::AutoJoin => {
+                let machine = self.pick_spare().expect("the cluster may grow");
+                self.wipe(machine);
+                self.auto_join(machine).await
+            }
+            Procedure::Move => self.move_cluster().await,
+            Procedure::Reinstall => self.reinstall().await,
         }
     }
 

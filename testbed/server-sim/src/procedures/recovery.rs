@@ -100,7 +100,8 @@ impl Operator {
         self.pause(SECOND).await;
         let mut lost = self.lose_cluster();
         let mut unit = lost.units.remove(&survivor).expect("it was a member");
-        let machine = self.pick_host(survivor, &lost);
+        let waiting = self.maybe_start_replacement(survivor, &unit, &mut lost).await;
+        let machine = if waiting.is_some() { survivor } else { self.pick_host(survivor, &lost) };
         if machine != survivor {
             self.swap_volume(machine, self.wipe(survivor));
             lost.units.remove(&machine);
@@ -113,11 +114,14 @@ impl Operator {
         self.maybe_interrupt(machine);
         self.start(machine, Unit { cluster: self.cluster.get().number, forces: true, ..unit });
         if machine != survivor {
-            self.update_url(&peer_url(&self.world, machine)).await?;
+            self.update_url(lost.ids[&survivor], &peer_url(&self.world, machine)).await?;
         }
         self.settle().await?;
         let keeps_flag = self.makes(Mistake::RepeatedStep);
         self.edit(machine, |unit| unit.forces = keeps_flag);
+        if let Some(waiting) = waiting {
+            self.auto_join(waiting).await?;
+        }
         self.maybe_bring_back(lost).await?;
         self.grow_to(if self.chance(500) { 3 } else { 2 }).await?;
         if keeps_flag {
@@ -125,6 +129,24 @@ impl Operator {
         }
         // Only a start without the flag lets it take effect again.
         self.roll(&[machine], |unit| unit.forces = false).await
+    }
+
+    /// Draws whether a lost member first tries to replace itself beside the survivor, which has no quorum. Returns its
+    /// machine, after both were stopped again.
+    async fn maybe_start_replacement(
+        self: &Rc<Self>,
+        survivor: MachineId,
+        unit: &Unit,
+        lost: &mut Lost,
+    ) -> Option<MachineId> {
+        let (machine, _) = self.makes(Mistake::WaitingReplacement).then(|| lost.units.pop_first())??;
+        self.wipe(machine);
+        self.start(survivor, unit.clone());
+        self.start(machine, self.unit(&self.world.members()).joining().replacing());
+        sleep(4 * SECOND).await;
+        self.stop(machine).await;
+        self.stop(survivor).await;
+        Some(machine)
     }
 
     /// Draws the machine on which the survivor's volume is forced: its own, a spare one, or that of another member.

@@ -27,6 +27,8 @@ pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
 pub(super) const REMOVED: &str = "Success";
 /// The errors of a member that joins, while its peers are down or have not applied the changes.
 pub(super) const FAILED_JOINS: &[&str] = &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED];
+/// The errors of a member that replaces itself, while its peers are down or its volumes are not its own.
+const FAILED_REPLACEMENTS: &[&str] = &["cannot reach any member", BOOTSTRAPPED, "no longer leads to", "--wal-dir: "];
 pub(super) const ANY_EXIT: &[&str] = &[""];
 
 /// How a member is started. A change takes effect at its next start.
@@ -39,12 +41,11 @@ pub(super) struct Unit {
     pub listed: Vec<MachineId>,
     /// Whether `--initial-cluster-state` is `existing`.
     pub joins: bool,
-    /// Whether these flags bootstrap a member ID that has been removed. On an empty volume it does so if no peer
-    /// answers in time, and then exits as a removed member.
-    pub has_removed_id: bool,
     pub forces: bool,
     pub holds_version: bool,
     pub replaces_itself: bool,
+    pub adds_itself: bool,
+    pub requires_all: bool,
     /// The newest cluster version that its release supports.
     pub version: u64,
     /// It may only exit by itself with one of these texts.
@@ -58,10 +59,11 @@ impl Unit {
             token,
             listed: listed.to_vec(),
             joins: false,
-            has_removed_id: false,
             forces: false,
             holds_version: false,
             replaces_itself: false,
+            adds_itself: false,
+            requires_all: false,
             version: if is_old { OLD_VERSION } else { CLUSTER_VERSION },
             exits: &[],
         }
@@ -72,8 +74,13 @@ impl Unit {
         Unit { joins: true, exits: FAILED_JOINS, ..self }
     }
 
+    /// Returns this unit with `--auto-replace`.
+    pub fn replacing(self) -> Unit {
+        Unit { replaces_itself: true, exits: FAILED_REPLACEMENTS, ..self }
+    }
+
     fn may_exit_with(&self, exit: &str) -> bool {
-        self.exits.iter().chain(self.has_removed_id.then_some(&REMOVED)).any(|text| exit.contains(text))
+        self.exits.iter().any(|text| exit.contains(text))
     }
 }
 
@@ -121,6 +128,10 @@ impl Operator {
             if service.is_stopped.get() {
                 return;
             }
+            let mounted = world.lock().machines[machine].volume.mounted_over.take();
+            if let Some(disk) = mounted {
+                self.swap_volume(machine, disk);
+            }
             let arguments = self.prepare(machine, &service.unit.borrow());
             let exit = run_process(world, machine, arguments).await;
             if !matches!(exit, Exit::Killed | Exit::Signalled) {
@@ -143,6 +154,8 @@ impl Operator {
         flags.extend(unit.forces.then(|| "--force-new-cluster".into()));
         flags.extend(unit.holds_version.then(|| "--hold-cluster-version".into()));
         flags.extend(unit.replaces_itself.then(|| "--auto-replace".into()));
+        flags.extend(unit.adds_itself.then(|| "--auto-join".into()));
+        flags.extend(unit.requires_all.then(|| "--initial-cluster-require-all".into()));
         let arguments = flags::in_any_form(world, machine, flags);
         let host = &mut world.lock().machines[machine];
         (host.cluster, host.version) = (unit.token, unit.version);

@@ -68,6 +68,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Removed members", "tests/it/members is about them"),
     ("Who may vote", "core/tests/it/voters.rs is about it"),
     ("Empty members", "tests/it/members is about them"),
+    ("Founding", "tests/it/members is about it"),
     ("Wiped data directories", "tests/it/restarts is about them"),
     ("Forcing a new cluster", "tests/it/members is about it"),
     ("Reads without a quorum", "as before"),

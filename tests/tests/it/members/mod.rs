@@ -5,6 +5,7 @@
 
 mod auto_join;
 mod discovery;
+mod founding;
 mod joining;
 mod learners;
 mod lost_members;

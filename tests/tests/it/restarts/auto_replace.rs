@@ -25,8 +25,7 @@ fn each_member_loses_its_volume_in_turn_under_load() {
         for at in 0..3 {
             cluster.terminate(at).expect("it stops");
             fs::remove_dir_all(cluster.members()[at].data_dir()).expect("it was there");
-            // If no peer answers its first question in time, it exits once.
-            cluster.restart(at).or_else(|_| cluster.restart(at)).expect("it rejoins");
+            cluster.restart(at).expect("it rejoins");
         }
     });
     let Some(report) = report else { return };
@@ -70,7 +69,7 @@ fn a_member_exits_when_its_volume_arrives_late_and_that_volume_no_longer_counts(
     let [volume, hidden, file] = ["volume", "hidden", "saved.db"].map(|name| cluster.folder().join(name));
     cluster.terminate(2).expect("it stops");
     fs::rename(&dir, &volume).expect("it is unmounted");
-    cluster.restart(2).or_else(|_| cluster.restart(2)).expect("it replaces itself");
+    cluster.restart(2).expect("it replaces itself");
     block_on(put(&cluster.members()[1].client_url(), "acknowledged")).expect("they write");
     fs::rename(&dir, &hidden).and_then(|()| fs::rename(&volume, &dir)).expect("it is mounted");
     assert!(!cluster.wait_exit(2, WITHIN).expect("it exits").success());

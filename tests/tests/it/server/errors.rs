@@ -228,6 +228,10 @@ async fn about_members(errors: &mut Errors, mut cluster: ClusterClient<Channel>)
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_calls_end_with_what_etcd_says() {
     let plan = Plan { more: "--heartbeat-interval 10 --election-timeout 50".into(), ..Plan::new(3) };
+    // This one agrees to the founding, but never takes part.
+    let mut waiting = plan.config(1);
+    waiting.requires_all_founders = true;
+    let _waiting = detcd::member::Member::start(waiting, detcd::host::Host::start()).await.expect("it starts");
     let member = plan.start(0).await;
     let channel = plan.channel(0).await;
     let mut kv = KvClient::new(channel.clone());

@@ -65,7 +65,12 @@ impl Plan {
     }
 
     async fn start(&self, member: usize) -> Member {
-        let member = Member::start(self.config(member), Host::start()).await.expect("the member starts");
+        let config = self.config(member);
+        let member = Member::start(config.clone(), Host::start()).await.expect("the member starts");
+        if !config.data_dir.exists() {
+            // It waits for the other founders.
+            return member;
+        }
         // It accepts no calls before that.
         let mut status = member.published().status();
         let begins = status.wait_for(|status| status.phase.takes_part());

@@ -130,18 +130,20 @@ pub(super) async fn held_version(drill: &Drill) -> DrillResult {
 
 /// `Status` names a peer whose messages the member rejects, here because it has lost its data directory.
 pub(super) async fn rejected_peer(drill: &Drill) -> DrillResult {
-    let (members, [machine, peer]) = (Members::new(drill), machines());
-    let listing = members.listing(&[machine, peer]);
+    let (members, [machine, peer, absent]) = (Members::new(drill), machines());
+    let listing = members.listing(&[machine, peer, absent]);
     members.start_pair(&listing).await?;
     members.wait("the members are not bound", || members.view(machine).binds()).await?;
     members.client(machine).await?.put("k", "", None).await?;
     check_equal("the errors of a healthy member", members.status(machine).await?.errors, Vec::new())?;
     let id = members.status(peer).await?.header.unwrap_or_default().member_id;
-    // While the other member is down, nothing stops the peer from bootstrapping again.
+    // While the other member is down, an empty one agrees that the peer bootstraps again.
     members.kill(machine);
     members.wipe(peer);
     members.spawn(peer, &listing);
-    sleep(500 * MS).await;
+    members.spawn(absent, &format!("{listing} --initial-cluster-require-all"));
+    sleep(4_000 * MS).await;
+    members.kill(absent);
     members.spawn(machine, &listing);
     let rejects = || members.world.lock().machines[machine].status.is_some_and(|status| status.unheard.is_some());
     members.wait("a member does not reject a peer without its data", rejects).await?;

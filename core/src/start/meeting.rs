@@ -1,0 +1,48 @@
+//! What a running member does when it meets a member of another cluster.
+
+use super::{Listed, Report};
+use crate::incarnation;
+use crate::types::NodeId;
+use crate::voters::quorum;
+
+/// The result of [`meet`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meeting {
+    /// The member goes on, and reports two histories.
+    TwoHistories,
+    /// The member stops and keeps its data: its cluster was founded beside the one that it belongs to.
+    Displaced,
+    /// The same, but it has only its bootstrap entries, so it may replace itself.
+    Bootstrapped,
+}
+
+/// Judges the member of `own` by the report of a peer. Returns `None` if the two are not in conflict.
+pub fn meet(own: &Report, other: &Report) -> Option<Meeting> {
+    if !own.is_apart_from(other) || !other.has_history() {
+        return None;
+    }
+    let is_at_bootstrap = !own.has_history() && own.applied == own.members.len() as u64;
+    match is_claimed(own, other) {
+        true if is_at_bootstrap => Some(Meeting::Bootstrapped),
+        true if incarnation::is_from_flags(own.incarnation) => Some(Meeting::Displaced),
+        // A cluster that was restored or forced is meant to differ from its former members, unless they take writes.
+        _ => (own.is_from_flags() || other.leader != NodeId(0)).then_some(Meeting::TwoHistories),
+    }
+}
+
+/// Returns whether the other cluster has a leader, binds this member to another directory, and has a quorum of
+/// voters that this cluster never bound. Those are at least two, so one stale member is never enough.
+fn is_claimed(own: &Report, other: &Report) -> bool {
+    let Some(local) = own.member(own.from) else { return false };
+    let voters = || other.members.iter().filter(|member| member.directory != 0 && !member.is_learner);
+    // The address alone may have been reused.
+    let is_twin = |it: &&Listed| it.peer_urls == local.peer_urls && (it.name == local.name || it.id == local.id);
+    let Some(twin) = voters().find(is_twin) else { return false };
+    let is_bound_here = |voter: &Listed| {
+        own.members.iter().any(|it| it.directory != 0 && (it.id == voter.id || it.peer_urls == voter.peer_urls))
+    };
+    let unknown = voters().filter(|voter| voter.id != twin.id && !is_bound_here(voter));
+    twin.directory != local.directory
+        && ![NodeId(0), twin.id].contains(&other.leader)
+        && unknown.count() >= quorum(voters().count())
+}

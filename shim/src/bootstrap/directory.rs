@@ -1,0 +1,107 @@
+//! What the directories say at a start, and the markers that one run leaves for the next.
+
+use std::path::Path;
+
+use detcd_core::start::{Directory, Remains};
+use detcd_core::wal::{MARKS_FILE, WAL_DIR, directory_ids, recorded_incarnation_id, recorded_last_index};
+use detcd_core::{HaltReason, StoreView};
+
+use super::join::{JoinError, Joining};
+use crate::config::Config;
+use crate::disk::fs::fs;
+use crate::disk::{DataDir, DataDirError, Marker, wal_dir};
+use crate::member::StartError;
+use crate::runtime::host::Host;
+
+/// Reads the directories. Also returns the saved member list, if the member has joined.
+pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), StartError> {
+    let dir = &config.data_dir;
+    let unpaired = config.wal_dir.as_deref().filter(|wal| wal_dir::is_unpaired(dir, wal));
+    if unpaired.is_none() {
+        wal_dir::attach_existing(dir, config.wal_dir.as_deref())?;
+    }
+    let wal = unpaired.map_or_else(|| dir.join(WAL_DIR), Path::to_path_buf);
+    let marks = fs().read(&wal_dir::path_of(dir, &wal, MARKS_FILE)).unwrap_or_default();
+    let incarnation = recorded_incarnation_id(&marks);
+    let has_wal = wal_dir::holds_wal(&wal);
+    let has_state = incarnation.is_some() || wal_dir::holds_checkpoint(dir);
+    let is_at_bootstrap = recorded_last_index(&marks).is_some_and(|it| it.0 <= config.initial_cluster.len() as u64);
+    let (saved, is_damaged) = match Joining::load(config) {
+        Err(error) if has_wal && !is_replacement_pending(dir) => return Err(error.into()),
+        loaded => (loaded.as_ref().ok().cloned().flatten(), matches!(loaded, Err(JoinError::Damaged(_)))),
+    };
+    let directory = match &saved {
+        _ if Marker::Displaced.is_set(dir) => Directory::Displaced,
+        _ if Marker::Replacing.is_set(dir) => Directory::Lost,
+        _ if unpaired.is_some() => {
+            let directory = directory_ids(&DataDir::listing_with_wal(dir, &wal)?).first().copied();
+            // A WAL without a directory ID may be etcd's, and must match no cluster.
+            let incarnation = incarnation.or((has_wal && directory.is_none()).then_some(u64::MAX));
+            Directory::Unpaired(Remains { incarnation, directory })
+        }
+        _ if has_state && !has_wal => Directory::WithoutWal,
+        _ if Marker::Unusable.is_set(dir) && (!has_wal || !has_state && is_at_bootstrap) => Directory::Lost,
+        _ if Marker::Unusable.is_set(dir) => Directory::Unusable(Remains { incarnation, directory: None }),
+        Some(saved) if !has_state && (has_wal || !saved.report().has_history()) => Directory::Joining(saved.report()),
+        _ if has_wal => Directory::Data,
+        _ if is_damaged || saved.is_some() => Directory::Lost,
+        _ => Directory::Empty,
+    };
+    Ok((directory, saved))
+}
+
+/// Locks the directories. If the member `joins`, what they hold is moved aside.
+pub(super) fn open(config: &Config, joins: bool, host: &Host) -> Result<DataDir, DataDirError> {
+    let path = &config.data_dir;
+    match config.wal_dir.as_deref() {
+        Some(wal) if joins && wal_dir::is_unpaired(path, wal) => wal_dir::attach_for_replacement(path, wal)?,
+        wal => wal_dir::attach(path, wal)?,
+    }
+    let dir = DataDir::open(path)?;
+    if joins && dir.holds_files()? {
+        Marker::Replacing.set(path, true)?;
+        let name = format!("lost-{}", host.calendar_nanos() / 1_000_000_000);
+        dir.move_aside(&name)?;
+        tracing::warn!(
+            "moved-to" = format!("member/wal/{name},member/snap/{name}"),
+            "next-step" = "delete these directories once the member is ready",
+            "moved this member's data aside to rejoin the cluster"
+        );
+    }
+    Ok(dir)
+}
+
+/// Leaves the marker that a halt for `reason` calls for. `view` is the member's last state.
+pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView) {
+    let is_empty = view.founding() == 0 && view.revision() <= 1;
+    let marker = match reason {
+        HaltReason::Displaced { .. } => Marker::Displaced,
+        // Its old ID must not keep it from joining once it is added.
+        HaltReason::Removed if is_empty || config.adds_itself => Marker::Replacing,
+        HaltReason::Damaged { .. } | HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. }
+            if config.replaces_itself =>
+        {
+            tracing::warn!("this member's data cannot be used; --auto-replace will replace it at the next start");
+            Marker::Unusable
+        }
+        HaltReason::Bootstrapped { .. } if is_empty => Marker::Unusable,
+        _ => return,
+    };
+    record(config, marker);
+}
+
+pub(super) fn record(config: &Config, marker: Marker) {
+    if let Err(error) = marker.set(&config.data_dir, true) {
+        tracing::warn!(%error, "failed to record why the member stopped");
+    }
+}
+
+/// Returns whether the next start may join the cluster in place of the data, and so needs to find its peers.
+pub(super) fn is_replacement_pending(data_dir: &Path) -> bool {
+    Marker::Unusable.is_set(data_dir) || Marker::Replacing.is_set(data_dir)
+}
+
+/// Removes the markers, once the member has joined, has been forced, or continues with its data.
+pub(super) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
+    [Marker::Displaced, Marker::Unusable, Marker::Replacing].into_iter().try_for_each(|it| it.set(data_dir, false))
+}

@@ -1,0 +1,224 @@
+//! Gathers the evidence for [`detcd_core::start::decide`], and carries out its decision.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use detcd_core::NodeConfig;
+use detcd_core::start::{Action, Answer, Decision, Directory, Evidence, Flags, JOIN_TIMEOUT, Rule, decide};
+use detcd_core::types::{LogIndex, NodeId};
+use tokio::sync::Notify;
+
+use super::initial_cluster::list;
+use super::join::{JoinError, Joining};
+use super::survey::Survey;
+use super::{directory, etcdutl, force_new_cluster, restore};
+use crate::config::Config;
+use crate::config::urls::Url;
+use crate::disk::{DataDir, Marker, database_copy, wal_dir};
+use crate::encryption::Keys;
+use crate::member::StartError;
+use crate::peers::{Dialer, Starting, request_addition};
+use crate::runtime::driver::Published;
+
+/// The pause after a request to add this member, whose refusal each peer logs.
+const ADDITION_PAUSE: Duration = Duration::from_secs(1);
+/// How often an unchanged wait is logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The start of one member.
+pub(crate) struct Start {
+    pub config: Config,
+    pub dialer: Dialer,
+    pub starting: Arc<Starting>,
+    /// Notified when the member waits for the other founders.
+    pub waits_to_found: Arc<Notify>,
+}
+
+impl Start {
+    /// Must be called before the peer ports are served, so that their first answers are right.
+    pub fn new(config: Config, dialer: Dialer, starting: Arc<Starting>) -> Result<Start, StartError> {
+        starting.announce(&config, &directory::inspect(&config)?.0);
+        Ok(Start { config, dialer, starting, waits_to_found: Arc::default() })
+    }
+
+    /// Decides how the member starts, and prepares its directory. Returns that, and `node` with the member's IDs.
+    pub async fn prepare(&self, mut node: NodeConfig, keys: &Keys) -> Result<(Arc<DataDir>, NodeConfig), StartError> {
+        let Start { config, dialer, .. } = self;
+        let (rule, joining) = self.decide().await?;
+        if rule == Rule::Agreed {
+            restore::before_bootstrap(config, &dialer.host).await.map_err(JoinError::Restore)?;
+        } else if config.backups.restore_from.is_some() && joining.is_none() {
+            tracing::warn!("ignoring --restore-from, because this member has data");
+        }
+        let joins = matches!(rule.action(), Action::Join | Action::Replace);
+        let dir = Arc::new(directory::open(config, joins, &dialer.host)?);
+        if config.backups.database_copy_interval.is_none() {
+            database_copy::remove(&dir)?;
+        }
+        etcdutl::convert(config, &node, keys.for_writing()?, &dir)?;
+        if let Some(joining) = joining {
+            if joins {
+                joining.save(&dir)?;
+                self.starting.announce(config, &Directory::Joining(joining.report()));
+            }
+            node = joining.configure(&config.name, node);
+            // An initial member that starts for the first time has no release to go back to.
+            node.holds_version &= rule != Rule::LateFounder;
+        }
+        force_new_cluster::begin(config, &node, keys.for_writing()?, &dir, dialer).await?;
+        directory::clear_markers(&config.data_dir)?;
+        Ok((dir, node))
+    }
+
+    /// Returns the first rule that neither waits nor refuses, and the member list with which the member joins or has
+    /// joined.
+    async fn decide(&self) -> Result<(Rule, Option<Joining>), StartError> {
+        let Start { config, dialer: Dialer { host, .. }, .. } = self;
+        if config.replaces_itself && config.other_peer_urls().is_empty() {
+            tracing::warn!("--auto-replace has no effect, because --initial-cluster names no other member");
+        }
+        let flags = &flags(config);
+        let mut survey = Survey::new(self);
+        let mut waiting = (Rule::Asking, host.now());
+        let mut logged = (None, host.now());
+        let mut addition = (None, host.now());
+        loop {
+            // Each time, because a volume may be mounted while the member waits.
+            let (directory, saved) = directory::inspect(config)?;
+            if !matches!(directory, Directory::Unpaired(_)) {
+                force_new_cluster::check(config)?;
+            }
+            self.starting.announce(config, &directory);
+            survey.add(saved.iter().flat_map(Joining::other_peer_urls));
+            let evidence = Evidence { flags, directory: &directory, answers: &survey.answers, is_overdue: false };
+            let reason = decide(&evidence).rule;
+            if reason != waiting.0 {
+                waiting = (reason, host.now());
+            }
+            let decision = decide(&Evidence { is_overdue: host.now() - waiting.1 > JOIN_TIMEOUT, ..evidence });
+            let rule = decision.rule;
+            if rule == Rule::AddsItself && host.now() >= addition.1 {
+                addition =
+                    (self.add_self(&survey.urls, &survey.answers, decision).await.err(), host.now() + ADDITION_PAUSE);
+            }
+            let has_asked = survey.answers.iter().any(|it| *it != Answer::Pending) && rule != Rule::Asking;
+            let line = Some((rule, has_asked.then(|| survey.describe()), addition.0.clone()));
+            if let Some((_, peers, error)) = line.as_ref().filter(|_| line != logged.0 || host.now() >= logged.1) {
+                log(rule, peers.as_deref(), error.as_deref().filter(|_| rule == Rule::AddsItself));
+                logged = (line, host.now() + LOG_INTERVAL);
+            }
+            match rule.action() {
+                Action::Resume | Action::Found => return Ok((rule, saved)),
+                Action::Join | Action::Replace => {
+                    let list = decision.peer.and_then(|peer| survey.lists.swap_remove(peer).ok());
+                    let (list, own) = list.zip(decision.member).expect("a member list has decided");
+                    return Ok((rule, Some(Joining::new(list, own))));
+                }
+                Action::Refuse => return Err(self.refuse(decision, &evidence, &survey)),
+                Action::Wait if matches!(rule, Rule::TooFew | Rule::OtherCluster | Rule::ClusterExists) => {
+                    self.waits_to_found.notify_one();
+                }
+                Action::Wait => {}
+            }
+            survey.next().await;
+        }
+    }
+
+    /// Asks the members of the cluster that `decision` has chosen to add this one, until one does.
+    async fn add_self(&self, urls: &[Url], answers: &[Answer], decision: Decision) -> Result<(), String> {
+        let chosen = decision.peer.and_then(|peer| answers[peer].report());
+        let mut refusals = Vec::new();
+        for (url, answer) in urls.iter().zip(answers) {
+            if answer.report().zip(chosen).is_some_and(|(report, chosen)| !report.is_apart_from(chosen)) {
+                match request_addition(&self.dialer, url, list(self.config.advertised_peer_urls())).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => refusals.push(format!("{url}: {error}")),
+                }
+            }
+        }
+        Err(format!("cannot add this member yet: {}", refusals.join("; ")))
+    }
+
+    fn refuse(&self, decision: Decision, evidence: &Evidence<'_>, survey: &Survey<'_>) -> StartError {
+        let config = &self.config;
+        let member = decision.member.unwrap_or_default();
+        if evidence.proves_loss(decision) {
+            directory::record(config, Marker::Unusable);
+        }
+        StartError::Joining(match (decision.rule, &config.wal_dir) {
+            (Rule::Unpaired, Some(wal)) => return wal_dir::mismatch(&config.data_dir, wal).into(),
+            (Rule::NotAdded, _) => JoinError::NotAdded(list(config.advertised_peer_urls())),
+            (Rule::NoAnswer, _) => JoinError::NoAnswer(survey.describe()),
+            (Rule::NoPeers, _) if config.joins => JoinError::NobodyToAsk,
+            (Rule::NoPeers, _) => JoinError::HasBelonged,
+            (Rule::Bootstrapped, _) => JoinError::Bootstrapped(member),
+            (Rule::OtherName, _) => JoinError::OtherName(member),
+            (Rule::OldVersion, _) => JoinError::CannotReplace("has cluster version 6 or later"),
+            (Rule::Displaced, _) => JoinError::Displaced(Marker::Displaced.path(&config.data_dir)),
+            (rule, _) => unreachable!("{rule:?} does not refuse"),
+        })
+    }
+
+    /// Keeps the question open while a joining member has no snapshot. Returns if its next start would turn to another
+    /// cluster, as after a force or a restore.
+    pub async fn join_outdated(&self, published: &Published) {
+        let flags = &flags(&self.config);
+        let mut survey = Survey::new(self);
+        let saved = Joining::load(&self.config).ok().flatten();
+        survey.add(saved.iter().flat_map(Joining::other_peer_urls));
+        let lacks_state = || published.view().applied() == LogIndex(0) && published.view().founding() == 0;
+        while let Some(saved) = saved.as_ref().filter(|_| lacks_state()).map(Joining::report) {
+            if published.status().borrow().leader != NodeId(0) {
+                self.dialer.host.sleep(ADDITION_PAUSE).await;
+                continue;
+            }
+            let directory = &Directory::Joining(saved.clone());
+            let decision = decide(&Evidence { flags, directory, answers: &survey.answers, is_overdue: false });
+            let report = decision.peer.and_then(|peer| survey.answers[peer].report());
+            // The node handles a removal from its own cluster.
+            let is_other = report.is_some_and(|it| it.is_apart_from(&saved) || it.incarnation < saved.incarnation);
+            if is_other && !wal_dir::holds_checkpoint(&self.config.data_dir) {
+                return;
+            }
+            survey.next().await;
+        }
+        drop(survey);
+        std::future::pending().await
+    }
+}
+
+fn flags(config: &Config) -> Flags {
+    let (cluster, founders) = config.members();
+    Flags {
+        name: config.name.clone(),
+        peer_urls: config.advertised_peer_urls().iter().map(Url::to_string).collect(),
+        cluster,
+        member: founders.iter().find(|it| it.name == config.name).expect("it is listed").id,
+        founders: founders.len(),
+        joins: config.joins || !config.has_valid_initial_cluster,
+        requires_all: config.requires_all_founders,
+        replaces_itself: config.replaces_itself,
+        adds_itself: config.adds_itself,
+        forces: config.forces_new_cluster,
+    }
+}
+
+fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
+    let action = rule.action().name();
+    let reason = rule.evidence();
+    let (is_usual, message) = match rule {
+        Rule::LostData => (false, "this member has lost its data; replacing it"),
+        Rule::NotReplaceable => (false, "cannot replace this member's data; trying it again"),
+        Rule::AddsItself | Rule::NotListed | Rule::NoList => (false, "failed to get cluster response"),
+        _ if rule.action() == Action::Wait => (matches!(rule, Rule::Asking | Rule::TooFew), "waiting to start"),
+        _ => (true, "decided how to start"),
+    };
+    let hint = matches!(rule, Rule::OtherCluster | Rule::ClusterExists).then_some(
+        "start or add the members of that cluster; to found a new one instead, stop all listed members, and empty \
+         their data directories",
+    );
+    match is_usual {
+        true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),
+        false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),
+    }
+}

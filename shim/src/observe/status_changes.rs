@@ -1,0 +1,73 @@
+//! Logs the changes of the node's status.
+
+use std::sync::Arc;
+
+use detcd_core::config::CLUSTER_VERSION;
+use detcd_core::encryption::EncryptionStatus;
+use detcd_core::types::NodeId;
+use detcd_core::{NodeStatus, PeerRejection, Phase};
+
+use super::log_rate_limit::limited;
+use super::metrics::Metrics;
+use super::node::name_of;
+use crate::encryption;
+use crate::runtime::calls::Calls;
+use crate::runtime::driver::Published;
+
+/// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
+pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: bool) {
+    let published = calls.published();
+    let (mut status, mut led_by) = (published.status(), NodeId(0));
+    let (mut logged_version, mut logged_rejection) = (0, None);
+    let mut logged_encryption = EncryptionStatus::default();
+    loop {
+        let NodeStatus { phase, leader, unheard: rejection, version, encryption, .. } = *status.borrow_and_update();
+        if std::mem::replace(&mut logged_encryption, encryption) != encryption {
+            encryption::log_status(encryption);
+        }
+        if let Some((peer, why)) = rejection.filter(|_| logged_rejection != rejection) {
+            log_rejection(published, peer, why);
+        }
+        if version > logged_version {
+            tracing::info!(version, "updated cluster version");
+            if holds_version && version < CLUSTER_VERSION {
+                tracing::warn!(
+                    version,
+                    supported = CLUSTER_VERSION,
+                    "next-step" = "run `etcdctl downgrade cancel` to finalize the upgrade",
+                    "cluster version is below the supported one; --hold-cluster-version keeps it after an upgrade"
+                );
+            }
+        }
+        (logged_version, logged_rejection) = (version, rejection);
+        if phase == Phase::Halted {
+            return;
+        }
+        if leader != NodeId(0) && leader != std::mem::replace(&mut led_by, leader) {
+            metrics.leader_changed();
+        }
+        if status.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn log_rejection(published: &Published, peer: NodeId, why: PeerRejection) {
+    let next_step = match why {
+        PeerRejection::OlderVersion => "upgrade the peer",
+        PeerRejection::OtherDirectory => {
+            "restore the peer's data directory, remove the peer and add it again, or start it with --auto-replace"
+        }
+        _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",
+    };
+    let view = published.view();
+    limited!(
+        5,
+        error,
+        "remote-peer-id" = %peer,
+        "remote-peer-name" = name_of(&view, peer),
+        error = %why,
+        "next-step" = next_step,
+        "rejecting Raft messages from remote peer"
+    );
+}

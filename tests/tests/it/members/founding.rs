@@ -1,0 +1,126 @@
+//! Tests when empty members found a cluster, and when they wait (docs/server/starting.md).
+
+use std::process::Command;
+
+use detcd_tests::cluster::{Cluster, ClusterOptions};
+use detcd_tests::http1::Request;
+use detcd_tests::launch;
+
+use crate::members::{WITHIN, add_flags, block_on, empty, members, operator, urls, wait_for, write_everywhere};
+use crate::monitoring::metric;
+
+fn three() -> Cluster {
+    Cluster::prepare(&ClusterOptions::three(launch::detcd())).expect("ports and a folder")
+}
+
+fn wait_for_log(cluster: &Cluster, place: usize, text: &str) {
+    wait_for(text, || cluster.members()[place].log().contains(text));
+}
+
+fn list_only_itself(cluster: &mut Cluster, place: usize) {
+    let own = format!("m{}={}", place + 1, cluster.members()[place].peer_url());
+    add_flags(cluster, place, &["--initial-cluster", &own]);
+}
+
+#[test]
+fn founders_that_require_all_wait_for_the_last_and_answer_probes() {
+    let mut cluster = three();
+    for place in 0..2 {
+        add_flags(&mut cluster, place, &["--initial-cluster-require-all"]);
+        cluster.launch(place).expect("it starts");
+    }
+    wait_for_log(&cluster, 0, "is empty");
+    let waiting = &cluster.members()[0];
+    let status = |path| Request::http10(path).send(waiting.client_port()).status;
+    assert_eq!(["GET /livez", "GET /metrics", "GET /readyz", "GET /health"].map(status), [200, 200, 503, 503]);
+    assert!(Request::http10("GET /members").send(waiting.peer_port()).body.contains("m3"));
+    assert!(waiting.log().contains(r#""rule":"too-few""#) && !waiting.data_dir().exists(), "{}", waiting.log());
+    cluster.terminate(0).expect("it stops while it waits");
+    cluster.launch(0).expect("it starts");
+    cluster.restart(2).expect("they found the cluster");
+    write_everywhere(&cluster, &[0, 1, 2], "all");
+}
+
+#[test]
+fn two_founders_need_a_link_in_only_one_direction() {
+    let mut cluster = three();
+    add_flags(&mut cluster, 0, &["--listen-peer-urls", "http://127.0.0.1:0"]);
+    cluster.launch(0).expect("it starts");
+    cluster.restart(1).expect("they found the cluster");
+    write_everywhere(&cluster, &[0, 1], "both");
+}
+
+#[test]
+fn a_cluster_can_be_reinstalled_with_another_token_one_member_at_a_time() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "former");
+    for place in 0..3 {
+        cluster.kill(place);
+        empty(&cluster, place);
+        add_flags(&mut cluster, place, &["--initial-cluster-token", "second"]);
+        cluster.launch(place).expect("it starts");
+        wait_for_log(&cluster, place, r#""peers":"#);
+    }
+    (0..2).for_each(|place| cluster.kill(place));
+    (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
+    write_everywhere(&cluster, &[0, 1, 2], "new");
+}
+
+#[test]
+fn empty_members_wait_beside_a_peer_with_data_until_they_are_added() {
+    let mut cluster = three();
+    list_only_itself(&mut cluster, 0);
+    cluster.restart(0).expect("it founds a cluster alone");
+    write_everywhere(&cluster, &[0], "precious");
+    (1..3).for_each(|place| cluster.launch(place).expect("it starts"));
+    (1..3).for_each(|place| wait_for_log(&cluster, place, r#""rule":"other-cluster""#));
+    cluster.terminate(0).expect("it stops");
+    (1..3).for_each(|place| wait_for_log(&cluster, place, "had data, and is silent now"));
+    cluster.restart(0).expect("it resumes");
+    block_on(operator::add(&urls(&cluster, &[0]), &cluster.members()[1].peer_url(), false));
+    cluster.wait_ready(1).expect("it joins");
+    write_everywhere(&cluster, &[0, 1], "both");
+}
+
+#[test]
+fn a_member_that_has_lost_its_data_founds_no_cluster_but_can_be_restored() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "precious");
+    cluster.kill(0);
+    empty(&cluster, 0);
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+    (1..3).for_each(|place| cluster.kill(place));
+    empty(&cluster, 1);
+    (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
+    wait_for_log(&cluster, 1, "has belonged to a cluster, and has no data");
+    (0..2).for_each(|place| wait_for_log(&cluster, place, r#""rule":"cluster-exists""#));
+    add_flags(&mut cluster, 2, &["--force-new-cluster"]);
+    cluster.restart(2).expect("members without data do not keep it from being forced");
+    (0..3).for_each(|place| cluster.kill(place));
+    let [lost, _, intact] = [0, 1, 2].map(|place| cluster.members()[place].data_dir());
+    let restored = Command::new(launch::detcd()).arg("restore").arg(intact).arg("--data-dir").arg(&lost).output();
+    assert!(restored.as_ref().is_ok_and(|it| it.status.success()), "{restored:?}");
+    assert!(!lost.join("member/unusable").exists());
+}
+
+#[test]
+fn one_stale_member_raises_the_metric_and_only_its_quorum_stops_a_new_cluster() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "former");
+    (0..3).for_each(|place| cluster.kill(place));
+    empty(&cluster, 0);
+    list_only_itself(&mut cluster, 0);
+    cluster.restart(0).expect("it founds a cluster alone");
+    cluster.launch(1).expect("it starts");
+    wait_for("the metric", || metric(&cluster, 0, "detcd_server_has_two_histories", &[]) == 1.0);
+    write_everywhere(&cluster, &[0], "new");
+    assert_eq!(Request::http10("GET /health").send(cluster.members()[0].client_port()).status, 200);
+    cluster.launch(2).expect("it starts");
+    assert!(!cluster.wait_exit(0, WITHIN).expect("it is displaced").success());
+    cluster.launch(0).expect("it starts");
+    assert!(!cluster.wait_exit(0, WITHIN).expect("it refuses").success());
+    add_flags(&mut cluster, 0, &["--force-new-cluster"]);
+    cluster.restart(0).expect("it keeps its cluster");
+    write_everywhere(&cluster, &[0], "kept");
+}
