@@ -98,6 +98,14 @@ section_differential() {
     DETCD_DIFFERENTIAL=5000 DETCD_DIFFERENTIAL_MEMBERS=3 integration differential::
 }
 
+# Generated loads on detcd and on etcd.
+section_shapes() {
+    needs_etcd
+    programs
+    cargo build --locked --release --bin detcd
+    target/debug/detcd-load shapes --detcd target/release/detcd --etcd target/ci/etcd/etcd --seeds 0..12
+}
+
 # More generated backups, crash states and certificates than in `test`, judged by etcd's programs.
 section_formats() {
     needs_etcd

@@ -23,6 +23,10 @@ pub struct Activity {
     pub leases_renewed: u64,
     /// The number of events and watchers that were examined for watch responses.
     pub watch_work: u64,
+    /// The number of pending reads and lease operations that were examined.
+    pub request_work: u64,
+    /// Whether records were copied into new allocations.
+    pub has_repacked: bool,
     /// In a member's first step, the entries that its WAL still has from before the loaded state. They are reported
     /// only with [`crate::NodeConfig::notes_entries`], because an archive may lack them.
     pub checkpointed: Vec<Entry>,
@@ -122,6 +126,8 @@ impl Activity {
     pub(crate) fn clear(&mut self) {
         self.applied.clear();
         self.events.clear();
+        self.request_work = 0;
+        self.has_repacked = false;
         (self.watch_work, self.checkpointed) = (0, Vec::new());
         (self.costliest, self.operations, self.leases_renewed) = (None, Operations::default(), 0);
     }

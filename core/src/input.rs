@@ -104,7 +104,7 @@ pub struct MemoryUse {
 impl MemoryUse {
     /// The share of the limit at which a member raises the NOMEMORY alarm.
     pub const ALARM_PERCENT: u64 = 90;
-    /// The share of the limit at which a member warns, and below which it clears its alarm.
+    /// The share of the limit at which a member warns, and frees what it can.
     pub const WARNING_PERCENT: u64 = 80;
 
     /// Returns `percent` of the limit, which must be at most 100.

@@ -76,8 +76,11 @@ pub use driver::{End, Published};
 #[doc(hidden)]
 pub mod usual_limits {
     pub use crate::grpc::SHORT_BYTES_MAX;
-    pub use crate::grpc::gateway::request_body::{TEXT_BYTES_MAX, TEXT_BYTES_MIN};
-    pub use crate::net::client_port::{CONNECTIONS_MAX, MEMORY_BYTES_MAX};
+    pub use crate::grpc::gateway::request_body::TEXT_BYTES_MIN;
+    pub use crate::net::client_port::CONNECTIONS_MAX;
+    pub use crate::runtime::budgets::{
+        CONNECTION_BYTES_MAX as MEMORY_BYTES_MAX, CONNECTION_BYTES_MAX as TEXT_BYTES_MAX,
+    };
     pub use crate::runtime::calls::CHUNKED_RANGES_MAX;
 }
 

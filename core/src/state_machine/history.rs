@@ -83,12 +83,17 @@ impl History {
 
     /// Replaces a record that was just examined by its compressed form.
     pub(super) fn replace(&mut self, compressed: &Record) {
-        let at = compressed.at();
-        assert_eq!(at.next(), self.compress_next, "no record depends on the one that is replaced");
+        assert_eq!(compressed.at().next(), self.compress_next, "no record depends on the one that is replaced");
+        self.set(compressed);
+        self.count_compressed(compressed);
+    }
+
+    /// Replaces the record at the position of `record`, and leaves the totals as they are.
+    pub(super) fn set(&mut self, record: &Record) {
+        let at = record.at();
         let row = if at >= self.last.0 { &mut self.last.1 } else { self.rows.get_prev_mut(&at).expect("it exists").1 };
         let index = index_in_row(row, at).expect("it exists");
-        Arc::make_mut(row)[index] = compressed.clone();
-        self.count_compressed(compressed);
+        Arc::make_mut(row)[index] = record.clone();
     }
 
     /// Advances `compress_next` by one record or more: past the first that `is_candidate`, or by about `bytes`. Returns

@@ -204,6 +204,26 @@ impl StateMachine {
         compressor.run(&mut Arc::make_mut(&mut self.view.store).mvcc, bytes)
     }
 
+    /// Copies the first records at `positions` into new allocations, up to `cost` records and KiB together. Returns
+    /// where to continue, or `None` if there was none.
+    pub(crate) fn repack(&mut self, positions: std::ops::Range<Position>, cost: u64) -> Option<Position> {
+        assert!(!self.is_applying(), "the entry's private copy would replace the result");
+        // While a view shares them, the nodes of the index and the history are copied, too.
+        let before = self.view();
+        let mvcc = &mut Arc::make_mut(&mut self.view.store).mvcc;
+        let mut spent = 0;
+        let mut next = None;
+        for record in before.store.mvcc.history.range(positions) {
+            mvcc.reallocate(record);
+            next = Some(record.at().next());
+            spent += 1 + record.encoded_len() as u64 / 1024;
+            if spent >= cost {
+                break;
+            }
+        }
+        next
+    }
+
     /// Returns an immutable view of the current state, in O(1).
     pub fn view(&self) -> StoreView {
         self.view.clone()

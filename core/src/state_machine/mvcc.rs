@@ -166,8 +166,21 @@ impl Mvcc {
     /// Replaces a record by its compressed form.
     pub(super) fn replace(&mut self, compressed: &Record) {
         self.history.replace(compressed);
-        if self.index.get(compressed.key()).is_some_and(|newest| newest.at() == compressed.at()) {
-            self.index.update(compressed.key(), self.index_width, |_| Some(compressed.clone()));
+        self.reindex(compressed);
+    }
+
+    /// Replaces a record by a copy, unless compressed records point to it.
+    pub(super) fn reallocate(&mut self, record: &Record) {
+        if !self.history.bases.has_dependents(record.at()) {
+            let copy = record.deep_copy();
+            self.history.set(&copy);
+            self.reindex(&copy);
+        }
+    }
+
+    fn reindex(&mut self, record: &Record) {
+        if self.index.get(record.key()).is_some_and(|newest| newest.at() == record.at()) {
+            self.index.update(record.key(), self.index_width, |_| Some(record.clone()));
         }
     }
 

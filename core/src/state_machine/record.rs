@@ -162,6 +162,15 @@ impl Record {
         })))
     }
 
+    /// Returns a copy that shares no memory with this record, except for its base.
+    pub(super) fn deep_copy(&self) -> Record {
+        let data = Arc::from(&self.data()[..]);
+        Record(match self.as_compressed() {
+            None => Form::Plain(data),
+            Some(it) => Form::Compressed(Arc::new(Compressed { data, base: it.base.clone(), ..*it })),
+        })
+    }
+
     fn encode(contents: &Contents<'_>, lineage: Lineage) -> Arc<[u8]> {
         let Contents { key, value, at, create_revision, version, lease } = *contents;
         let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };

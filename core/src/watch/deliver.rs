@@ -51,7 +51,7 @@ impl WatchHub {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         assert!(watcher.lagging, "only a lagging watcher catches up");
         watcher.lagging = false;
-        self.interests.wait(&watcher.range, key);
+        self.interests.wait(watcher, key);
         self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.remove(key.id);
     }
 

@@ -78,7 +78,7 @@ impl WatchHub {
         let WatchHub { live, interests, announced, .. } = self;
         let event = &live.events()[index];
         let (revision, is_delete) = (event.at.revision, event.is_delete);
-        interests.match_event(event.record.key(), event.at, &mut |watcher| {
+        interests.match_event(event.record.key(), event.at, is_delete, &mut |watcher| {
             announced.push_back(Announced { revision, is_delete, watcher });
         });
     }
@@ -126,7 +126,7 @@ impl WatchHub {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         watcher.lagging = true;
         assert!(watcher.next <= self.head, "a watcher lags only at a revision that exists");
-        self.interests.lag(&watcher.range, key);
+        self.interests.lag(watcher, key);
         self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.insert(key.id);
         self.refresh(key.stream);
     }

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use super::WatcherKey;
 use super::span::Span;
 use super::span_map::SpanMap;
+use super::stream::{WatchId, Watcher};
 use crate::key_range::KeyRange;
 use crate::state_machine::Position;
+use crate::types::{Revision, StreamId};
 
 /// The key ranges of all watchers, each with the set of its synced watchers.
 #[derive(Debug, Default)]
@@ -24,9 +26,28 @@ pub(super) struct Interests {
 struct Interest {
     /// How many there are, synced or not; the range stays as long as it has one.
     watchers: u64,
-    /// Those that wait for the next event.
-    synced: BTreeSet<WatcherKey>,
+    /// Those that wait for the next event, so sorted that an event visits only those that want it.
+    synced: BTreeSet<(Wanted, Revision, WatcherKey)>,
     latest: Cell<Latest>,
+}
+
+/// The events that pass a watcher's filters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Wanted {
+    All,
+    Puts,
+    Deletions,
+    None,
+}
+
+fn entry(watcher: &Watcher, key: WatcherKey) -> (Wanted, Revision, WatcherKey) {
+    let wanted = match (watcher.no_put, watcher.no_delete) {
+        (false, false) => Wanted::All,
+        (false, true) => Wanted::Puts,
+        (true, false) => Wanted::Deletions,
+        (true, true) => Wanted::None,
+    };
+    (wanted, watcher.start, key)
 }
 
 /// Bounds on the latest events of a range, among those that the hub's cursor has passed. The range has none from `end`
@@ -58,10 +79,11 @@ impl Interests {
         interest.watchers += 1;
     }
 
-    /// Takes out a watcher of `range`, synced or not.
-    pub fn remove(&mut self, range: &KeyRange, watcher: WatcherKey) {
+    /// Takes out a watcher, synced or not.
+    pub fn remove(&mut self, watcher: &Watcher, key: WatcherKey) {
+        let range = &watcher.range;
         let interest = self.interest(range);
-        interest.synced.remove(&watcher);
+        interest.synced.remove(&entry(watcher, key));
         interest.watchers -= 1;
         if interest.watchers == 0 {
             assert!(interest.synced.is_empty(), "only watchers of a range are synced in it");
@@ -72,23 +94,27 @@ impl Interests {
         }
     }
 
-    /// Marks a watcher of `range` as synced, so that the next event in the range finds it.
-    pub fn wait(&mut self, range: &KeyRange, watcher: WatcherKey) {
-        let fresh = self.interest(range).synced.insert(watcher);
+    /// Marks a watcher as synced, so that the next event in the range finds it.
+    pub fn wait(&mut self, watcher: &Watcher, key: WatcherKey) {
+        let fresh = self.interest(&watcher.range).synced.insert(entry(watcher, key));
         assert!(fresh, "a watcher that waits does not begin to wait");
     }
 
-    /// Marks a watcher of `range` as lagging, so that further events skip it.
-    pub fn lag(&mut self, range: &KeyRange, watcher: WatcherKey) {
-        let waited = self.interest(range).synced.remove(&watcher);
+    /// Marks a watcher as lagging, so that further events skip it.
+    pub fn lag(&mut self, watcher: &Watcher, key: WatcherKey) {
+        let waited = self.interest(&watcher.range).synced.remove(&entry(watcher, key));
         assert!(waited, "only a watcher that waits can fall behind");
     }
 
-    /// Records the event of `key` at position `at`, and calls `found` for each synced watcher whose range contains it.
-    pub fn match_event(&self, key: &[u8], at: Position, found: &mut impl FnMut(WatcherKey)) {
+    /// Records the event of `key` at position `at`, and calls `found` for each synced watcher that wants it.
+    pub fn match_event(&self, key: &[u8], at: Position, is_delete: bool, found: &mut impl FnMut(WatcherKey)) {
+        const FIRST: WatcherKey = WatcherKey { stream: StreamId(0), id: WatchId::MIN };
         let mut visit = |interest: &Interest| {
             interest.record(at);
-            interest.synced.iter().copied().for_each(&mut *found);
+            for wanted in [Wanted::All, if is_delete { Wanted::Deletions } else { Wanted::Puts }] {
+                let started = interest.synced.range((wanted, 0, FIRST)..(wanted, at.revision + 1, FIRST));
+                started.for_each(|(_, _, watcher)| found(*watcher));
+            }
         };
         self.keys.get(key).into_iter().for_each(&mut visit);
         self.spans.containing(key, &mut visit);

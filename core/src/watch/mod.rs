@@ -459,9 +459,6 @@ impl WatchHub {
         let lagging = next <= self.cursor;
         let key = WatcherKey { stream, id };
         self.interests.add(&range, self.first_unmatched());
-        if !lagging {
-            self.interests.wait(&range, key);
-        }
         let state = self.streams.get_mut(&stream).expect("the stream is open");
         state.watchers += 1;
         state.compacted.remove(&id);
@@ -494,6 +491,9 @@ impl WatchHub {
             quiet: true,
             skipped_events: 0,
         };
+        if !lagging {
+            self.interests.wait(&watcher, key);
+        }
         let replaced = self.watchers.insert(key, watcher);
         assert!(replaced.is_none(), "a watcher's ID is unique in its stream");
     }
@@ -572,7 +572,7 @@ impl WatchHub {
     /// Removes a watcher from the hub and from its stream.
     fn forget(&mut self, key: WatcherKey) {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");
-        self.interests.remove(&watcher.range, key);
+        self.interests.remove(&watcher, key);
         let stream = self.streams.get_mut(&key.stream).expect("a watcher's stream is open");
         stream.forget(key.id, watcher.start);
         let unfinished = stream.unfinished.take_if(|unfinished| unfinished.id == key.id);

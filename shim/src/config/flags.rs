@@ -128,8 +128,8 @@ flags! {
         "Compress cold values in memory, checkpoints and snapshots. If false, compressed ones are expanded at startup";
     "max-txn-ops", "128", "Maximum number of operations in a transaction";
     "max-request-bytes", "1572864", "Maximum client request size in bytes. Values above 32 MiB are treated as 32 MiB";
-    "max-concurrent-streams", "16384",
-        "Maximum number of concurrent gRPC streams per client connection. Values above 16384 are treated as 16384";
+    "max-concurrent-streams", "4294967295",
+        "Maximum number of concurrent gRPC streams per client connection";
     "grpc-keepalive-min-time", "5s",
         "Minimum interval between a client's keepalive pings. With TLS, it applies only with --listen-client-http-urls";
     "grpc-keepalive-interval", "2h",

@@ -38,6 +38,7 @@ impl Services {
         request: Result<Bytes, Status>,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let request = decode(request?)?;
+        self.calls.wait_for_place().await;
         match self.call(&metadata, Request::LeaseKeepAlive(request)).await {
             Ok(Response::LeaseKeepAlive(response)) => {
                 if response.ttl > 0 {

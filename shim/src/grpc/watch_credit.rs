@@ -2,13 +2,11 @@
 //! the client.
 //!
 //! A client that does not read pins as much memory as its stream has credit, so the total credit is bounded. Each
-//! stream gets an equal share of [`TOTAL_BYTES`], up to [`STREAM_BYTES_MAX`], and shares shrink as more streams open.
+//! stream gets an equal share of the budget, up to [`STREAM_BYTES_MAX`], and shares shrink as more streams open.
 //! Credit cannot be taken back from a client that never reads, so the sum may exceed the total by a factor of 1 +
-//! ln(streams / streams with a full share), which is less than 7. A stream may overrun its credit only to finish the
+//! ln(streams / streams with a full share), about 7 for 65,536. A stream may overrun its credit only to finish the
 //! current revision.
 
-/// The credit that all watch streams share.
-const TOTAL_BYTES: u64 = 128 << 20;
 /// The largest window of one stream. That suffices because a reading client's credit returns within one step of the
 /// node.
 const STREAM_BYTES_MAX: u64 = 512 << 10;
@@ -16,9 +14,9 @@ const STREAM_BYTES_MAX: u64 = 512 << 10;
 const PORTION: u64 = 4;
 
 /// Returns the window of one stream in bytes when `streams_open` streams are open, including that one.
-pub fn share_bytes(streams_open: usize) -> u64 {
+pub fn share_bytes(total_bytes: u64, streams_open: usize) -> u64 {
     let streams_open = u64::try_from(streams_open).unwrap_or(u64::MAX).max(1);
-    (TOTAL_BYTES / streams_open).clamp(1, STREAM_BYTES_MAX)
+    (total_bytes / streams_open).clamp(1, STREAM_BYTES_MAX)
 }
 
 /// The flow-control window of one watch stream.
@@ -56,6 +54,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    const TOTAL_BYTES: u64 = 128 << 20;
+
+    fn share_bytes(streams_open: usize) -> u64 {
+        super::share_bytes(TOTAL_BYTES, streams_open)
+    }
+
     #[test]
     fn few_streams_have_all_they_can_use_and_many_share_the_total() {
         assert_eq!(share_bytes(1), STREAM_BYTES_MAX);
@@ -65,7 +69,7 @@ mod tests {
         assert_eq!(share_bytes(usize::MAX), 1);
     }
 
-    /// The worst case: the maximum number of streams each get their share, and no client reads.
+    /// The worst case: many streams each get their share, and no client reads.
     #[test]
     fn the_credit_of_clients_that_never_read_is_bounded() {
         let sum: u64 = (1..=65_536).map(share_bytes).sum();

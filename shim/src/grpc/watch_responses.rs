@@ -45,7 +45,7 @@ impl WatchResponses {
         let stream = calls.new_stream();
         let (pushes, pushed) = mpsc::unbounded_channel();
         calls.enqueue(Item::Open { stream, pushes });
-        let share = share_bytes(calls.streams_open());
+        let share = share_bytes(calls.budgets.watch_credit_bytes, calls.streams_open());
         calls.enqueue(Input::Stream { stream, op: StreamOp::Credit(share) });
         let (calls, credit) = (Arc::clone(calls), Credit::new(share));
         Ok(WatchResponses {
@@ -129,7 +129,9 @@ impl WatchResponses {
 
     fn taken(&mut self, bytes: u64) {
         let calls = &self.calls;
-        if let Some(bytes) = self.credit.taken(bytes, || share_bytes(calls.streams_open())) {
+        if let Some(bytes) =
+            self.credit.taken(bytes, || share_bytes(calls.budgets.watch_credit_bytes, calls.streams_open()))
+        {
             calls.enqueue(Input::Stream { stream: self.stream, op: StreamOp::Credit(bytes) });
         }
     }

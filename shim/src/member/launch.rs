@@ -21,7 +21,8 @@ use crate::observe::metrics::Metrics;
 use crate::observe::node::NodeObserver;
 use crate::peers::Outboxes;
 use crate::runtime::driver::{Driver, End, Published};
-use crate::runtime::fair_queue::WINDOW_MIN;
+use crate::runtime::environment::Limit;
+use crate::runtime::fair_queue::QueueLimits;
 use crate::runtime::hashing;
 use crate::runtime::host::Task;
 use crate::runtime::inbox::Inbox;
@@ -36,6 +37,8 @@ const OUTDATED_JOIN: &str =
 pub(super) struct Launch {
     pub start: Start,
     pub keys: Keys,
+    /// The memory for waiting requests.
+    pub queue_bytes: usize,
     pub handles: Handles,
     pub outboxes: Outboxes,
     pub metrics: Metrics,
@@ -164,8 +167,13 @@ impl Launch {
         let open = || Driver::open_recorded(config, encryption, listing, backend, recorder);
         let driver =
             catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
-        let window_min = host.simulated().and_then(|it| it.admission_window()).unwrap_or(WINDOW_MIN);
-        let driver = driver.with_window_min(window_min).publishing_to(Arc::clone(&published));
+        let usual = QueueLimits::default();
+        let limits = QueueLimits {
+            window_min: host.simulated().and_then(|it| it.admission_window()).unwrap_or(usual.window_min),
+            busy_cost_per_s: host.limit(Limit::BusyCost, usual.busy_cost_per_s as usize) as u64,
+            bytes_max: self.queue_bytes,
+        };
+        let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
         host.dedicated("hashes", hashing::run(host.clone(), hash_queue, published, Arc::clone(&inbox)))?;
         host.clone().dedicated("node", async move {
             if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&host) {

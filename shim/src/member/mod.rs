@@ -27,7 +27,7 @@ use crate::config::urls::Url;
 use crate::disk::DataDirError;
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
-use crate::net::client_port::{self, connections, memory};
+use crate::net::client_port::{self, connections};
 use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
 use crate::observe::http;
@@ -138,7 +138,7 @@ impl Member {
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let mut node_config = config.node_config(host.seed()?);
-        fit_to_limit(&mut node_config, config.memory_limit_bytes, &host);
+        let budgets = fit_to_limit(&mut node_config, &config, &host);
         host.simulated().inspect(|environment| environment.tune(&mut node_config));
 
         let node = Handles::new();
@@ -147,15 +147,17 @@ impl Member {
         let outboxes = Outboxes::new(metrics.peers.clone());
         let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone(), &config);
         let timeout = node_config.request_timeout();
-        let calls = Arc::new(Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max));
+        let calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
+        let calls = Arc::new(calls.with_budgets(budgets));
         let start = Start::new(config.clone(), dialer.clone(), links.starting())?;
         let mut tasks = start_peer_tasks(&config, &calls, links, peer_ports, &metrics);
 
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
         let chunk_bytes = host.limit(Limit::RangeChunk, config.request_bytes_max);
-        let (plain, memory, connections) =
-            (http::router(Arc::clone(&calls), metrics.clone()), memory(&host), connections(host.files_max()));
+        let plain = http::router(Arc::clone(&calls), metrics.clone());
+        let memory = Memory::new(budgets.connection_bytes);
+        let connections = connections(host.files_max());
         let reads = LargeReads::new(&calls, Arc::clone(&memory), metrics.large_reads());
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         let keyring = start_monitors(&config, &keys, &calls, &memory, &metrics)?;
@@ -171,7 +173,8 @@ impl Member {
         let http_urls = &config.listen_client_http_urls;
         tasks.extend(client_port::all(&host, client_ports, http_urls, server, Arc::clone(&connections.0), &stops));
 
-        let launch = Launch { start, keys, handles: node.clone(), outboxes, metrics, feed, recorder };
+        let queue_bytes = budgets.queue_bytes;
+        let launch = Launch { start, keys, queue_bytes, handles: node.clone(), outboxes, metrics, feed, recorder };
         let launch = match launch.begin(node_config).await {
             Ok(launch) => launch,
             Err(error) => {

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_wire::{Memory, Server, Service, Transport};
+use detcd_wire::{Server, Service, Transport};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::config::urls::Url;
 use crate::net::port::{Acceptor, Admitted, PendingHandshakes, Port};
 use crate::net::tls::Http;
 use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::runtime::environment::Limit;
 use crate::runtime::host::{Host, Stream, Task};
 
 /// The maximum number of concurrent client handshakes, and their timeout. The number is lowered so that at least half
@@ -25,15 +24,8 @@ pub const CONNECTIONS_MAX: usize = 32_768;
 const FILES_KEPT: usize = 512;
 /// The maximum number of connections to the metrics ports, on top of the client connections.
 const PROBES_MAX: usize = 64;
-/// The memory budget of all client connections, for incomplete requests and unread responses.
-pub const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// How long to wait after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Creates the memory budget that all client connections share.
-pub fn memory(host: &Host) -> Arc<Memory> {
-    Memory::new(host.limit(Limit::ConnectionMemory, MEMORY_BYTES_MAX))
-}
 
 /// Spawns an accept loop for each port, which runs until `stopping` becomes true. Each connection holds a permit of
 /// `open`, so all permits are free once the last connection has closed. `http_urls` is

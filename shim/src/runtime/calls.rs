@@ -15,14 +15,15 @@ use detcd_core::types::{CallId, StreamId};
 use detcd_core::{Input, NodeStatus, Phase, Readiness, StoreView};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::runtime::budgets::Budgets;
 use crate::runtime::driver::Published;
 use crate::runtime::environment::Limit;
 use crate::runtime::fair_queue::{Demand, Origin};
 use crate::runtime::host::Host;
 use crate::runtime::inbox::{Answer, Inbox, Item, Waiting};
 
-/// The maximum number of concurrent watch streams.
-const STREAMS_MAX: usize = 65_536;
+/// How often a call that [waits for a place](Calls::wait_for_place) looks for one.
+const PLACE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of concurrent reads that may touch many keys. They run on blocking threads, because on the async
 /// workers they could delay peer messages.
@@ -50,6 +51,7 @@ pub struct Calls {
     chunked_ranges_max: usize,
     /// One permit for each watch stream that may still be opened.
     pub streams_free: Arc<Semaphore>,
+    pub budgets: Budgets,
 }
 
 /// A read that the node has authorized and that is not executed yet.
@@ -122,6 +124,7 @@ impl Calls {
     /// Creates the handle. At most `calls_max` requests may be pending, each with a deadline of `timeout`.
     pub fn new(host: Host, inbox: Arc<Inbox>, published: Arc<Published>, timeout: Duration, calls_max: usize) -> Calls {
         let chunked_ranges_max = host.limit(Limit::RangeStreams, CHUNKED_RANGES_MAX);
+        let budgets = Budgets::of(&host, None, 0);
         Calls {
             host,
             inbox,
@@ -134,7 +137,23 @@ impl Calls {
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
             chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
             chunked_ranges_max,
-            streams_free: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
+            budgets,
+        }
+    }
+
+    /// Replaces the budgets, which are otherwise those without a memory limit.
+    pub fn with_budgets(self, budgets: Budgets) -> Calls {
+        Calls { streams_free: Arc::new(Semaphore::new(budgets.watch_streams)), budgets, ..self }
+    }
+
+    /// Waits while nearly all requests that may be pending are, for at most the request timeout. It is for the calls of
+    /// a stream, which one client can send by the thousand.
+    pub async fn wait_for_place(&self) {
+        let mut waited = Duration::ZERO;
+        while self.calls_free.available_permits() < self.calls_max / 16 && waited < self.timeout {
+            self.host.sleep(PLACE_INTERVAL).await;
+            waited += PLACE_INTERVAL;
         }
     }
 
@@ -233,7 +252,7 @@ impl Calls {
 
     /// Returns the number of open watch streams.
     pub fn streams_open(&self) -> usize {
-        STREAMS_MAX.saturating_sub(self.streams_free.available_permits())
+        self.budgets.watch_streams.saturating_sub(self.streams_free.available_permits())
     }
 
     /// Adds an item to the node's input queue.

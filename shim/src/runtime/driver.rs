@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::observe::member_status::{MemoryStatus, Usage};
 use crate::observe::slowed::Slowed;
-use crate::runtime::fair_queue::{Client, WINDOW_MIN};
+use crate::runtime::fair_queue::{Client, QueueLimits};
 use crate::runtime::inbox::{Answer, Item, Pushed};
 use crate::runtime::pending::{Call, Pending};
 
@@ -246,7 +246,7 @@ impl<B: IoBackend> Driver<B> {
             }
             recorder
         });
-        let calls = Pending::new(config.calls_waiting_max, WINDOW_MIN);
+        let calls = Pending::new(config.calls_waiting_max, QueueLimits::default());
         let node = Node::open_encrypted(config, encryption, listing, now, &mut outputs);
         let (view, status) = (node.view(), node.status());
         Driver {
@@ -263,9 +263,9 @@ impl<B: IoBackend> Driver<B> {
         }
     }
 
-    /// Sets the smallest window of the fair queues, before the driver runs.
-    pub(crate) fn with_window_min(self, window_min: u64) -> Driver<B> {
-        Driver { calls: Pending::new(self.calls.calls_max(), window_min), ..self }
+    /// Sets the limits of the fair queues, before the driver runs.
+    pub(crate) fn with_queue_limits(self, limits: QueueLimits) -> Driver<B> {
+        Driver { calls: Pending::new(self.calls.calls_max(), limits), ..self }
     }
 
     /// Makes the driver publish to a handle that is older than its node, before it runs.
@@ -306,7 +306,7 @@ impl<B: IoBackend> Driver<B> {
             self.admit_queued();
         };
         self.backend.close();
-        self.calls = Pending::new(0, 0);
+        self.calls = Pending::new(0, QueueLimits::default());
         self.streams.clear();
         self.recorder = None;
         end

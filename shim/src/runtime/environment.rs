@@ -114,6 +114,10 @@ pub enum Limit {
     RangeStreams,
     /// The size of the pieces in which a long response is encoded, in bytes. The slices of reads scale with it.
     ResponsePiece,
+    /// The number of open watch streams.
+    WatchStreams,
+    /// The cost of the requests per second below which a member does not count as busy.
+    BusyCost,
 }
 
 /// A simulated TCP listener.

@@ -2,8 +2,9 @@
 //!
 //! Only a [`Window`] of requests is in the node at a time, because every queue behind it is first in, first out. The
 //! others wait here, in one queue for each client, and are admitted by start-time fair queueing: a request's cost
-//! delays its client's next turn, so clients get equal shares of cost, and a client with little to do goes first. This
-//! module does no I/O and reads no clock.
+//! delays its client's next turn, so clients get equal shares of cost, and a client with little to do goes first. Half
+//! of the cost goes to the oldest requests instead, because one client may be a proxy for many. A client's requests
+//! keep their order. This module does no I/O and reads no clock.
 
 mod window;
 
@@ -18,17 +19,32 @@ use detcd_core::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 use detcd_core::types::CallId;
 use prost::Message;
 
-pub(crate) use self::window::WINDOW_MIN;
 use self::window::Window;
 
 /// The cost of a call, in a unit that is about the CPU time of one operation of a transaction, or of a KiB.
 const CALL_COST: u64 = 2;
-/// The size of the requests that may wait. A client may take half of what the others leave.
-const WAITING_BYTES_MAX: usize = 128 << 20;
-/// A client may have this many times as many requests waiting as there are free places among the pending requests.
-const PLACES_FACTOR: usize = 8;
-/// A member that completes no request for this long is stalled, for example by an election, and not overloaded.
-const STALL: Duration = Duration::from_millis(500);
+/// What a waiting request takes beside its message.
+const REQUEST_BYTES: usize = 1 << 10;
+/// A request is unlikely to finish in the last of this many parts of its timeout, if the member is at its capacity.
+const TIMEOUT_PARTS: u32 = 4;
+
+/// The limits of a [`FairQueue`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueueLimits {
+    /// The smallest window.
+    pub window_min: u64,
+    /// A node that completes less cost is not busy.
+    pub busy_cost_per_s: u64,
+    /// The memory for waiting requests.
+    pub bytes_max: usize,
+}
+
+impl Default for QueueLimits {
+    /// The window holds 85 small puts, or 256 KiB.
+    fn default() -> QueueLimits {
+        QueueLimits { window_min: 256, busy_cost_per_s: 20_000, bytes_max: usize::MAX }
+    }
+}
 
 /// Identifies a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +90,8 @@ impl Demand {
             Request::Txn(txn) if !validate::is_serializable(txn) => (Class::LinearizableRead, 0, txn.encoded_len()),
             _ => return None,
         };
-        Some(Demand { origin, class, cost: CALL_COST + (operations + bytes / 1024) as u64, bytes })
+        let cost = CALL_COST + (operations + bytes / 1024) as u64;
+        Some(Demand { origin, class, cost, bytes: REQUEST_BYTES + bytes })
     }
 }
 
@@ -111,7 +128,7 @@ pub(crate) struct Queued<T> {
 pub(crate) enum Outcome {
     /// It is its turn, or its deadline has passed and the node has to say why.
     Admitted,
-    /// It has waited for half of its time while the node served others. Serving it so late would be wasted.
+    /// It cannot finish in time, or its memory is needed.
     Refused,
 }
 
@@ -121,7 +138,8 @@ pub(crate) struct Ticket {
     pub class: Class,
     cost: u64,
     admitted_at: Instant,
-    deadline: Instant,
+    /// The time from its arrival to the server's deadline.
+    timeout: Duration,
 }
 
 /// A client's waiting requests. An empty backlog stays until its turn, so that its last request is paid for.
@@ -131,53 +149,58 @@ struct Backlog {
     bytes: usize,
 }
 
+#[derive(Debug)]
+struct Entry<T> {
+    queued: Queued<T>,
+    /// Its key in `due`.
+    due: Instant,
+    /// [`Window::saturated`] at its arrival.
+    saturated: Duration,
+}
+
 /// The waiting and the admitted requests of one [`Class`].
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
     window: Window,
-    /// Each waiting request, with its key in `due`.
-    calls: BTreeMap<CallId, (Queued<T>, Instant)>,
+    calls: BTreeMap<CallId, Entry<T>>,
     due: BTreeSet<(Instant, CallId)>,
     backlogs: BTreeMap<Client, Backlog>,
+    /// The clients by the size of their backlogs.
+    holders: BTreeSet<(usize, Client)>,
     /// The virtual time of each backlog's next turn, and a call that breaks ties.
     turns: BTreeMap<(u64, CallId), Client>,
-    /// The requests that a stall has kept for half of their time. They get only the turns that nobody else wants, or a
-    /// member would serve nothing but requests that are about to time out.
-    late: BTreeSet<CallId>,
     /// The virtual time of the last turn.
     round: u64,
+    /// The cost that was admitted by turns, less that admitted by age.
+    turns_lead: i64,
     bytes: usize,
-    /// When a request was last completed in time, and when that last ended a stall.
-    completed_at: Instant,
-    resumed_at: Instant,
+    bytes_max: usize,
 }
 
 impl<T> FairQueue<T> {
-    /// Creates a queue whose window is at least `window_min`.
-    pub fn new(window_min: u64) -> FairQueue<T> {
-        let (calls, due, backlogs, turns, late, round, bytes, completed_at, resumed_at) = Default::default();
+    pub fn new(limits: QueueLimits) -> FairQueue<T> {
         FairQueue {
-            window: Window::new(window_min),
-            calls,
-            due,
-            backlogs,
-            turns,
-            late,
-            round,
-            bytes,
-            completed_at,
-            resumed_at,
+            window: Window::new(limits),
+            calls: BTreeMap::new(),
+            due: BTreeSet::new(),
+            backlogs: BTreeMap::new(),
+            holders: BTreeSet::new(),
+            turns: BTreeMap::new(),
+            round: 0,
+            turns_lead: 0,
+            bytes: 0,
+            bytes_max: limits.bytes_max,
         }
     }
 
     /// Counts time that the node has spent working.
     pub fn add_work(&mut self, time: Duration) {
-        self.window.worked += time;
+        self.window.round.worked += time;
     }
 
-    /// Counts the entries that the node has applied, from any member, and their puts.
-    pub fn add_applied(&mut self, entries: u64, puts: u64) {
-        self.window.applied_cost += entries * CALL_COST + puts;
+    /// Counts the entries that the node has applied, from any member, and the number of their puts and KiB.
+    pub fn add_applied(&mut self, entries: u64, put_cost: u64) {
+        self.window.round.applied_cost += entries * CALL_COST + put_cost;
     }
 
     /// Returns whether a new request can be admitted at once.
@@ -186,92 +209,78 @@ impl<T> FairQueue<T> {
     }
 
     /// Counts a request as admitted, until [`FairQueue::finish`].
-    pub fn admit(&mut self, demand: &Demand, deadline: Instant, now: Instant) -> Ticket {
+    pub fn admit(&mut self, demand: &Demand, timeout: Duration, now: Instant) -> Ticket {
         self.window.take(demand.cost);
-        Ticket { class: demand.class, cost: demand.cost, admitted_at: now, deadline }
+        Ticket { class: demand.class, cost: demand.cost, admitted_at: now, timeout }
     }
 
-    /// Ends an admitted request. `is_success` is `None` if it was canceled.
-    pub fn finish(&mut self, ticket: Ticket, is_success: Option<bool>, now: Instant) {
-        self.window.release(ticket.cost);
-        if is_success.is_some() && now < ticket.deadline {
-            if now - self.completed_at.max(ticket.admitted_at) >= STALL {
-                self.resumed_at = now;
-            }
-            self.completed_at = now;
-        }
-        // A refusal takes no fsync and no round trip.
-        if is_success == Some(true) {
-            self.window.adapt(ticket.admitted_at, now, !self.calls.is_empty());
-        }
+    /// Ends an admitted request.
+    pub fn finish(&mut self, ticket: Ticket, is_success: bool, now: Instant) {
+        self.window.release(&ticket, is_success, !self.calls.is_empty(), now);
     }
 
-    /// Queues a request, or returns it if its client has too much of what is left for waiting requests. `free_places`
-    /// is the number of further requests that may be pending.
-    pub fn push(&mut self, queued: Queued<T>, free_places: usize) -> Option<Queued<T>> {
+    /// Queues a request. Call [`FairQueue::evict`] next.
+    pub fn push(&mut self, queued: Queued<T>) {
         let Queued { call, demand, arrived_at, deadline, .. } = queued;
-        let (calls, bytes) = self.backlogs.get(&queued.client).map_or((0, 0), |it| (it.calls.len(), it.bytes));
-        if calls > free_places * PLACES_FACTOR
-            || calls > 0 && bytes + demand.bytes + self.bytes > WAITING_BYTES_MAX
-            || self.bytes > WAITING_BYTES_MAX
-        {
-            return Some(queued);
-        }
         let backlog = self.backlogs.entry(queued.client.clone()).or_insert_with(|| {
             // Not in this round, or a stream of new connections would keep it from ending.
             self.turns.insert((self.round + CALL_COST, call), queued.client.clone());
             Backlog::default()
         });
         backlog.calls.insert(call);
-        backlog.bytes += demand.bytes;
-        self.bytes += demand.bytes;
-        let due = arrived_at + demand.origin.timeout.unwrap_or(Duration::MAX).min(deadline - arrived_at) / 2;
+        self.resize(&queued.client, |bytes| bytes + demand.bytes);
+        let timeout = demand.origin.timeout.unwrap_or(Duration::MAX).min(deadline.since(arrived_at));
+        let due = arrived_at + (timeout - timeout / TIMEOUT_PARTS);
         self.due.insert((due, call));
-        self.calls.insert(call, (queued, due));
-        None
+        self.calls.insert(call, Entry { queued, due, saturated: self.window.saturated });
+    }
+
+    /// Removes the newest request of the client that holds most, if the memory or the pending requests have run out.
+    pub fn evict(&mut self, lacks_places: bool) -> Option<Queued<T>> {
+        let (_, largest) = self.holders.last().filter(|_| lacks_places || self.bytes > self.bytes_max)?;
+        self.remove(*self.backlogs[largest].calls.last()?)
     }
 
     /// Removes a request, if it is waiting. Its client keeps its turn.
     pub fn remove(&mut self, call: CallId) -> Option<Queued<T>> {
-        let (queued, due) = self.calls.remove(&call)?;
+        let Entry { queued, due, .. } = self.calls.remove(&call)?;
         self.due.remove(&(due, call));
-        self.bytes -= queued.demand.bytes;
-        if !self.late.remove(&call) {
-            leave_backlog(&mut self.backlogs, &queued);
-        }
+        self.resize(&queued.client, |bytes| bytes - queued.demand.bytes).calls.remove(&call);
         if self.calls.is_empty() {
             self.backlogs.clear();
             self.turns.clear();
+            self.turns_lead = 0;
         }
         Some(queued)
     }
 
-    /// Removes the next request that has waited long enough, or whose turn it is.
+    fn resize(&mut self, client: &Client, change: impl Fn(usize) -> usize) -> &mut Backlog {
+        let backlog = self.backlogs.get_mut(client).expect("a waiting request has a client");
+        self.holders.remove(&(backlog.bytes, client.clone()));
+        backlog.bytes = change(backlog.bytes);
+        self.holders.extend((backlog.bytes > 0).then(|| (backlog.bytes, client.clone())));
+        self.bytes = change(self.bytes);
+        backlog
+    }
+
+    /// Removes the next request that cannot finish in time, or whose turn it is.
     pub fn pop(&mut self, now: Instant) -> Option<(Queued<T>, Outcome)> {
         while let Some(&(_, call)) = self.due.first().filter(|(due, _)| *due <= now) {
-            let (queued, due) = self.calls.get_mut(&call).expect("a due request is waiting");
+            let Entry { queued, due, saturated } = self.calls.get_mut(&call).expect("a due request is waiting");
             if queued.deadline <= now {
                 return Some((self.remove(call)?, Outcome::Admitted));
             }
-            let (is_late, time_left) = (self.late.contains(&call), queued.deadline - now);
-            let has_served_others = match is_late {
-                true => now - self.completed_at < time_left,
-                false => self.resumed_at <= queued.arrived_at && now - self.completed_at < STALL,
-            };
-            if has_served_others && queued.arrived_at < self.completed_at {
+            if 3 * (self.window.saturated - *saturated) >= now - queued.arrived_at {
                 return Some((self.remove(call)?, Outcome::Refused));
             }
+            // An election or a slow disk has held it up, and may end at any time.
             self.due.pop_first();
-            *due = if is_late { queued.deadline } else { now + time_left / 2 };
+            *due = queued.deadline;
             self.due.insert((*due, call));
-            if self.late.insert(call) {
-                leave_backlog(&mut self.backlogs, queued);
-            }
         }
-        if !self.window.has_space() {
-            return None;
-        }
-        let call = self.take_turn().or_else(|| self.late.last().copied())?;
+        let oldest = *self.calls.keys().next().filter(|_| self.window.has_space())?;
+        let (call, sign) = if self.turns_lead > 0 { (oldest, -1) } else { (self.take_turn()?, 1) };
+        self.turns_lead += sign * self.calls[&call].queued.demand.cost as i64;
         Some((self.remove(call)?, Outcome::Admitted))
     }
 
@@ -281,7 +290,7 @@ impl<T> FairQueue<T> {
             let ((round, _), client) = self.turns.pop_first()?;
             self.round = round;
             if let Some(&call) = self.backlogs[&client].calls.first() {
-                self.turns.insert((round + self.calls[&call].0.demand.cost, call), client);
+                self.turns.insert((round + self.calls[&call].queued.demand.cost, call), client);
                 return Some(call);
             }
             self.backlogs.remove(&client);
@@ -292,12 +301,6 @@ impl<T> FairQueue<T> {
     pub fn next_due(&self) -> Instant {
         self.due.first().map_or(Instant::NEVER, |(due, _)| *due)
     }
-}
-
-fn leave_backlog<T>(backlogs: &mut BTreeMap<Client, Backlog>, queued: &Queued<T>) {
-    let backlog = backlogs.get_mut(&queued.client).expect("a waiting request has a client");
-    backlog.calls.remove(&queued.call);
-    backlog.bytes -= queued.demand.bytes;
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Runs the node: the event loop that steps it, its input queue, and its access to the clock, the disk and the network.
 
 pub(crate) mod blocking;
+pub(crate) mod budgets;
 pub(crate) mod calls;
 pub(crate) mod dns;
 pub mod driver;

@@ -10,8 +10,11 @@ use detcd_core::types::CallId;
 use detcd_core::{Input, Instant};
 
 use super::driver::Published;
-use super::fair_queue::{Client, FairQueue, Outcome, Queued, Ticket};
+use super::fair_queue::{Client, FairQueue, Outcome, QueueLimits, Queued, Ticket};
 use super::inbox::{Answer, Waiting};
+
+/// Waiting requests leave one of this many parts of the pending requests to others.
+const RESERVED_PARTS: usize = 9;
 
 /// A request as the node takes it.
 pub(super) struct Call {
@@ -36,8 +39,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub fn new(calls_max: usize, window_min: u64) -> Pending {
-        Pending { calls: BTreeMap::new(), calls_max, queues: [window_min; 2].map(FairQueue::new) }
+    pub fn new(calls_max: usize, limits: QueueLimits) -> Pending {
+        Pending { calls: BTreeMap::new(), calls_max, queues: [limits; 2].map(FairQueue::new) }
     }
 
     /// Returns the most requests that may be pending.
@@ -56,14 +59,15 @@ impl Pending {
     ) -> Option<Input> {
         let (call, deadline, demand) = (item.call, item.deadline, waiting.demand);
         let has_turn = demand.filter(|demand| self.queues[demand.class as usize].is_open());
-        let ticket = has_turn.map(|demand| self.queues[demand.class as usize].admit(&demand, deadline, now));
+        let ticket = has_turn.map(|demand| self.queues[demand.class as usize].admit(&demand, deadline.since(now), now));
         let before = self.calls.insert(call, (waiting, ticket));
         assert!(before.is_none(), "call {call} is used twice");
         let Some(demand) = demand.filter(|_| ticket.is_none()) else { return Some(item.into()) };
         let client = user(&item.caller).unwrap_or(Client::Connection(demand.origin.connection));
         let queued = Queued { call, client, demand, arrived_at: now, deadline, item: Box::new(item) };
-        let free_places = self.calls_max.saturating_sub(self.calls.len());
-        if let Some(queued) = self.queues[demand.class as usize].push(queued, free_places) {
+        self.queues[demand.class as usize].push(queued);
+        let mut lacks_places = self.calls.len() + self.calls_max.div_ceil(RESERVED_PARTS) > self.calls_max;
+        while let Some(queued) = self.queues[demand.class as usize].evict(std::mem::take(&mut lacks_places)) {
             self.leave_queue(queued, Outcome::Refused, published, now);
         }
         None
@@ -92,7 +96,7 @@ impl Pending {
             return None;
         }
         let (_, ticket) = self.calls.get_mut(&call).expect("a waiting request is pending");
-        *ticket = Some(self.queues[demand.class as usize].admit(&demand, deadline, now));
+        *ticket = Some(self.queues[demand.class as usize].admit(&demand, deadline.since(arrived_at), now));
         Some((*item).into())
     }
 
@@ -104,7 +108,8 @@ impl Pending {
     /// Counts what a step has applied.
     pub fn add_applied(&mut self, activity: &Activity) {
         let entries = activity.applied.iter().map(|kind| u64::from(kind.count)).sum();
-        self.queues.iter_mut().for_each(|queue| queue.add_applied(entries, activity.operations.puts));
+        let put_cost = activity.operations.puts + activity.operations.put_bytes / 1024;
+        self.queues.iter_mut().for_each(|queue| queue.add_applied(entries, put_cost));
     }
 
     /// Returns whether any request waits for its turn.
@@ -120,18 +125,18 @@ impl Pending {
     /// Answers a request, unless it was canceled.
     pub fn answer(&mut self, call: CallId, answer: Answer, now: Instant) {
         let is_success = !matches!(answer, Answer::Reply(Err(_)));
-        if let Some(waiting) = self.remove(call, Some(is_success), now) {
+        if let Some(waiting) = self.remove(call, is_success, now) {
             waiting.answer(answer);
         }
     }
 
     /// Drops a request whose client has gone. Returns whether the node may know of it.
     pub fn cancel(&mut self, call: CallId, now: Instant) -> bool {
-        self.remove(call, None, now);
+        self.remove(call, false, now);
         self.queues.iter_mut().all(|queue| queue.remove(call).is_none())
     }
 
-    fn remove(&mut self, call: CallId, is_success: Option<bool>, now: Instant) -> Option<Waiting> {
+    fn remove(&mut self, call: CallId, is_success: bool, now: Instant) -> Option<Waiting> {
         let (waiting, ticket) = self.calls.remove(&call)?;
         if let Some(ticket) = ticket {
             self.queues[ticket.class as usize].finish(ticket, is_success, now);

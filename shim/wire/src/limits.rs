@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-/// The maximum number of concurrent streams on a connection. Further streams are refused individually.
-pub const STREAMS_MAX: usize = 16_384;
+/// The largest limit on the concurrent streams of a connection, and as in etcd the default. jetcd opens one for each
+/// watcher. Their headers count towards the memory budget.
+pub const STREAMS_MAX: usize = u32::MAX as usize;
 /// The receive window of each stream. It is large enough that a request of ordinary size never waits for a
 /// WINDOW_UPDATE.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -23,7 +24,8 @@ pub const UNSENT_BYTES_MAX: usize = 256 << 10;
 
 /// The rate limit on stream resets, whether the client sends them or provokes them. Unlimited resets are a denial of
 /// service (CVE-2023-44487, CVE-2025-8671). The limit is generous because a client whose calls time out together
-/// cancels many at once, and its connection, with all its watches, must survive that.
+/// cancels many at once, and its connection, with all its watches, must survive that. Streams that have been open for
+/// a second do not count.
 pub const RESETS: RateLimit = RateLimit::new(16_384, 10_000);
 /// The rate limit on frames that make no progress: SETTINGS, PRIORITY, frames of unknown types, and empty DATA frames.
 pub const IDLE_FRAMES: RateLimit = RateLimit::new(2_000, 200);

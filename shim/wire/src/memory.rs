@@ -6,7 +6,7 @@
 //! one that holds more is paused, loses a request, or is closed. So a client that hoards memory cannot harm the others.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// Smaller changes are not reported, to limit contention on the shared counter.
 const REPORT_THRESHOLD_BYTES: usize = 4 << 10;
@@ -17,6 +17,7 @@ pub struct Memory {
     bytes_max: usize,
     bytes: AtomicUsize,
     connections: AtomicUsize,
+    is_scarce: AtomicBool,
 }
 
 /// One connection's usage of the budget. It is released on drop.
@@ -29,7 +30,17 @@ pub(crate) struct Usage {
 impl Memory {
     /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Arc<Memory> {
-        Arc::new(Memory { bytes_max, bytes: 0.into(), connections: 0.into() })
+        Arc::new(Memory { bytes_max, bytes: 0.into(), connections: 0.into(), is_scarce: false.into() })
+    }
+
+    /// Says whether the process is low on memory. Connections then lose what they hold for a client that does not read,
+    /// even within the budget.
+    pub fn set_scarce(&self, is_scarce: bool) {
+        self.is_scarce.store(is_scarce, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.is_scarce.load(Ordering::Relaxed)
     }
 
     /// Returns the size of the budget.

@@ -27,6 +27,10 @@ choices! {
         LargeDeletion = "large-deletion",
         /// Keys without values fill the quota, and the operator follows the manual.
         FullQuota = "full-quota",
+        /// Pipelined puts arrive at a fifth of the capacity, while every second fsync is slow.
+        UnevenDisk = "uneven-disk",
+        /// A proxy has many writes in flight on one connection, beside many clients with two each.
+        Proxy = "proxy",
     }
 }
 

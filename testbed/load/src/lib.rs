@@ -23,6 +23,8 @@ mod preload;
 mod report;
 mod run;
 mod shape;
+#[doc(hidden)]
+pub mod shapes;
 mod tls;
 mod watcher;
 

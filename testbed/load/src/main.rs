@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 use detcd_harness::launch;
 use detcd_load::bench::{BenchOptions, compare};
 use detcd_load::kube::{self, KubeOptions, Remote};
+use detcd_load::shapes::{self, ShapesOptions};
 use detcd_load::{CpuMeter, LoadOptions, run};
 
 /// Generates closed-loop load on an etcd-compatible cluster and reports throughput, latency and CPU time.
@@ -40,6 +41,8 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
+    /// Run loads that are drawn from seeds on detcd and etcd, and fail if detcd alone has errors or takes more CPU time.
+    Shapes(ShapesOptions),
     /// Write a cluster's objects to standard output, for `kube --values-file`.
     Dump {
         #[command(flatten)]
@@ -72,6 +75,9 @@ fn main() -> ExitCode {
         None => load(&command.load, command.json),
         Some(Action::Bench { options, json }) => bench(&options, json),
         Some(Action::Kube { options, json }) => run_kube(&options, json),
+        Some(Action::Shapes(options)) => {
+            shapes::run(&options, &mut |line| println!("{line}")).map_err(|error| error.to_string())
+        }
         Some(Action::Dump { remote, prefix }) => {
             kube::dump::write(&remote, &prefix, std::io::BufWriter::new(std::io::stdout()))
                 .map_err(|error| error.to_string())

@@ -107,6 +107,11 @@ pub(crate) fn has_keepalive(world: &World, machine: MachineId) -> bool {
     world.settings.has(machine, 2, 300)
 }
 
+/// Returns a member's limit on the streams of a connection, if it has one.
+pub(crate) fn streams_max(world: &World, machine: MachineId) -> Option<u32> {
+    (world.settings.has(machine, 12, 600) && !world.settings.has(machine, 9, 200)).then_some(16_384)
+}
+
 /// Draws a member's optional flags. The members that serve a user's program have none of them.
 fn optional(world: &World, machine: MachineId) -> Vec<String> {
     let has = |number, odds| world.settings.has(machine, number, odds);
@@ -118,7 +123,7 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
         (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),
         // Unusual values that etcd accepts. They mean the default, are clamped to a limit, or have no effect.
         (has(9, 200), &["max-concurrent-streams=0", "self-signed-cert-validity=0x1000", "pre-vote=false"]),
-        (has(12, 200), &["max-concurrent-streams=100_000", "enable-pprof"]),
+        (streams_max(world, machine).is_some(), &["max-concurrent-streams=16_384", "enable-pprof"]),
         (has(10, 200), &["auto-compaction-mode=revision", "auto-compaction-retention=1h"]),
         (world.settings.has_console(machine), &["enable-console"]),
         (requires_encryption, &["encryption-required"]),

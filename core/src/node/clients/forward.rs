@@ -102,8 +102,7 @@ impl Clients {
     /// Handles a rejection by the leader of `term`. It will never execute the request, so a retry is safe.
     fn on_forward_refused(&mut self, ctx: &NodeContext, sequence: u64, term: Term, reason: Reason, out: &mut Outputs) {
         self.reads.refused(sequence);
-        if let Some(forwarded) = self.forwarded_lease_ops.open.get_mut(&sequence) {
-            forwarded.again_at = ctx.now + ctx.config.heartbeat_interval;
+        if self.forwarded_lease_ops.retry_at(sequence, ctx.now + ctx.config.heartbeat_interval) {
             return;
         }
         let Some(proposal) = self.proposals.get(sequence) else { return };

@@ -1,7 +1,7 @@
 //! Lease keepalive and time-to-live requests. The leader serves them from its lease clock, and a follower forwards
 //! them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::contract::{Caller, ReadRequest, Request, Status};
 use crate::effect::{Note, Outputs};
@@ -23,27 +23,45 @@ use crate::types::{CallId, LeaseId, LogIndex, NodeId, Term};
 /// The lease operations that were forwarded to the leader and have no reply yet, by sequence number.
 #[derive(Default)]
 pub(crate) struct ForwardedLeaseOps {
-    pub(crate) open: BTreeMap<u64, ForwardedLeaseOp>,
+    open: BTreeMap<u64, ForwardedLeaseOp>,
+    /// The same by the term in which they were sent, and then by the time of their retry.
+    due: BTreeSet<(Term, Instant, u64)>,
 }
 
-pub(crate) struct ForwardedLeaseOp {
+struct ForwardedLeaseOp {
     call: CallId,
     op: LeaseOp,
     term: Term,
-    pub(crate) again_at: Instant,
+    again_at: Instant,
 }
 
 impl ForwardedLeaseOps {
-    /// Returns the earliest time at which an operation is due for a retry.
+    /// Returns the earliest time at which an operation is due for a retry. After a step, all are of one term.
     pub(crate) fn next_again(&self) -> Option<Instant> {
-        self.open.values().map(|forwarded| forwarded.again_at).min()
+        self.due.first().map(|(_, again_at, _)| *again_at)
     }
 
-    /// Removes and returns the operations that have timed out or were sent in another term, by sequence number.
-    fn take_stale(&mut self, now: Instant, term: Term) -> Vec<(u64, ForwardedLeaseOp)> {
-        let stale = |forwarded: &ForwardedLeaseOp| forwarded.again_at <= now || forwarded.term != term;
-        let keys: Vec<u64> = self.open.iter().filter(|(_, f)| stale(f)).map(|(sequence, _)| *sequence).collect();
-        keys.into_iter().map(|sequence| (sequence, self.open.remove(&sequence).expect("listed"))).collect()
+    /// Moves the retry of an operation. Returns false if there is none with this sequence number.
+    pub(crate) fn retry_at(&mut self, sequence: u64, again_at: Instant) -> bool {
+        let Some(forwarded) = self.remove(sequence) else { return false };
+        self.insert(sequence, ForwardedLeaseOp { again_at, ..forwarded });
+        true
+    }
+
+    fn insert(&mut self, sequence: u64, forwarded: ForwardedLeaseOp) {
+        self.due.insert((forwarded.term, forwarded.again_at, sequence));
+        self.open.insert(sequence, forwarded);
+    }
+
+    fn remove(&mut self, sequence: u64) -> Option<ForwardedLeaseOp> {
+        self.open.remove(&sequence).inspect(|it| _ = self.due.remove(&(it.term, it.again_at, sequence)))
+    }
+
+    /// Removes an operation that has timed out or was sent in an earlier term, and returns it with its sequence number.
+    fn pop_stale(&mut self, now: Instant, term: Term) -> Option<(u64, ForwardedLeaseOp)> {
+        let &(_, _, sequence) =
+            self.due.first().filter(|(sent_in, again_at, _)| *sent_in != term || *again_at <= now)?;
+        Some((sequence, self.remove(sequence)?))
     }
 }
 
@@ -188,7 +206,7 @@ impl Clients {
     /// the sequence numbers of those that were sent in `term`.
     pub(crate) fn take_back_lease_ops(&mut self, ctx: &NodeContext, term: Term) -> BTreeMap<CallId, u64> {
         let mut retried = BTreeMap::new();
-        for (sequence, forwarded) in self.forwarded_lease_ops.take_stale(ctx.now, term) {
+        while let Some((sequence, forwarded)) = self.forwarded_lease_ops.pop_stale(ctx.now, term) {
             let ForwardedLeaseOp { call, op, term: sent_in, .. } = forwarded;
             if self.calls.is_pending(call) {
                 self.reads.enqueue(Waiter::Lease { call, op });
@@ -223,14 +241,14 @@ impl Clients {
                 LeaseOp::TimeToLive(_) => pb::forward_request::What::LeaseTimeToLive(pb::LeaseTimeToLive { id }),
             };
             let again_at = ctx.now + ctx.config.election_timeout;
-            self.forwarded_lease_ops.open.insert(sequence, ForwardedLeaseOp { call, op, term, again_at });
+            self.forwarded_lease_ops.insert(sequence, ForwardedLeaseOp { call, op, term, again_at });
             ctx.forward_request_for(&caller, leader, term, sequence, what, out);
         }
     }
 
     /// Handles the leader's reply to a forwarded lease operation.
     pub(crate) fn on_lease_reply(&mut self, sequence: u64, state: &pb::LeaseState, out: &mut Outputs) {
-        let Some(forwarded) = self.forwarded_lease_ops.open.remove(&sequence) else { return };
+        let Some(forwarded) = self.forwarded_lease_ops.remove(sequence) else { return };
         let call = forwarded.call;
         match forwarded.op {
             _ if !state.refusal.is_empty() => {

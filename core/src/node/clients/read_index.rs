@@ -34,7 +34,7 @@ impl Clients {
         for (index, waiter) in self.reads.take_confirmed_for_followers() {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
-        if store.is_apply_behind(&ctx.budget) {
+        if store.is_apply_behind(&ctx.budget) && self.reads.has_changed_since_examined(store.applied()) {
             self.renew_before_apply(ctx, log, store, out);
         }
     }

@@ -4,6 +4,8 @@
 //! its own request context. A follower requests the read index from the leader with a detcd message. A read then waits
 //! until that index is applied locally. Lease keepalives and time-to-live requests go through the same rounds.
 
+use std::collections::BTreeMap;
+
 use crate::activity::Event;
 use crate::contract::ReadRequest;
 use crate::node::context::PeerCall;
@@ -88,8 +90,18 @@ pub(crate) struct Round {
 #[derive(Default)]
 pub(crate) struct Reads {
     waiting: Vec<Waiter>,
+    /// This many at the front of `waiting` are known to be no lease operations.
+    plain_waiting: usize,
     round: Option<Round>,
-    confirmed: Vec<(LogIndex, Waiter)>,
+    /// By read index, and then in the order of their confirmation.
+    confirmed: BTreeMap<(LogIndex, u64), Waiter>,
+    confirmations: u64,
+    /// The followers' confirmed requests for a read index, which need not wait for this member's apply.
+    for_followers: Vec<(LogIndex, Waiter)>,
+    /// The applied index at which the confirmed keepalives were last examined, unless a round has completed since.
+    examined_at: Option<LogIndex>,
+    /// See [`crate::activity::Activity::request_work`].
+    pub(crate) work: u64,
     parked: Vec<Waiter>,
     /// Whether the parked reads should be retried at the next `unpark_if_wanted`.
     unpark_wanted: bool,
@@ -110,6 +122,7 @@ impl Reads {
     pub(crate) fn start_round(&mut self, id: u64, term: Term, until: Instant) {
         assert!(self.wants_round(), "a round without need");
         let waiters = std::mem::take(&mut self.waiting);
+        self.plain_waiting = 0;
         self.round = Some(Round { id, term, until, waiters });
     }
 
@@ -125,7 +138,8 @@ impl Reads {
             _ => None,
         };
         let waited = round.waiters.iter().filter_map(waited).collect();
-        self.confirmed.extend(round.waiters.into_iter().map(|waiter| (index, waiter)));
+        round.waiters.into_iter().for_each(|waiter| self.confirmed_elsewhere(index, waiter));
+        self.examined_at = None;
         waited
     }
 
@@ -139,6 +153,7 @@ impl Reads {
     }
 
     fn give_up(&mut self) {
+        self.plain_waiting = 0;
         if let Some(round) = self.round.take() {
             self.waiting.splice(0..0, round.waiters);
         }
@@ -156,62 +171,64 @@ impl Reads {
     /// Requeues local lease operations, which need a new round and the new leader's lease clock.
     pub(crate) fn step_down(&mut self) {
         self.give_up();
-        let (leases, rest) = std::mem::take(&mut self.confirmed)
-            .into_iter()
-            .partition(|(_, waiter)| matches!(waiter, Waiter::Lease { .. }));
-        self.confirmed = rest;
-        self.waiting.extend(Vec::into_iter(leases).map(|(_, waiter)| waiter));
+        let leases = self.confirmed.extract_if(.., |_, waiter| matches!(waiter, Waiter::Lease { .. }));
+        self.waiting.extend(leases.map(|(_, waiter)| waiter));
+        self.for_followers.clear();
         let is_local = |waiter: &Waiter| !matches!(waiter, Waiter::Forwarded { .. });
         self.waiting.retain(is_local);
         self.parked.retain(is_local);
-        self.confirmed.retain(|(_, waiter)| is_local(waiter));
+        self.confirmed.retain(|_, waiter| is_local(waiter));
     }
 
     /// Removes and returns the reads whose read index is at most `applied`.
     pub(crate) fn release(&mut self, applied: LogIndex) -> Vec<(LogIndex, Waiter)> {
-        if self.confirmed.iter().all(|(index, _)| *index > applied) {
-            return Vec::new();
-        }
-        let (ready, rest) = std::mem::take(&mut self.confirmed).into_iter().partition(|(index, _)| *index <= applied);
-        self.confirmed = rest;
-        ready
+        let ready = self.confirmed.extract_if(..=(applied, u64::MAX), |_, _| true);
+        ready.map(|((index, _), waiter)| (index, waiter)).collect()
     }
 
     /// Removes and returns the followers' confirmed requests for a read index, whether that is applied or not.
     pub(crate) fn take_confirmed_for_followers(&mut self) -> Vec<(LogIndex, Waiter)> {
-        self.confirmed.extract_if(.., |(_, waiter)| matches!(waiter, Waiter::Forwarded { lease: None, .. })).collect()
+        std::mem::take(&mut self.for_followers)
+    }
+
+    /// Returns whether a round has completed or `applied` has changed since the last call.
+    pub(crate) fn has_changed_since_examined(&mut self, applied: LogIndex) -> bool {
+        self.examined_at.replace(applied) != Some(applied)
     }
 
     /// Removes and returns the confirmed keepalives, whatever their read index.
     pub(crate) fn take_confirmed_keep_alives(&mut self) -> Vec<(LogIndex, Waiter)> {
-        let is_keep_alive = |(_, waiter): &mut (LogIndex, Waiter)| match waiter {
+        self.work += self.confirmed.len() as u64;
+        let is_keep_alive = |_: &(LogIndex, u64), waiter: &mut Waiter| match waiter {
             Waiter::Lease { op, .. } | Waiter::Forwarded { lease: Some(op), .. } => {
                 matches!(op, LeaseOp::KeepAlive { .. })
             }
             _ => false,
         };
-        self.confirmed.extract_if(.., is_keep_alive).collect()
+        self.confirmed.extract_if(.., is_keep_alive).map(|((index, _), waiter)| (index, waiter)).collect()
     }
 
     /// Removes and returns the local lease operations that are not in a round, so that they can be forwarded.
     pub(crate) fn take_lease_ops(&mut self) -> Vec<(CallId, LeaseOp)> {
-        if self.waiting.is_empty() {
-            return Vec::new();
-        }
-        let (leases, rest) = std::mem::take(&mut self.waiting)
-            .into_iter()
-            .partition::<Vec<_>, _>(|waiter| matches!(waiter, Waiter::Lease { .. }));
-        self.waiting = rest;
+        self.work += (self.waiting.len() - self.plain_waiting) as u64;
+        let is_lease = |waiter: &mut Waiter| matches!(waiter, Waiter::Lease { .. });
         let op = |waiter| match waiter {
             Waiter::Lease { call, op } => (call, op),
-            _ => unreachable!("partitioned"),
+            _ => unreachable!("it is a lease operation"),
         };
-        leases.into_iter().map(op).collect()
+        let leases = self.waiting.extract_if(self.plain_waiting.., is_lease).map(op).collect();
+        self.plain_waiting = self.waiting.len();
+        leases
     }
 
     /// Queues a read whose read index is already known, for example from the leader's reply to a lease operation.
     pub(crate) fn confirmed_elsewhere(&mut self, index: LogIndex, waiter: Waiter) {
-        self.confirmed.push((index, waiter));
+        self.confirmations += 1;
+        self.work += 1;
+        match waiter {
+            Waiter::Forwarded { lease: None, .. } => self.for_followers.push((index, waiter)),
+            _ => drop(self.confirmed.insert((index, self.confirmations), waiter)),
+        }
     }
 
     /// Parks a request that cannot be answered yet. It joins a new round after the next tick or leader change.
@@ -226,23 +243,26 @@ impl Reads {
             Waiter::Watchers | Waiter::Quota => true,
             Waiter::Forwarded { requester, .. } => now < requester.until,
         };
+        self.work += self.len() as u64;
+        self.plain_waiting = 0;
         self.waiting.retain(wanted);
         self.parked.retain(wanted);
         if let Some(round) = &mut self.round {
             round.waiters.retain(wanted);
         }
-        self.confirmed.retain(|(_, waiter)| wanted(waiter));
+        self.confirmed.retain(|_, waiter| wanted(waiter));
+        self.for_followers.retain(|(_, waiter)| wanted(waiter));
     }
 
     /// Returns whether no read is pending at any stage.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.round.is_none() && self.confirmed.is_empty() && self.parked.is_empty()
+        self.round.is_none() && self.len() == 0
     }
 
     /// Returns the number of pending reads at all stages.
     pub(crate) fn len(&self) -> usize {
         let in_round = self.round.as_ref().map_or(0, |round| round.waiters.len());
-        self.waiting.len() + in_round + self.confirmed.len() + self.parked.len()
+        self.waiting.len() + in_round + self.confirmed.len() + self.for_followers.len() + self.parked.len()
     }
 
     /// Moves the parked reads back to the queue. Called on every tick and leader change.

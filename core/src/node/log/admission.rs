@@ -104,6 +104,8 @@ pub(crate) enum Delay {
     EarlierTerm,
     /// As many keys as the scan limit were counted in this step, or for the entries in flight.
     Counting,
+    /// The entries in flight, of which this is the first, may store so many values again that they reach the quota.
+    Keeping(LogIndex),
 }
 
 /// Upper bounds on what one entry does when it is applied.
@@ -172,6 +174,11 @@ impl InFlight {
         is_at_limit.then_some(Delay::Counting)
     }
 
+    /// Returns why a write that keeps values may have to wait now.
+    pub(crate) fn keeping(&self) -> Option<Delay> {
+        self.entries.front().filter(|_| self.totals.kept_bytes > 0).map(|(index, _)| Delay::Keeping(*index))
+    }
+
     /// Checks a proposal against the applied state and the entries in flight. `is_view_current` says whether `view`
     /// includes all entries of earlier terms, about which nothing is recorded here.
     ///
@@ -210,7 +217,8 @@ impl InFlight {
         let counted_keys = counted_keys.ok_or(ProposeError::Busy)?;
         let kept_bytes = footprint.kept_bytes(view, self.totals.largest.bytes());
         if kept_bytes > 0 && !self.may_keep(ctx.config.quota_bytes, view, kept_bytes) {
-            return Err(ProposeError::Busy);
+            // The estimates may be much too high. The applied sizes are exact.
+            return Err(if self.keeping().is_some() { ProposeError::Later } else { ProposeError::Busy });
         }
         Ok(Admitted { kept_bytes, counted_keys, ..admitted })
     }

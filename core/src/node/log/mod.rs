@@ -141,7 +141,7 @@ impl Log {
     pub(crate) fn admission_delay(&mut self, ctx: &NodeContext, view: &StoreView) -> Option<Delay> {
         let term = self.consensus.soft_state().term;
         self.in_flight.prune(term, view.applied());
-        self.in_flight.delay(ctx, self.consensus.applied().term == term)
+        self.in_flight.delay(ctx, self.consensus.applied().term == term).or(self.in_flight.keeping())
     }
 
     /// Returns the leases whose revocation this leader has proposed after the index `applied`.

@@ -5,6 +5,7 @@
 //! instead, which only an operator clears.
 //!
 //! Deletion is the way out, but its tombstones take memory until they are compacted. The alarm reserves that memory.
+//! `store/repacking.rs` makes the process shrink with the store.
 
 use crate::config::MEMORY_ALARM_SINCE;
 use crate::effect::Outputs;
@@ -19,86 +20,17 @@ use crate::node::store::Store;
 use crate::node_status::Readiness;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{self as etcd, AlarmType};
-use crate::state_machine::StoreView;
 use crate::types::NodeId;
 
-/// The share of the limit by which the store must shrink to end the alarm although the process has not shrunk.
-const FREED_PERCENT: u64 = 10;
-/// At this share of the limit, memory is low whatever the store has freed.
-const CRITICAL_PERCENT: u64 = 97;
+/// The alarm ends below this share of the limit.
+const RECOVERED_PERCENT: u64 = 85;
 /// The leader clears the alarm of a member that has been silent for this many election timeouts.
 const SILENT_ELECTION_TIMEOUTS: u32 = 5;
-
-/// The size of the store in memory, by two measures.
-#[derive(Clone, Copy, Debug)]
-struct StoreSize {
-    /// Live keys count twice, so that a deletion changes it little until it is compacted.
-    bytes: u64,
-    /// The size with the reserve for deleting all keys, and at least `bytes`.
-    reserved_bytes: u64,
-}
-
-impl StoreSize {
-    fn of(view: &StoreView, reserve_bytes: u64) -> StoreSize {
-        let bytes = view.memory_bytes() + view.store.mvcc.live_key_bytes();
-        StoreSize { bytes, reserved_bytes: bytes.max(view.memory_bytes() + reserve_bytes) }
-    }
-
-    fn max(self, other: StoreSize) -> StoreSize {
-        StoreSize { bytes: self.bytes.max(other.bytes), reserved_bytes: self.reserved_bytes.max(other.reserved_bytes) }
-    }
-
-    /// Returns how far the store is below `peak` by both measures.
-    fn bytes_below(self, peak: StoreSize) -> u64 {
-        peak.bytes.saturating_sub(self.bytes).min(peak.reserved_bytes.saturating_sub(self.reserved_bytes))
-    }
-}
-
-/// What a member concludes from its measurements.
-#[derive(Clone, Copy, Debug, Default)]
-enum Pressure {
-    #[default]
-    Normal,
-    /// The use is at the warning level. Since then, the store has had at most this size. What it frees now counts
-    /// towards ending a later alarm, which the reserve can raise for a store too small to free enough by itself.
-    High { peak: StoreSize },
-    /// Memory is low. Since the warning level, the store has had at most this size.
-    Low { peak: StoreSize },
-    /// The store has shrunk, but the process has not: an allocator cannot return pages that are partly in use. It
-    /// reuses them, so writes are safe until the store is back at this size.
-    Reusing { peak: StoreSize },
-}
-
-impl Pressure {
-    fn after(self, measured: MemoryUse, view: &StoreView) -> Pressure {
-        let (memory, is_critical) = (measured.with_reserve(view.deletion_bytes()), measured.reaches(CRITICAL_PERCENT));
-        let size = StoreSize::of(view, memory.used_bytes - measured.used_bytes);
-        let is_low = memory.reaches(MemoryUse::ALARM_PERCENT);
-        let by_use = |peak| if is_low { Pressure::Low { peak } } else { Pressure::High { peak } };
-        match self {
-            _ if !memory.reaches(MemoryUse::WARNING_PERCENT) => Pressure::Normal,
-            Pressure::Low { peak } => {
-                if !is_critical && size.bytes_below(peak) >= memory.share_bytes(FREED_PERCENT) {
-                    Pressure::Reusing { peak }
-                } else if !is_low && size.bytes < peak.bytes - peak.bytes / 4 {
-                    // Most of the memory is not the store's, so it may never get the use below the warning level.
-                    Pressure::High { peak }
-                } else {
-                    Pressure::Low { peak: peak.max(size) }
-                }
-            }
-            Pressure::Reusing { peak } if is_critical => Pressure::Low { peak },
-            Pressure::Reusing { peak } if size.bytes_below(peak) > 0 => self,
-            Pressure::High { peak } | Pressure::Reusing { peak } => by_use(peak.max(size)),
-            Pressure::Normal => by_use(size),
-        }
-    }
-}
 
 /// This member's memory pressure, and its proposal to change an alarm.
 #[derive(Default)]
 pub(crate) struct MemoryAlarm {
-    pressure: Pressure,
+    is_low: bool,
     /// Whether the last measurement reached the warning level. Compactions then run at full speed, and
     /// stalled snapshot transfers end early.
     pub(crate) is_scarce: bool,
@@ -108,7 +40,7 @@ pub(crate) struct MemoryAlarm {
 impl MemoryAlarm {
     /// Returns whether the member rejects writes that add data, even before its alarm is applied.
     pub(crate) fn is_low(&self) -> bool {
-        matches!(self.pressure, Pressure::Low { .. })
+        self.is_low
     }
 
     /// Takes a measurement, and proposes to raise or clear this member's alarm if it does not match.
@@ -121,8 +53,9 @@ impl MemoryAlarm {
         out: &mut Outputs,
     ) {
         let (view, own, readiness) = (store.state.as_view(), ctx.config.node_id, clients.deferred.readiness());
-        self.pressure = self.pressure.after(memory, view);
-        self.is_scarce = memory.with_reserve(view.deletion_bytes()).reaches(MemoryUse::WARNING_PERCENT);
+        let memory = memory.with_reserve(view.deletion_bytes());
+        self.is_low = memory.reaches(if self.is_low { RECOVERED_PERCENT } else { MemoryUse::ALARM_PERCENT });
+        self.is_scarce = memory.reaches(MemoryUse::WARNING_PERCENT);
         if self.is_low() {
             let has_version = view.version() >= MEMORY_ALARM_SINCE;
             let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };

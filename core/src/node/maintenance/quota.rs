@@ -12,6 +12,9 @@
 //! Apply checks the size of the store again, but takes the cost of the leases from the entry. So an alarm that depends
 //! on them is proposed only after a ReadIndex round: a lagging member may still have leases that were revoked. The same
 //! holds for the values that `ignore_value` keeps, which may have been replaced.
+//!
+//! While a compaction is being swept, the store may be about to shrink. No alarm is raised then, and the writes that
+//! would need one wait.
 
 use crate::contract::quota::GRANT_BYTES;
 use crate::effect::Outputs;
@@ -35,6 +38,8 @@ pub(crate) struct Quota {
     next_alarm: Instant,
     /// The cost of the write that needs the alarm, while a ReadIndex round confirms the number of leases.
     confirming: Option<i64>,
+    /// The size of the store when writes that wait for a sweep were last admitted again.
+    resumed_at_bytes: i64,
 }
 
 impl Quota {
@@ -66,10 +71,17 @@ impl Quota {
         }
     }
 
-    /// Returns whether no alarm is being confirmed or proposed, and none was rejected recently.
+    /// Returns whether no alarm is being confirmed or proposed, none was rejected recently, and no sweep runs.
     pub(crate) fn may_propose_alarm(&self, ctx: &NodeContext, clients: &Clients, store: &Store) -> bool {
         let is_under_way = self.confirming.is_some() || clients.is_under_way(ctx, self.alarm);
-        !is_under_way && (has_quota_alarm(ctx, store) || ctx.now >= self.next_alarm)
+        let is_due = ctx.now >= self.next_alarm && !store.state.as_view().is_sweeping();
+        !is_under_way && (has_quota_alarm(ctx, store) || is_due)
+    }
+
+    /// Returns whether the store has shrunk since the last call, and is below the quota.
+    pub(crate) fn has_shrunk(&mut self, ctx: &NodeContext, store: &Store) -> bool {
+        let before = std::mem::replace(&mut self.resumed_at_bytes, charged_bytes(store));
+        self.resumed_at_bytes < before && !reaches_quota(ctx, store, 0)
     }
 
     /// Proposes the alarm for a write of `cost_bytes` that would reach the quota, unless it is active or under way.

@@ -238,7 +238,8 @@ impl Member {
     /// because the store may have shrunk.
     pub(super) fn resume_after_quota_alarm(&mut self, out: &mut Outputs) {
         if !self.clients.waiting.quota_alarm.is_empty()
-            && self.maintenance.quota.may_propose_alarm(&self.ctx, &self.clients, &self.store)
+            && (self.maintenance.quota.may_propose_alarm(&self.ctx, &self.clients, &self.store)
+                || self.maintenance.quota.has_shrunk(&self.ctx, &self.store))
         {
             let calls = std::mem::take(&mut self.clients.waiting.quota_alarm);
             self.resume_all(calls, out);

@@ -187,7 +187,8 @@ impl Member {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
             Input::Memory(memory) => {
-                self.maintenance.memory.on_measurement(&self.ctx, &mut self.clients, &self.store, memory, out)
+                self.maintenance.memory.on_measurement(&self.ctx, &mut self.clients, &self.store, memory, out);
+                self.store.plan_repacking(&self.ctx, memory, self.maintenance.memory.is_scarce);
             }
             Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.transfer_to_successor(),

@@ -34,6 +34,7 @@ impl Member {
                 break;
             }
         }
+        out.activity.request_work += std::mem::take(&mut self.clients.reads.work);
         self.store.leases.adopt_some(|after| self.store.state.as_view().leases_after(after));
         self.store.leases.release_some();
         let header = self.store.header(&self.ctx, &self.log);

@@ -24,7 +24,7 @@ struct Timer {
 
 /// All timers. The Raft tick comes first, because it can make a leader step down. The others are independent, but their
 /// order is the order of the effects, so changing it changes the simulator's digests.
-const TIMERS: [Timer; 11] = [
+const TIMERS: [Timer; 12] = [
     Timer { why: "raft tick", due_at: |member| Some(member.next_tick), run: Some(Member::tick) },
     Timer {
         why: "deadline of a call",
@@ -69,6 +69,11 @@ const TIMERS: [Timer; 11] = [
         why: "compression",
         due_at: |member| member.store.next_compression(&member.ctx),
         run: None, // `step` begins with a slice.
+    },
+    Timer {
+        why: "repacking",
+        due_at: |member| member.store.next_repacking(),
+        run: Some(|Member { ctx, store, .. }, out| store.repack_some(ctx, out)),
     },
     Timer {
         why: "automatic compaction",

@@ -6,6 +6,7 @@ pub(crate) mod apply;
 pub(crate) mod compression;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
+mod repacking;
 pub(crate) mod watch_auth;
 
 use std::collections::VecDeque;
@@ -20,6 +21,7 @@ use crate::node::log::Log;
 use crate::node::store::compression::Compression;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
+use crate::node::store::repacking::Repacking;
 use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -40,6 +42,7 @@ pub(crate) struct Store {
     /// The term in which this member became leader, until the first entry of that term is applied.
     pub(crate) leads_in: Option<Term>,
     pub(crate) compression: Compression,
+    repacking: Repacking,
     pub(crate) hashes: Hashes,
     pub(crate) divergence: DivergenceCheck,
     pub(crate) unverified_watchers: UnverifiedWatchers,
@@ -60,6 +63,7 @@ impl Store {
                 .with_leases_per_step(config.leases_per_step),
             leads_in: None,
             compression: Compression::new(config),
+            repacking: Repacking::default(),
             hashes: Hashes::default(),
             divergence: DivergenceCheck::default(),
             unverified_watchers: UnverifiedWatchers::default(),

@@ -45,6 +45,32 @@ fn concurrent_puts_that_keep_their_values_do_not_outgrow_the_quota() {
 }
 
 #[test]
+fn puts_that_keep_small_values_wait_for_a_large_one_instead_of_failing() {
+    let (mut cluster, leader) = with_keys(10, 1, |config| config.quota_bytes = 400_000);
+    cluster.sync_ms = 10;
+    cluster.call(leader, put("large", &"v".repeat(30_000)));
+    let rewrite = || txn(Vec::new(), (0..10).map(|n| put_op(&format!("k{n}"), true)));
+    let calls: Vec<_> = (0..30).map(|n| cluster.call(n % 3, rewrite())).collect();
+    cluster.run_ms(500);
+    assert!(calls.iter().all(|call| cluster.answers[call].is_ok()));
+}
+
+#[test]
+fn a_write_waits_for_the_sweep_instead_of_raising_nospace() {
+    let (mut cluster, leader) = with_keys(300, 100, |config| {
+        config.quota_bytes = 60_000;
+        config.sweep_records = 10;
+    });
+    let deletion = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    cluster.ask(leader, Request::DeleteRange(deletion)).expect("its tombstones exceed the quota");
+    let revision = cluster.node(leader).view().revision();
+    cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: false })).expect("compacted");
+    cluster.ask(leader, put("k", "v")).expect("it fits after a part of the sweep");
+    cluster.run_ms(2_000);
+    assert_eq!(cluster.node(leader).view().alarms(), []);
+}
+
+#[test]
 fn the_long_ranges_of_a_writing_transaction_are_not_read_in_the_step_that_applies_it() {
     let (mut cluster, leader) = with_keys(5, 1, |config| config.scan_keys_max = 10_000);
     let all = || Op::RequestRange(pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() });

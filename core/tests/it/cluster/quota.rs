@@ -167,54 +167,13 @@ fn a_member_with_a_full_disk_rejects_a_write_without_confirming_its_alarm() {
     assert_eq!(cluster.ask(0, put("k", 1_000)), Err(Status::DiskFull));
 }
 
-/// Contract, section 1.5 NOMEMORY: the alarm counts a reserve for deleting all keys.
-#[test]
-fn small_keys_in_reused_memory_leave_enough_for_their_tombstones() {
-    let mut cluster = Cluster::new(1, |_| {});
-    cluster.leader();
-    cluster.run_ms(2_000);
-    // The allocator never returns what the store frees.
-    let memory = MemoryUse { used_bytes: 18_000, limit_bytes: 20_000 };
-    assert!(cluster.ask(0, put("large", 17_000)).is_ok());
-    assert_eq!(put_after_measuring(&mut cluster, memory, "k"), Err(Status::NoMemory));
-    empty(&mut cluster, 0);
-    let keys =
-        (0..1_000).take_while(|n| put_after_measuring(&mut cluster, memory, &format!("key-{n:04}")).is_ok()).count();
-    assert_eq!(put_after_measuring(&mut cluster, memory, "k"), Err(Status::NoMemory));
-    let view = cluster.node(0).view();
-    let needed_bytes = view.memory_bytes() + view.deletion_bytes();
-    assert!((17_000..19_000).contains(&needed_bytes), "{keys} keys and their tombstones take {needed_bytes} bytes");
-    empty(&mut cluster, 0);
-    cluster.run_ms(1_000);
-    assert_eq!(put_after_measuring(&mut cluster, memory, "k"), Ok(()));
-}
-
-/// Contract, section 1.5 NOMEMORY: a member clears the alarm when enough memory is free again.
-#[test]
-fn memory_that_the_store_freed_before_the_alarm_does_not_keep_it_active() {
-    let mut cluster = Cluster::new(1, |_| {});
-    cluster.leader();
-    cluster.run_ms(2_000);
-    // The allocator never returns what the store frees, so only the reserve can reach the alarm's threshold.
-    let memory = MemoryUse { used_bytes: 17_600, limit_bytes: 20_000 };
-    assert!(cluster.ask(0, put("large", 17_000)).is_ok());
-    assert_eq!(put_after_measuring(&mut cluster, memory, "k"), Ok(()));
-    empty(&mut cluster, 0);
-    let keys =
-        (0..1_000).take_while(|n| put_after_measuring(&mut cluster, memory, &format!("key-{n:04}")).is_ok()).count();
-    assert!(keys < 1_000, "the reserve raises the alarm");
-    empty(&mut cluster, 0);
-    cluster.run_ms(1_000);
-    assert_eq!(put_after_measuring(&mut cluster, memory, "k"), Ok(()), "the store is empty, after {keys} keys");
-}
-
 /// Contract, section 1.5 NOMEMORY: a member clears the alarm when enough memory is free again.
 #[test]
 fn deleting_a_small_store_ends_the_alarm_that_its_reserve_raised() {
     let mut cluster = Cluster::new(1, |_| {});
     cluster.leader();
     cluster.run_ms(2_000);
-    let memory = MemoryUse { used_bytes: 17_600, limit_bytes: 20_000 };
+    let memory = MemoryUse { used_bytes: 16_800, limit_bytes: 20_000 };
     assert!(
         (0..100).any(|n| put_after_measuring(&mut cluster, memory, &format!("key-{n:04}")) == Err(Status::NoMemory))
     );

@@ -130,6 +130,24 @@ impl JsonStream {
         text
     }
 
+    /// Like [`JsonStream::text`]. With `is_chunked`, joins the parts of a stream's message as far as the budget allows,
+    /// because some clients parse each HTTP chunk as one message.
+    async fn chunk(&mut self, is_chunked: bool) -> Result<Part<Bytes>, Status> {
+        let mut texts = Vec::new();
+        loop {
+            let Part::Message(text) = self.text().await? else { return Ok(Part::Finished) };
+            let goes_on = is_chunked && self.parts.is_some() && self.is_in_message() && self.gateway.has_spare_memory();
+            if texts.is_empty() && !goes_on {
+                return Ok(Part::Message(text));
+            }
+            texts.push(text);
+            if !goes_on {
+                let joined = std::mem::take(&mut texts).concat();
+                return self.gateway.bodies.hold(joined).map(Part::Message);
+            }
+        }
+    }
+
     async fn convert(&mut self) -> Result<Part<Bytes>, Status> {
         const BEFORE: &[u8] = br#"{"result":"#;
         const AFTER: &[u8] = b"}\n";
@@ -153,17 +171,17 @@ impl JsonStream {
     }
 
     /// Builds the HTTP response, once the first text has determined its status.
-    async fn into_http(mut self: Box<Self>) -> Response {
-        let first = match self.text().await {
+    async fn into_http(mut self: Box<Self>, is_chunked: bool) -> Response {
+        let first = match self.chunk(is_chunked).await {
             Ok(first) => first,
             Err(status) if self.parts.is_none() => return refused(&status),
             Err(status) => return (http_status(status.code), [JSON], error_line(&status)).into_response(),
         };
-        let texts = stream::unfold(Some((self, Some(first))), async |state| {
+        let texts = stream::unfold(Some((self, Some(first))), move |state| async move {
             let (mut stream, first) = state?;
             let text = match first {
                 Some(first) => Ok(first),
-                None => stream.text().await,
+                None => stream.chunk(is_chunked).await,
             };
             match text {
                 Ok(Part::Message(text)) => Some((Ok(text), Some((stream, None)))),
@@ -232,7 +250,7 @@ impl Gateway {
         }
         match self.run(&head, body).await {
             Ok(JsonResponse::One(text)) => (fields(), text).into_response(),
-            Ok(JsonResponse::Stream(stream)) => stream.into_http().await,
+            Ok(JsonResponse::Stream(stream)) => stream.into_http(head.version == http::Version::HTTP_11).await,
             Err(status) => refused(&status),
         }
     }

@@ -17,10 +17,7 @@ use super::SHORT_BYTES_MAX;
 use super::json::Translation;
 use crate::grpc::status::to_grpc;
 use crate::runtime::calls::Calls;
-use crate::runtime::environment::Limit;
 
-/// The memory budget for the JSON of all clients: incomplete request objects, and responses that are not read yet.
-pub const TEXT_BYTES_MAX: usize = 512 << 20;
 /// A simulator's smaller budget still holds the longest text that the default flags allow.
 pub const TEXT_BYTES_MIN: usize = 4 << 20;
 /// How long a client may take to complete a JSON object once it has started it.
@@ -39,7 +36,7 @@ pub struct Bodies {
 impl Bodies {
     /// Creates the budget, for messages of at most `message_bytes_max` bytes.
     pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
-        let budget_bytes = calls.host().limit(Limit::ConnectionMemory, TEXT_BYTES_MAX).max(TEXT_BYTES_MIN);
+        let budget_bytes = calls.budgets.connection_bytes.max(TEXT_BYTES_MIN);
         Bodies { calls, message_bytes_max, budget_bytes, free: Arc::new(Semaphore::new(budget_bytes)) }
     }
 
@@ -224,6 +221,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::runtime::budgets::CONNECTION_BYTES_MAX as TEXT_BYTES_MAX;
     use crate::runtime::fake_node::FakeNode;
 
     const ANSWER_BYTES: usize = 1 << 20;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use detcd_wire::grpc::Status;
-use detcd_wire::{Answers, Body, Call, Manners, Messages, Method};
+use detcd_wire::{Answers, Body, Call, Manners, Memory, Messages, Method};
 use http_body_util::{BodyExt, Empty};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,7 +54,7 @@ async fn a_probe_that_would_take_http_2_is_answered_before_there_are_calls() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let (takes_calls, (_stop, stopping)) = (Arc::new(AtomicBool::new(false)), watch::channel(false));
-    let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), memory(&Host::start()));
+    let server = Server::new(Probed(Arc::clone(&takes_calls)), 1 << 10, Manners::default(), Memory::new(1 << 20));
     let ports = vec![Port { listener: Listener::Network(listener), acceptor }];
     let _tasks = all(&host, ports, &[], server, connections(64).0, &stopping);
 

@@ -14,9 +14,11 @@ use detcd_wire::Memory;
 use rustix::io::Errno;
 
 use self::probe::Probe;
+use crate::config::Config;
 use crate::disk::fs::fs;
 use crate::observe::member_status::MemoryStatus;
 use crate::observe::metrics::MemoryMetrics;
+use crate::runtime::budgets::Budgets;
 use crate::runtime::calls::Calls;
 use crate::runtime::host::Host;
 
@@ -33,23 +35,22 @@ const WATCHER_BYTES: u64 = 512;
 const STREAM_BYTES: u64 = 8 << 10;
 /// An allocation of this size gets one of mimalloc's pages to itself.
 const PURGE_BYTES: usize = 1 << 20;
-/// The in-memory Raft log takes at most one of this many parts of the memory limit, down to [`LOG_BYTES_MIN`].
-const LOG_PARTS: u64 = 16;
-const LOG_BYTES_MIN: u64 = 1 << 20;
 /// Below this limit, transparent huge pages are disabled. Each thread's partly used ones add about 40 MB in all.
 const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 512 << 20;
 
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
-/// limit. `flag` is `--memory-limit-bytes`.
-pub fn fit_to_limit(node: &mut NodeConfig, flag: i64, host: &Host) {
-    let Some(limit_bytes) = limit_bytes(flag) else { return };
-    node.log_bytes_max = log_bytes_max(node.log_bytes_max, limit_bytes);
-    if limit_bytes < HUGE_PAGES_LIMIT_BYTES_MIN
+/// limit. Returns the budgets.
+pub fn fit_to_limit(node: &mut NodeConfig, config: &Config, host: &Host) -> Budgets {
+    let limit_bytes = limit_bytes(config.memory_limit_bytes);
+    let budgets = Budgets::of(host, limit_bytes, config.grpc_receive_bytes_max());
+    node.log_bytes_max = node.log_bytes_max.min(budgets.log_bytes);
+    if limit_bytes.is_some_and(|bytes| bytes < HUGE_PAGES_LIMIT_BYTES_MIN)
         && host.simulated().is_none()
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
         tracing::warn!(%error, "failed to disable transparent huge pages");
     }
+    budgets
 }
 
 /// Returns the member's memory limit, if it is known. `flag` is `--memory-limit-bytes`.
@@ -60,10 +61,6 @@ pub fn limit_bytes(flag: i64) -> Option<u64> {
 
 fn read_text(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs().read(path)?).into_owned())
-}
-
-fn log_bytes_max(default_bytes: u64, limit_bytes: u64) -> u64 {
-    default_bytes.min((limit_bytes / LOG_PARTS).max(LOG_BYTES_MIN))
 }
 
 /// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,
@@ -89,6 +86,7 @@ pub async fn monitor(calls: Arc<Calls>, connections: Arc<Memory>, metrics: Memor
         let watchers = calls.published().watchers() as u64 * WATCHER_BYTES + calls.streams_open() as u64 * STREAM_BYTES;
         let with_reserve = memory.with_reserve(calls.view().deletion_bytes());
         MemoryStatus::publish(calls.published(), memory, with_reserve);
+        connections.set_scarce(with_reserve.reaches(MemoryUse::WARNING_PERCENT));
         for (gauge, bytes) in [
             (&metrics.limit, memory.limit_bytes),
             (&metrics.used, memory.used_bytes),
@@ -129,14 +127,4 @@ fn warn(metrics: &MemoryMetrics) {
         "next-step" = FREE_MEMORY,
         "memory is running low; writes are rejected at 90% of the limit"
     );
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_small_limit_shortens_the_log() {
-        assert_eq!([8, 160, 512, 1 << 20].map(|mib| log_bytes_max(32 << 20, mib << 20) >> 20), [1, 10, 32, 32]);
-    }
 }

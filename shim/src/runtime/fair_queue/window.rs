@@ -1,44 +1,55 @@
 //! The limit on the cost of the requests that are in the node at a time.
 //!
-//! It follows their latency, like delay-based congestion control. While disks and links are the bottleneck, more
-//! requests share an fsync or a round trip at no cost, and the window grows. Once they only queue, it shrinks.
+//! While disks and links are the bottleneck, more requests share an fsync or a round trip at no cost, and the window
+//! doubles. While the node is busy, it follows the latency, like delay-based congestion control.
 
 use std::time::Duration;
 
 use detcd_core::Instant;
 
-/// The smallest window: 85 small puts, or 256 KiB.
-pub(crate) const WINDOW_MIN: u64 = 256;
+use super::{QueueLimits, Ticket};
+
 /// This many requests fit whatever their cost, so that the CPU works on one while another waits for its fsync.
 const REQUESTS_MIN: usize = 2;
-/// The largest window is this many times as large. It stays below the node's limits on entries in flight.
+/// The largest window is this many times the smallest. It stays below the node's limits on entries in flight.
 const GROWTH_MAX: u64 = 48;
-/// The latency may be twice that of the smallest window, and this much more.
+/// The latency of a busy node may be twice that without queueing, and this much more.
 const SLACK: Duration = Duration::from_millis(2);
-/// A node is busy with writes if it works for more than one of this many parts of the time, and applies this much cost
-/// in a second. Otherwise background work accounts for its time, which a smaller window would not shorten.
+/// A busy node works for more than one of this many parts of the time.
 const BUSY_PARTS: u32 = 8;
-const BUSY_COST_PER_S: u128 = 20_000;
+/// Queueing for a disk or link may take one of this many parts of a request's timeout.
+const TIMEOUT_PARTS: u32 = 6;
+/// A round in which no request succeeds ends after this time.
+const FAILED_ROUND: Duration = Duration::from_millis(250);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Window {
-    size_min: u64,
+    limits: QueueLimits,
     size: u64,
     used: u64,
     requests: usize,
     /// The latency without queueing.
     base: Duration,
-    /// The size changes once per round trip: when a request that was admitted after this time succeeds.
-    changed_at: Instant,
-    /// How long the node has worked since then, and the cost of the writes that it has applied.
+    pub round: Round,
+    /// How long the round before took.
+    last_round: Duration,
+    /// For how long in all requests have waited although a larger window would not have served more of them.
+    pub saturated: Duration,
+}
+
+/// The size changes once per round trip: when a request succeeds that was admitted during the round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    began: Instant,
     pub worked: Duration,
+    /// The cost of the writes that the node has applied, from any member, and of this queue's successful requests.
     pub applied_cost: u64,
+    served_cost: u64,
 }
 
 impl Window {
-    pub fn new(size_min: u64) -> Window {
-        let (used, requests, changed_at, worked, applied_cost) = Default::default();
-        Window { size_min, size: size_min, used, requests, base: Duration::MAX, changed_at, worked, applied_cost }
+    pub fn new(limits: QueueLimits) -> Window {
+        Window { limits, size: limits.window_min, base: Duration::MAX, ..Window::default() }
     }
 
     /// Returns whether another request may be admitted, whatever its cost.
@@ -47,32 +58,54 @@ impl Window {
     }
 
     pub fn take(&mut self, cost: u64) {
-        (self.used, self.requests) = (self.used + cost, self.requests + 1);
+        self.used += cost;
+        self.requests += 1;
     }
 
-    pub fn release(&mut self, cost: u64) {
-        (self.used, self.requests) = (self.used - cost, self.requests - 1);
-    }
-
-    /// Takes the latency of a successful request. `is_limiting` says whether others are waiting for the window.
-    pub fn adapt(&mut self, admitted_at: Instant, now: Instant, is_limiting: bool) {
-        let latency = now - admitted_at;
-        self.base = self.base.min(latency);
-        if admitted_at < self.changed_at {
+    /// Ends a request. `is_limiting` says whether others are waiting for the window.
+    pub fn release(&mut self, ticket: &Ticket, is_success: bool, is_limiting: bool, now: Instant) {
+        self.used -= ticket.cost;
+        self.requests -= 1;
+        let latency = now - ticket.admitted_at;
+        let elapsed = now - self.round.began;
+        // A failure may have taken no fsync and no round trip.
+        if is_success {
+            self.base = self.base.min(latency);
+            self.round.served_cost += ticket.cost;
+        }
+        if ticket.admitted_at < self.round.began || !is_success && elapsed < FAILED_ROUND {
             return;
         }
-        let elapsed = now - self.changed_at;
-        let is_busy = self.worked * BUSY_PARTS > elapsed
-            && u128::from(self.applied_cost) * 1_000_000 > BUSY_COST_PER_S * elapsed.as_micros();
-        (self.changed_at, self.worked, self.applied_cost) = (now, Duration::ZERO, 0);
-        if latency <= 2 * self.base + SLACK {
-            self.size = (self.size + u64::from(is_limiting) * self.size.div_ceil(4)).min(self.size_min * GROWTH_MAX);
-        } else if self.size > self.size_min {
-            self.size = (self.size - self.size.div_ceil(4)).max(self.size_min);
-        } else if !is_busy {
-            // Disks, links or background work have slowed it down. Other members' windows would keep this node busy,
-            // too, and members that took their queues for the base would drive each other's windows up.
+        let round = std::mem::replace(&mut self.round, Round { began: now, ..Round::default() });
+        let cost = round.applied_cost.max(round.served_cost);
+        // With little cost, background work accounts for the node's time, which a smaller window would not shorten.
+        let is_busy = round.worked * BUSY_PARTS > elapsed
+            && u128::from(cost) * 1_000_000 > u128::from(self.limits.busy_cost_per_s) * elapsed.as_micros();
+        let before = self.size;
+        if is_success {
+            self.adapt(latency, ticket.timeout, is_busy, is_limiting);
+        }
+        if is_limiting && cost > 0 && (is_busy || self.size <= before) {
+            // One long round of an idle node is a stall, such as an election.
+            self.saturated += if is_busy { elapsed } else { elapsed.min(self.last_round) };
+        }
+        self.last_round = elapsed;
+    }
+
+    fn adapt(&mut self, latency: Duration, timeout: Duration, is_busy: bool, is_limiting: bool) {
+        let size_min = self.limits.window_min;
+        let allowed = (2 * self.base + SLACK).max(if is_busy { Duration::ZERO } else { timeout / TIMEOUT_PARTS });
+        // Other members' windows would keep this node busy, too, and members that took their queues for the base would
+        // drive each other's windows up.
+        if !is_busy && self.size == size_min {
             self.base += (latency - self.base) / 8;
         }
+        let size = match is_limiting {
+            _ if latency > allowed => self.size - self.size.div_ceil(4),
+            true if !is_busy && 2 * latency <= allowed => 2 * self.size,
+            true => self.size + self.size.div_ceil(4),
+            false => self.size,
+        };
+        self.size = size.clamp(size_min, size_min * GROWTH_MAX);
     }
 }

@@ -86,6 +86,7 @@ struct Stream {
     rest: AfterBody,
     /// Whether the stream is in the connection's send queue.
     is_queued: bool,
+    opened_at: Duration,
 }
 
 /// The protocol state of one server-side HTTP/2 connection.

@@ -330,11 +330,9 @@ impl Connection {
         if stream > self.last {
             return Err(protocol_error("RST_STREAM on an idle stream"));
         }
-        if self.remove(stream).is_none() {
-            return Ok(None);
-        }
+        let Some(Stream { opened_at, .. }) = self.remove(stream) else { return Ok(None) };
         self.remember_closed(stream, false);
-        if !self.resets.take(now) {
+        if now < opened_at + Duration::from_secs(1) && !self.resets.take(now) {
             return Err(enhance_your_calm("too many requests were canceled"));
         }
         Ok(Some(Event::Canceled { stream }))
@@ -506,6 +504,7 @@ impl Connection {
             waiting: VecDeque::new(),
             rest: AfterBody::Unknown,
             is_queued: false,
+            opened_at: now,
         };
         let is_wrong = announced.is_none() || is_last && stream.announced.is_some_and(|left| left > 0);
         self.streams.insert(number, stream);

@@ -4,7 +4,7 @@ use proptest::collection::vec;
 
 use super::*;
 use crate::frame::{HEAD_BYTES, Head, PREFACE};
-use crate::limits::{FIELDS_FRAMES_MAX, STREAMS_MAX};
+use crate::limits::FIELDS_FRAMES_MAX;
 
 const NOW: Duration = Duration::from_secs(1);
 
@@ -368,14 +368,19 @@ fn pings_are_allowed_if_rare_or_if_the_server_sends_data() {
 }
 
 #[test]
-fn streams_beyond_the_limit_are_refused() {
+fn streams_beyond_the_limit_are_refused_and_old_ones_can_all_be_canceled() {
     let mut client = ScriptedClient::new();
-    for call in 0..u32::try_from(STREAMS_MAX).expect("few") {
+    client.connection.config.streams_max = 20_000;
+    for call in 0..20_000 {
         client.send(&request(2 * call + 1, 0)).expect("a request");
     }
     client.events();
     client.send(&request(40_001, 0)).expect("it is refused");
     assert_eq!((client.events(), client.resets()), (Vec::new(), vec![(40_001, Reason::RefusedStream as u32)]));
+    client.now += Duration::from_secs(1);
+    for call in 0..20_000 {
+        client.send(&frame(kind::RST_STREAM, 0, 2 * call + 1, &[0, 0, 0, 8])).expect("it is no rapid reset");
+    }
 }
 
 proptest::proptest! {

@@ -3,12 +3,13 @@
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -49,12 +50,22 @@ struct Begun<'a, S, IO> {
     stalled: Option<(Pin<Box<Sleep>>, Usage)>,
     /// Whether the last operation was a flush that is still pending.
     is_flushing: bool,
+    /// Set while a GET is being answered. A client such as `nc` closes its side before that, and hyper would take the
+    /// end of the input for a disconnect. For other methods it is one, and cancels the call, as in etcd.
+    defers_eof: &'a AtomicBool,
+    deferred_read: Option<Waker>,
 }
 
 impl<S, IO: AsyncRead + Unpin> AsyncRead for Begun<'_, S, IO> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.preface.is_empty() {
-            return Pin::new(&mut self.io).poll_read(cx, buf);
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+            if buf.filled().len() == before && self.defers_eof.load(Relaxed) {
+                self.deferred_read = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
+            return Poll::Ready(Ok(()));
         }
         let length = self.preface.len().min(buf.remaining());
         buf.put_slice(&self.preface[..length]);
@@ -108,6 +119,8 @@ impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
     /// TLS buffers what it is given, so small writes stall here.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        let is_answered = flushed.is_ready() && !self.defers_eof.load(Relaxed);
+        self.deferred_read.take_if(|_| is_answered).into_iter().for_each(Waker::wake);
         // A flush that had nothing to wait for says nothing about a pending write.
         let was_flushing = std::mem::replace(&mut self.is_flushing, flushed.is_pending());
         self.stalled.take_if(|_| was_flushing && flushed.is_ready());
@@ -117,6 +130,19 @@ impl<S: Service, IO: AsyncWrite + Unpin> AsyncWrite for Begun<'_, S, IO> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
+}
+
+fn builder(takes_calls: bool) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(STALL_TIMEOUT);
+    // Otherwise hyper copies each chunk of a body into a buffer that never shrinks, and drops the chunk, with which the
+    // service has released its charge, before the client has read it.
+    builder.writev(true);
+    // Write header names in title case, as Go's servers do, for clients that compare them case-sensitively.
+    builder.title_case_headers(true);
+    // While gRPC is refused, clients may fall back to HTTP/1. Close after one request, so that they negotiate again.
+    builder.keep_alive(takes_calls);
+    builder
 }
 
 /// Serves an HTTP/1 connection. `preface` holds the bytes that were already read from `io`.
@@ -132,13 +158,16 @@ where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let upgrade = OnceLock::new();
+    let defers_eof = &AtomicBool::new(false);
     let answer = service_fn(|mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&peer));
         request.extensions_mut().insert(transport);
         let (uri, upgrade) = (request.uri().clone(), &upgrade);
+        defers_eof.store(request.method().is_safe() && request.body().is_end_stream(), Relaxed);
         let answer = server.service.plain(request.map(|body| Body::new(body.map_err(Into::into))));
         async move {
             let response = catching_panics(uri.path().as_bytes(), answer).await;
+            defers_eof.store(false, Relaxed);
             let mut response = response.unwrap_or_else(|_| plain::text(http::StatusCode::INTERNAL_SERVER_ERROR, ""));
             if let Some(protocol) = response.extensions_mut().remove::<Upgrade>() {
                 upgrade.get_or_init(|| protocol);
@@ -146,17 +175,9 @@ where
             Ok::<_, Infallible>(response)
         }
     });
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(STALL_TIMEOUT);
-    // Otherwise hyper copies each chunk of a body into a buffer that never shrinks, and drops the chunk, with which the
-    // service has released its charge, before the client has read it.
-    builder.writev(true);
-    // Write header names in title case, as Go's servers do, for clients that compare them case-sensitively.
-    builder.title_case_headers(true);
-    // While gRPC is refused, clients may fall back to HTTP/1. Close after one request, so that they negotiate again.
-    builder.keep_alive(server.service.takes_calls());
-    let begun = Begun { server, preface, io: &mut io, stalled: None, is_flushing: false };
-    let mut connection = builder.serve_connection(TokioIo::new(begun), answer);
+    let begun =
+        Begun { server, preface, io: &mut io, stalled: None, is_flushing: false, defers_eof, deferred_read: None };
+    let mut connection = builder(server.service.takes_calls()).serve_connection(TokioIo::new(begun), answer);
     let mut stopping = pin!(stopping);
     let (served, is_stopping) = tokio::select! {
         biased;

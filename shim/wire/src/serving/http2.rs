@@ -43,6 +43,9 @@ const REQUESTS_MAX: usize = 64;
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// How often a connection that is paused by the memory budget checks it again.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
+/// While the process is low on memory, a client may leave this much unread for longer than this.
+const SCARCE_UNSENT_BYTES_MAX: usize = 1 << 20;
+const SCARCE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pseudo stream ID whose waker stands for the timer and the shutdown signal. No request has this ID.
 const HOUSEKEEPING: u32 = 0;
 /// The maximum number of wakers that are kept for reuse.
@@ -425,6 +428,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         self.connection.unsent_bytes() > 0 && self.usage.exceeds_share()
     }
 
+    fn holds_much(&self) -> bool {
+        self.connection.unsent_bytes() > SCARCE_UNSENT_BYTES_MAX
+    }
+
     fn poll_response(&mut self, number: u32) {
         let Some(running) = self.running.get_mut(&number) else { return };
         if let Intake::Many(sender, _) | Intake::Plain(sender) = &mut running.intake {
@@ -511,6 +518,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         {
             self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
         }
+        let holds_since = self.write_stalled_since.filter(|_| self.holds_much());
+        if is_late(holds_since.map(|since| since + SCARCE_STALL_TIMEOUT)) && self.server.memory.is_scarce() {
+            self.end = Some(Err(io::Error::other("the client stopped reading while memory is short")));
+        }
         let ConnectionConfig { silence_max, sign_time_max, .. } = self.server.config;
         let ping_at = silence_max.map(|silence| self.received_at + silence);
         match self.pinged_at {
@@ -528,7 +539,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let stall_deadlines =
             [incomplete_since, self.assembles_since, stalled_since].into_iter().flatten().map(|at| at + STALL_TIMEOUT);
         let deadlines = self.running.values().filter_map(|running| running.deadline);
-        let next = deadlines.chain(stall_deadlines).chain(silence).filter(|at| *at > now).min();
+        let scarcity_check = holds_since.map(|_| now + SCARCE_STALL_TIMEOUT / 5);
+        let next = deadlines.chain(stall_deadlines).chain(scarcity_check).chain(silence).filter(|at| *at > now).min();
         next.unwrap_or(now + SLEEP_MAX)
     }
 
@@ -580,7 +592,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             false => self.write_stalled_since.or(Some(self.now)),
         };
         if !has_all {
-            self.wake_within(if self.end.is_some() { LINGER } else { STALL_TIMEOUT });
+            let timeout = if self.holds_much() { SCARCE_STALL_TIMEOUT } else { STALL_TIMEOUT };
+            self.wake_within(if self.end.is_some() { LINGER } else { timeout });
         }
         if was_full && !self.connection.is_full() {
             // The write buffer has space again, so paused reads and calls can continue.

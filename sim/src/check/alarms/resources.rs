@@ -2,7 +2,7 @@
 //! fault explains only the requests that were pending while it had its effect (contract, section 1.5).
 //!
 //! * A member that has measured 90 % of its memory limit accepts no request that adds data.
-//! * It refuses one with "a member is low on memory" only from then on until it has measured less than 80 %, or while
+//! * It refuses one with "a member is low on memory" only from then on until it has measured less than 85 %, or while
 //!   its store has the NOMEMORY alarm. Only a member that has measured 90 % has that alarm.
 //!
 //! `disk_space` has the rules for disks.
@@ -22,7 +22,7 @@ use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
 
 const LOW_PERCENT: u64 = 90;
-const NORMAL_PERCENT: u64 = 80;
+const NORMAL_PERCENT: u64 = 85;
 /// Before this cluster version, a member that is low on memory raises NOSPACE.
 const NOMEMORY_SINCE: u64 = 5;
 

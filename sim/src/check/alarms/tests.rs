@@ -192,7 +192,7 @@ fn a_full_disk_explains_only_the_writes_that_need_its_space() {
 #[test]
 fn a_member_refuses_puts_exactly_while_it_may_be_low_on_memory() {
     for (percents, may_accept, may_refuse) in
-        [(&[89][..], true, false), (&[90], false, true), (&[90, 80], true, true), (&[90, 79], true, false)]
+        [(&[89][..], true, false), (&[90], false, true), (&[90, 85], true, true), (&[90, 84], true, false)]
     {
         for (error, is_allowed) in [(None, may_accept), (Some(Status::NoMemory), may_refuse)] {
             let verdict =

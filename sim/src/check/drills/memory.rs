@@ -42,17 +42,16 @@ fn expect(cluster: &mut CheckedCluster, place: usize, steps: &[(u64, bool)]) -> 
     Ok(())
 }
 
-/// Checks that the alarm reserves memory for a tombstone, and that it ends although compaction keeps the tombstone of
-/// the newest revision.
+/// Checks that the alarm reserves memory for a tombstone, until the key is deleted.
 fn deletion_fits(cluster: &mut CheckedCluster, place: usize) -> Result<(), String> {
     // A fifth of the limit.
     let key = "t".repeat(4_000);
     cluster.succeed(place, Request::Put(put(&key, "")))?;
-    expect(cluster, place, &[(65, false), (75, true), (65, true)])?;
+    expect(cluster, place, &[(65, false), (75, true), (70, true)])?;
     cluster.succeed(place, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;
     expect(cluster, place, &[(95, true)])?;
     compact(cluster, place)?;
-    expect(cluster, place, &[(95, false), (50, false)])?;
+    expect(cluster, place, &[(95, true), (84, false)])?;
     compact(cluster, place)
 }
 
@@ -72,17 +71,17 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
     let (low, leader) = (between(nth(draw, 1), 0, 2), cluster.leader);
     deletion_fits(cluster, low)?;
     cluster.succeed(low, random_put(draw, 40 * PERCENT_BYTES))?;
-    expect(cluster, low, &[(89, false), (90, true), (80, true), (79, false), (89, false), (92, true)])?;
+    expect(cluster, low, &[(89, false), (90, true), (85, true), (84, false), (89, false), (92, true)])?;
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), AlarmType::Nomemory.into());
     cluster.succeed(low, Request::Alarm(pb::AlarmRequest { action, alarm, member_id: id(low).0 }))?;
     expect(cluster, low, &[(92, true)])?;
     cluster.expect_quiet(0, |cluster| measure(cluster, low, 92))?;
-    // The store shrinks, but the allocator keeps the memory.
+    // The store shrinks. Only the measurement counts.
     for key in ["large", "k"] {
         cluster.succeed(low, Request::DeleteRange(pb::DeleteRangeRequest { key: key.into(), ..Default::default() }))?;
     }
     compact(cluster, low)?;
-    expect(cluster, low, &[(97, true), (92, false), (96, false), (97, true), (92, false)])?;
+    expect(cluster, low, &[(97, true), (85, true), (84, false), (89, false)])?;
     cluster.succeed(low, random_put(nth(draw, 3), 100 * PERCENT_BYTES))?;
     expect(cluster, low, &[(92, true), (50, false)])?;
     let follower = (leader + 1) % 3;

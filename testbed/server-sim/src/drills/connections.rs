@@ -26,7 +26,6 @@ use crate::world::{MS, SECOND, within};
 
 pub(super) const STALL_TIMEOUT: Nanos = 30 * SECOND;
 pub(super) const METADATA_BYTES_MAX: usize = 64 << 10;
-pub(super) const STREAMS_MAX: u32 = 16_384;
 /// The identifier of SETTINGS_MAX_CONCURRENT_STREAMS, and the flag of an acknowledgement.
 const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
 pub(super) const ACK: u8 = 1;
@@ -109,7 +108,8 @@ pub(super) async fn keepalive(drill: &Drill) -> DrillResult {
 pub(super) async fn pings(drill: &Drill) -> DrillResult {
     let mut transport = drill.open_with(&opening()).await?;
     let settings = or_retry(within(DELAY_MAX, next_frame(&mut transport, SETTINGS)).await.flatten(), "the preface")?;
-    let expected = [&MAX_CONCURRENT_STREAMS[..], &STREAMS_MAX.to_be_bytes()].concat();
+    let streams_max = flags::streams_max(&drill.world, drill.machine).unwrap_or(u32::MAX);
+    let expected = [&MAX_CONCURRENT_STREAMS[..], &streams_max.to_be_bytes()].concat();
     ensure!(settings.chunks(6).any(|setting| setting == expected), "a member announces the settings {settings:x?}");
     let count = 3 + drill.pick(0, 2);
     or_retry(frames::write(&mut transport, &encode((PING, 0, 0, b"8 bytes!")).repeat(count)).await, "sending")?;

@@ -1,6 +1,7 @@
 //! The files in `/proc` and `/sys` from which a member learns its memory limit and use. Under overload, the use is what
 //! the member keeps alive; otherwise only faults change it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Weak;
 
@@ -38,7 +39,7 @@ pub(crate) struct LiveMemory {
 }
 
 impl LiveMemory {
-    /// Adds the records that a step has written or installed.
+    /// Adds the records that a step has written, installed or copied.
     pub fn observe(&mut self, step: &Step<'_>) {
         if step.outputs.notes.iter().any(|note| matches!(note, Note::Installed { .. })) {
             self.next = Position::default();
@@ -46,6 +47,11 @@ impl LiveMemory {
         for record in step.view.records_from(self.next) {
             self.records.push(record.downgrade());
             self.next = record.at().next();
+        }
+        if step.outputs.activity.has_repacked {
+            let known: BTreeSet<usize> = self.records.iter().map(|record| record.as_ptr().addr()).collect();
+            let all = step.view.records_from(Position::default()).map(|record| record.downgrade());
+            self.records.extend(all.filter(|record| !known.contains(&record.as_ptr().addr())));
         }
         self.log_bytes = step.node.log_in_memory().1;
     }

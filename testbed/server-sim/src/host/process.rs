@@ -265,6 +265,8 @@ impl Environment for Process {
             Limit::RangeChunk => self.world.settings.range_chunk_bytes,
             Limit::ResponsePiece => self.world.settings.response_piece_bytes,
             Limit::RangeStreams => self.world.settings.range_streams_max,
+            Limit::WatchStreams => 65_536,
+            Limit::BusyCost => 20_000_u64.checked_div(self.world.settings.cpu_slowdown)? as usize,
         })
     }
 

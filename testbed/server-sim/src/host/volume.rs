@@ -37,6 +37,8 @@ pub(crate) struct Volume {
     /// A disk that was mounted over this one. The running process goes on with the hidden files, and can tell only by
     /// the device numbers of its paths. The next process gets the mounted disk.
     pub mounted_over: Option<Disk>,
+    /// What the fsyncs of the WAL take in addition, in turn.
+    pub sync_delays: [Nanos; 2],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,13 +66,28 @@ pub(crate) struct Call {
 impl Volume {
     pub fn new(machine: MachineId, odds: DiskOdds) -> Volume {
         let (drive, handles, versions, call) = Default::default();
-        Volume { drive, machine, odds, handles, versions, call, failed_at: None, interrupt: None, mounted_over: None }
+        Volume {
+            drive,
+            machine,
+            odds,
+            handles,
+            versions,
+            call,
+            failed_at: None,
+            interrupt: None,
+            mounted_over: None,
+            sync_delays: [0; 2],
+        }
     }
 
     /// Issues an action, and adds its latency to the running task's call.
     pub(super) fn issue(&mut self, action: DiskAction, now: Nanos, prng: Prng) -> io::Result<DiskReply> {
         let earlier = self.call.fsync.take();
         self.complete(earlier);
+        if matches!(&action, DiskAction::Sync { file } if file.ends_with(".wal")) {
+            self.sync_delays.reverse();
+            self.block(self.sync_delays[0]);
+        }
         let (done, takes_ns) = self.drive.issue(self.machine, action, now, &self.odds, prng);
         self.call = Call { takes_ns: self.call.takes_ns + takes_ns, uses_disk: true, fsync: done.durable };
         self.failed_at = done.reply.is_err().then_some(now).or(self.failed_at);

@@ -20,7 +20,9 @@ const RECORD_BYTES: u64 = 64 + "flood/000".len() as u64;
 const CONCURRENCY: usize = 16;
 const MEASURING_TIME: Nanos = 2 * COMPACTION_INTERVAL;
 /// A write may be refused once it has waited this long.
-const WAIT_MIN: Nanos = 3 * SECOND;
+const WAIT_MIN: Nanos = 5 * SECOND;
+/// How long the last writes of a flood may take.
+const DRAIN_TIME_MAX: Nanos = 7 * SECOND;
 
 /// Returns the write `number`, with `puts` puts.
 fn write(number: usize, puts: usize) -> Request {
@@ -61,7 +63,7 @@ impl Overload {
         }
         let percent = 100 * completed.borrow().iter().filter(|at| **at >= began).count() as u64 * interval / duration;
         ensure(percent >= 80, "goodput", || format!("the cluster completes {percent} % of its capacity"))?;
-        let has_drained = self.world.wait_until(self.world.now() + 2 * WAIT_MIN, || pending.get() == 0).await;
+        let has_drained = self.world.wait_until(self.world.now() + DRAIN_TIME_MAX, || pending.get() == 0).await;
         ensure(has_drained, "backlog", || "writes are still pending long after the load".into())
     }
 

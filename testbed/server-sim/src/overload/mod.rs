@@ -13,6 +13,7 @@
 mod bystander;
 mod floods;
 mod followers;
+mod ordinary;
 mod reads;
 mod watchers;
 
@@ -106,6 +107,8 @@ async fn apply(clients: Rc<Clients>, load: Load) -> Kept {
         Load::QueueWorkers => run.queue_workers().await,
         Load::LargeDeletion => run.large_deletion().await,
         Load::FullQuota => run.full_quota().await,
+        Load::UnevenDisk => run.uneven_disk().await,
+        Load::Proxy => run.proxy().await,
     }?;
     run.world.emit(Event::Noted("the load has ended".into()));
     sleep(2 * SECOND).await;

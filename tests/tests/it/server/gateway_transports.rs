@@ -133,6 +133,9 @@ async fn http1(port: u16, path: String, timeout: Timeout, requests: Requests, re
         }
         (&mut reader).take(length).read_to_end(&mut text).await.ok()?;
         reader.read_u16().await.ok()?;
+        // OpenStack's etcd3gw parses each chunk by itself.
+        let is_whole = || text.trim_ascii().is_empty() || serde_json::from_slice::<Value>(&text).is_ok();
+        assert!(path != "/v3/watch" || is_whole(), "a chunk is not one message");
         report(&mut text, &responses);
     }
 }
@@ -360,6 +363,22 @@ async fn long_responses_and_events_arrive_whole() {
         assert!(open("kv/deleterange", keys).json().await["prev_kvs"] == range["kvs"], "{transport:?}");
         let events = watch.json().await["result"]["events"].take();
         assert!((0..5).all(|n| events[n]["prev_kv"] == range["kvs"][n]), "{transport:?}");
+    }
+    stop(member).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_half_closed_get_is_answered() {
+    let plan = Plan::new(1);
+    let member = plan.start(0).await;
+    ready(&member).await;
+    for _ in 0..300 {
+        let mut socket = TcpStream::connect(("127.0.0.1", plan.client_ports[0])).await.expect("connected");
+        socket.write_all(http1::Request::http11("GET /health", "a").head().as_bytes()).await.expect("written");
+        socket.shutdown().await.expect("half-closed");
+        let mut response = String::new();
+        tokio::time::timeout(TIMEOUT, socket.read_to_string(&mut response)).await.expect("in time").expect("read");
+        assert!(response.contains(r#""health":"true""#), "{response}");
     }
     stop(member).await;
 }

@@ -26,7 +26,7 @@ use crate::clients::frames::{
     self, CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, REFUSED_STREAM, RST_STREAM, SETTINGS, encode,
 };
 use crate::clients::raw::{Call, End, KEEP_ALIVE, Method, Session, WATCH};
-use crate::drills::connections::{ACK, DELAY_MAX, METADATA_BYTES_MAX, STREAMS_MAX, closing, next_frame, opening};
+use crate::drills::connections::{ACK, DELAY_MAX, METADATA_BYTES_MAX, closing, next_frame, opening};
 use crate::drills::streams::watch_keys;
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
 use crate::flags;
@@ -192,12 +192,16 @@ impl Http2 {
     }
 }
 
-/// A connection has up to 16,384 calls at a time. A further one is refused, and the others go on.
+/// A connection has any number of calls at a time. One beyond `--max-concurrent-streams` is refused, and the others go
+/// on.
 pub(super) async fn stream_limit(drill: &Drill) -> DrillResult {
     drill.once_in(8)?;
     drill.skip_on_slow_links()?;
     let mut http2 = Http2::open(drill).await?;
-    http2.open_calls(KEEP_ALIVE, STREAMS_MAX as usize).await?;
+    let Some(streams_max) = flags::streams_max(&drill.world, drill.machine) else {
+        return http2.open_calls(KEEP_ALIVE, 16_400).await;
+    };
+    http2.open_calls(KEEP_ALIVE, streams_max as usize).await?;
     let surplus = http2.call(KEEP_ALIVE);
     let found = http2.exchange(&surplus, 1).await?;
     let expected = Reactions { resets: vec![REFUSED_STREAM], ..Reactions::default() };
@@ -332,7 +336,7 @@ async fn check_watch_limit(drill: &Drill, limit: usize) -> DrillResult<(Vec<Http
     Ok((connections, watch(drill, &session).await?))
 }
 
-/// A member serves 65,536 watch streams.
+/// A member serves as many watch streams as its memory allows, which in a simulation is 65,536.
 pub(super) async fn watch_streams(drill: &Drill) -> DrillResult {
     // The connections are silent meanwhile, and would not answer keepalive pings.
     skip_unless(!drill.view().auth().is_enabled() && !flags::has_keepalive(&drill.world, drill.machine))?;

@@ -151,12 +151,15 @@ pub(super) async fn flag_numbers(drill: &Drill) -> DrillResult {
         --watch-progress-notify-interval=0s --grpc-keepalive-timeout=0 --max-concurrent-streams=0";
     let it = members.accepts(zeros, &[])?;
     let counts = (it.snapshot_count, it.sweep_records, it.manners.streams_max);
-    check_equal("what 0 selects", counts, (10_000, 1_000, 16_384))?;
+    check_equal("what 0 selects", counts, (10_000, 1_000, u32::MAX as usize))?;
     let times = [it.sweep_interval, it.watch_progress_interval, it.manners.sign_time_max];
     check_equal("what 0 selects", times, [10, 600_000, 20_000].map(Duration::from_millis))?;
     let values = |it: Config| [it.sweep_records as usize, it.request_bytes_max, it.manners.streams_max];
-    let limits =
-        [("compaction-batch-limit", 10_000), ("max-request-bytes", 32 << 20), ("max-concurrent-streams", 16_384)];
+    let limits = [
+        ("compaction-batch-limit", 10_000),
+        ("max-request-bytes", 32 << 20),
+        ("max-concurrent-streams", u32::MAX as usize),
+    ];
     for (place, (flag, limit)) in limits.into_iter().enumerate() {
         let warning = format!("{ADJUSTED} flag=\"{flag}\"");
         for (given, warnings) in [(limit, &[][..]), (limit + 1, &[&*warning])] {
