@@ -44,6 +44,11 @@ pub trait IoBackend {
     /// backend with a dedicated thread may block instead of returning `Pending`.
     fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) -> impl Future<Output = ()>;
 
+    /// Ends a batch of steps, before each [`IoBackend::take`]. In a simulation, their CPU time passes here.
+    fn end_batch(&mut self) -> impl Future<Output = ()> {
+        std::future::ready(())
+    }
+
     /// Sends a frame to a peer without blocking. The frame may be lost.
     fn send(&mut self, to: NodeId, frame: Bytes);
 
@@ -291,6 +296,7 @@ impl<B: IoBackend> Driver<B> {
             if let Some(end) = self.end.clone() {
                 break end;
             }
+            self.backend.end_batch().await;
             let now = self.backend.now();
             self.calls.add_work(now.since(woken_at));
             let timeout = self.node.next_wakeup().at.since(now).min(self.calls.due_in(now));

@@ -49,10 +49,16 @@ impl IoBackend for RealBackend {
         self.host.now()
     }
 
-    async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
+    async fn end_batch(&mut self) {
         self.flush();
+        if let Some(environment) = self.host.simulated() {
+            environment.computed().await;
+        }
+    }
+
+    async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
         let Some(environment) = self.host.simulated() else { return self.inbox.take(timeout, into) };
-        futures_util::future::join(environment.computed(), self.host.within(timeout, self.inbox.filled())).await;
+        self.host.within(timeout, self.inbox.filled()).await;
         self.inbox.take(Duration::ZERO, into);
         for item in into {
             if let Item::Input { input, .. } = item {
