@@ -1,6 +1,7 @@
 //! The `detcd` binary. It runs one cluster member with etcd's flags, or one of the subcommands.
 
 use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
 use detcd::config::Config;
@@ -17,7 +18,20 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Starts the program again without a setting that makes mimalloc keep freed memory, because NOMEMORY would never end.
+/// The allocator has read it before `main`.
+fn ensure_purging() {
+    const SETTING: &str = "MIMALLOC_PURGE_DELAY";
+    if std::env::var(SETTING).is_ok_and(|delay| delay.starts_with('-'))
+        && let Ok(program) = std::env::current_exe()
+    {
+        // If this fails, the program goes on with the setting.
+        drop(std::process::Command::new(program).args(std::env::args_os().skip(1)).env_remove(SETTING).exec());
+    }
+}
+
 fn main() -> ExitCode {
+    ensure_purging();
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));

@@ -214,9 +214,11 @@ impl StateMachine {
         let mut spent = 0;
         let mut next = None;
         for record in before.store.mvcc.history.range(positions) {
-            mvcc.reallocate(record);
+            if !mvcc.history.bases.has_dependents(record.at()) {
+                mvcc.reallocate(record);
+            }
             next = Some(record.at().next());
-            spent += 1 + record.encoded_len() as u64 / 1024;
+            spent += 1 + record.logical_bytes().unsigned_abs() / 1024;
             if spent >= cost {
                 break;
             }

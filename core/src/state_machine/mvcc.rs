@@ -169,13 +169,17 @@ impl Mvcc {
         self.reindex(compressed);
     }
 
-    /// Replaces a record by a copy, unless compressed records point to it.
-    pub(super) fn reallocate(&mut self, record: &Record) {
-        if !self.history.bases.has_dependents(record.at()) {
-            let copy = record.deep_copy();
+    /// Replaces a record by a copy, and also the bases that only it depends on. Returns the copy.
+    pub(super) fn reallocate(&mut self, record: &Record) -> Record {
+        let own_base = record.base().filter(|base| self.history.bases.dependents(base.at()) == 1);
+        let copy = record.deep_copy(own_base.map(|base| self.reallocate(base)));
+        if let Some(retained) = self.history.bases.retained_mut(copy.at()) {
+            *retained = copy.clone();
+        } else {
             self.history.set(&copy);
             self.reindex(&copy);
         }
+        copy
     }
 
     fn reindex(&mut self, record: &Record) {

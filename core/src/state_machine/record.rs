@@ -162,12 +162,12 @@ impl Record {
         })))
     }
 
-    /// Returns a copy that shares no memory with this record, except for its base.
-    pub(super) fn deep_copy(&self) -> Record {
+    /// Returns a copy that shares no memory with this record, except for its base, unless `base` is a copy of it.
+    pub(super) fn deep_copy(&self, base: Option<Record>) -> Record {
         let data = Arc::from(&self.data()[..]);
         Record(match self.as_compressed() {
             None => Form::Plain(data),
-            Some(it) => Form::Compressed(Arc::new(Compressed { data, base: it.base.clone(), ..*it })),
+            Some(it) => Form::Compressed(Arc::new(Compressed { data, base: base.or(it.base.clone()), ..*it })),
         })
     }
 

@@ -55,10 +55,8 @@ impl<'a> Survey<'a> {
             Ok((answer @ Answer::Empty { founds, .. }, None)) => {
                 let config = &self.start.config;
                 let differs = !config.joins && founds.is_some_and(|it| it != config.members().0);
-                (
-                    answer,
-                    Err(if differs { "is empty, but has other flags (cluster ID mismatch)" } else { "is empty" }.into()),
-                )
+                let text = if differs { "is empty, but has other flags (cluster ID mismatch)" } else { "is empty" };
+                (answer, Err(text.into()))
             }
             Ok((Answer::Lost, None)) => (Answer::Lost, Err("has belonged to a cluster, and has no data".into())),
             Ok((answer, None)) => (answer, Err("is loading its data".into())),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::{self, Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc::{Status, decode};
 use detcd_wire::{Messages, Part};
@@ -24,12 +24,17 @@ impl Services {
         metadata: CallMetadata,
         requests: Messages,
     ) -> Result<impl Stream<Item = Result<Part<pb::LeaseKeepAliveResponse>, Status>>, Status> {
+        let permit = Arc::clone(&self.keepalive_streams_free).try_acquire_owned();
+        let permit = permit.map_err(|_| status::to_grpc(api::Status::TooManyRequests))?;
         self.admit(&metadata).await?;
         let (services, of_each) = (Arc::clone(&self), metadata.clone());
         let answers = requests.map(move |request| Arc::clone(&services).keep_one_alive(of_each.clone(), request));
         // The requests end without an error only if the client has closed its side.
         let answers = answers.buffered(CONCURRENT_MAX).map_ok(Part::Message).chain(stream::iter([Ok(Part::Finished)]));
-        Ok(Abortable::new(answers, async move { self.cut_off(&metadata).await }))
+        Ok(Abortable::new(answers, async move {
+            let _permit = permit;
+            self.cut_off(&metadata).await
+        }))
     }
 
     async fn keep_one_alive(

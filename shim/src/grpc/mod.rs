@@ -70,6 +70,7 @@ pub struct Services {
     stalled_backups: producer::Stalled,
     backups_free: Arc<Semaphore>,
     unauthenticated_streams_free: Arc<Semaphore>,
+    keepalive_streams_free: Arc<Semaphore>,
     /// Set by the [`Routes`] that serve these services.
     stats: OnceLock<Arc<call_stats::CallStats>>,
     /// Set if the console is enabled.
@@ -138,6 +139,7 @@ impl Services {
         let backups_free = Arc::new(Semaphore::new(backup::BACKUPS_MAX));
         let unauthenticated_streams_free = Arc::new(Semaphore::new(watch::UNAUTHENTICATED_STREAMS_MAX));
         Arc::new(Services {
+            keepalive_streams_free: Arc::new(Semaphore::new(calls.budgets.watch_streams)),
             stalled_ranges: producer::Stalled::new(calls.host(), producer::RANGE_EVICTABLE_AFTER),
             stalled_backups: producer::Stalled::new(calls.host(), producer::STALL_TIMEOUT),
             calls,

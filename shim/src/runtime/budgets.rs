@@ -23,6 +23,7 @@ pub struct Budgets {
     pub queue_bytes: usize,
     /// The events that watch streams may produce ahead of their clients.
     pub watch_credit_bytes: u64,
+    /// There may be as many keepalive streams again.
     pub watch_streams: usize,
 }
 

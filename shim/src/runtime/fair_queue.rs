@@ -235,6 +235,11 @@ impl<T> FairQueue<T> {
         self.calls.insert(call, Entry { queued, due, saturated: self.window.saturated });
     }
 
+    /// Returns the number of waiting requests.
+    pub fn waiting(&self) -> usize {
+        self.calls.len()
+    }
+
     /// Removes the newest request of the client that holds most, if the memory or the pending requests have run out.
     pub fn evict(&mut self, lacks_places: bool) -> Option<Queued<T>> {
         let (_, largest) = self.holders.last().filter(|_| lacks_places || self.bytes > self.bytes_max)?;

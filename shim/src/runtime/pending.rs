@@ -66,8 +66,10 @@ impl Pending {
         let client = user(&item.caller).unwrap_or(Client::Connection(demand.origin.connection));
         let queued = Queued { call, client, demand, arrived_at: now, deadline, item: Box::new(item) };
         self.queues[demand.class as usize].push(queued);
-        let mut lacks_places = self.calls.len() + self.calls_max.div_ceil(RESERVED_PARTS) > self.calls_max;
-        while let Some(queued) = self.queues[demand.class as usize].evict(std::mem::take(&mut lacks_places)) {
+        let lacks_places = self.calls.len() + self.calls_max.div_ceil(RESERVED_PARTS) > self.calls_max;
+        let longest = self.queues.iter_mut().max_by_key(|queue| queue.waiting());
+        let mut displaced = longest.and_then(|queue| queue.evict(lacks_places));
+        while let Some(queued) = displaced.take().or_else(|| self.queues[demand.class as usize].evict(false)) {
             self.leave_queue(queued, Outcome::Refused, published, now);
         }
         None

@@ -80,9 +80,11 @@ impl Usage {
 
     /// Returns whether the budget is exhausted and this connection holds more than its equal share.
     pub(crate) fn exceeds_share(&self) -> bool {
-        let memory = &self.memory;
-        memory.held_bytes() > memory.bytes_max
-            && self.bytes > memory.bytes_max / memory.connections.load(Ordering::Relaxed).max(1)
+        self.memory.held_bytes() > self.memory.bytes_max && self.bytes > self.share_bytes()
+    }
+
+    pub(crate) fn share_bytes(&self) -> usize {
+        self.memory.bytes_max / self.memory.connections.load(Ordering::Relaxed).max(1)
     }
 }
 

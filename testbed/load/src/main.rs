@@ -41,7 +41,7 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Run loads that are drawn from seeds on detcd and etcd, and fail if detcd alone has errors or takes more CPU time.
+    /// Run generated loads on detcd and etcd, and fail if detcd alone has errors or takes more CPU time.
     Shapes(ShapesOptions),
     /// Write a cluster's objects to standard output, for `kube --values-file`.
     Dump {

@@ -53,6 +53,16 @@ impl Bases {
         self.dependents.contains_key(&at)
     }
 
+    /// Returns how many records have the one at `at` as their base.
+    pub fn dependents(&self, at: Position) -> u64 {
+        self.dependents.get(&at).copied().unwrap_or(0)
+    }
+
+    /// Like [`Bases::retained`], for replacing the record by a copy.
+    pub fn retained_mut(&mut self, at: Position) -> Option<&mut Record> {
+        self.retained.get_mut(&at)
+    }
+
     /// Returns the retained record at `at`.
     pub fn retained(&self, at: Position) -> Option<&Record> {
         self.retained.get(&at)

@@ -2,11 +2,12 @@
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_core::seed::draw_below;
 use detcd_core::state_machine::Position;
 use detcd_core::testing::cluster::Cluster;
 use detcd_core::{Input, MemoryUse};
 
-use crate::cluster::put;
+use crate::cluster::{get, put, value_of};
 
 /// Passes a measurement to the member, and returns how many of its records then keep their memory.
 fn records_in_place(cluster: &mut Cluster, percent: u64) -> usize {
@@ -31,4 +32,28 @@ fn survivors_are_copied_once_and_only_while_memory_is_scarce() {
     let revision = cluster.node(0).view().revision();
     cluster.ask(0, Request::Compact(pb::CompactionRequest { revision, physical: true })).unwrap();
     assert_eq!([79, 80, 80].map(|percent| records_in_place(&mut cluster, percent)), [50, 0, 50]);
+}
+
+#[test]
+fn a_compacted_version_is_copied_with_the_survivor_that_was_compressed_against_it() {
+    let mut cluster = Cluster::new(1, |config| {
+        config.compress_hot_bytes = 0;
+        config.compress_step_bytes = 1;
+    });
+    cluster.leader();
+    cluster.run_ms(2_000);
+    let text: String = (0..2_000).map(|number| draw_below(1, &[number], 100).to_string()).collect();
+    for version in 0..2 {
+        cluster.ask(0, put("k", &format!("{text}{version}"))).unwrap();
+    }
+    cluster.run_ms(2_000);
+    let base = cluster.node(0).view().records_from(Position::default()).next().unwrap().downgrade();
+    for _ in 0..50 {
+        cluster.ask(0, put("other", "v")).unwrap();
+    }
+    let revision = cluster.node(0).view().revision();
+    cluster.ask(0, Request::Compact(pb::CompactionRequest { revision, physical: true })).unwrap();
+    assert!(records_in_place(&mut cluster, 79) == 2 && base.strong_count() > 0);
+    assert!(records_in_place(&mut cluster, 80) == 0 && base.strong_count() == 0);
+    assert_eq!(value_of(cluster.ask(0, get("k"))), Some(format!("{text}1")));
 }

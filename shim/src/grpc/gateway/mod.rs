@@ -133,19 +133,20 @@ impl JsonStream {
     /// Like [`JsonStream::text`]. With `is_chunked`, joins the parts of a stream's message as far as the budget allows,
     /// because some clients parse each HTTP chunk as one message.
     async fn chunk(&mut self, is_chunked: bool) -> Result<Part<Bytes>, Status> {
-        let mut texts = Vec::new();
-        loop {
-            let Part::Message(text) = self.text().await? else { return Ok(Part::Finished) };
-            let goes_on = is_chunked && self.parts.is_some() && self.is_in_message() && self.gateway.has_spare_memory();
-            if texts.is_empty() && !goes_on {
-                return Ok(Part::Message(text));
-            }
-            texts.push(text);
-            if !goes_on {
-                let joined = std::mem::take(&mut texts).concat();
-                return self.gateway.bodies.hold(joined).map(Part::Message);
-            }
+        let may_join = is_chunked && self.parts.is_some() && !self.is_in_message();
+        let Part::Message(first) = self.text().await? else { return Ok(Part::Finished) };
+        if !may_join || !self.is_in_message() {
+            return Ok(Part::Message(first));
         }
+        let Some(_turn) = self.gateway.bodies.wait_to_join().await else { return Ok(Part::Message(first)) };
+        let mut texts = vec![first];
+        while self.is_in_message() && self.gateway.bodies.may_join_more() {
+            let Part::Message(text) = self.text().await? else { return Ok(Part::Finished) };
+            texts.push(text);
+        }
+        let joined = texts.concat();
+        drop(texts);
+        self.gateway.bodies.hold(joined).map(Part::Message)
     }
 
     async fn convert(&mut self) -> Result<Part<Bytes>, Status> {

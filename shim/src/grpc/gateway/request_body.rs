@@ -22,6 +22,8 @@ use crate::runtime::calls::Calls;
 pub const TEXT_BYTES_MIN: usize = 4 << 20;
 /// How long a client may take to complete a JSON object once it has started it.
 const TEXT_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a long response waits for the memory to be sent as one chunk.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The message size limit and the memory budget that all gateway requests and responses share.
 #[derive(Clone)]
@@ -31,13 +33,34 @@ pub struct Bodies {
     budget_bytes: usize,
     /// The unused budget, with one permit per byte.
     free: Arc<Semaphore>,
+    joining: Arc<Semaphore>,
 }
 
 impl Bodies {
     /// Creates the budget, for messages of at most `message_bytes_max` bytes.
     pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
         let budget_bytes = calls.budgets.connection_bytes.max(TEXT_BYTES_MIN);
-        Bodies { calls, message_bytes_max, budget_bytes, free: Arc::new(Semaphore::new(budget_bytes)) }
+        let free = Arc::new(Semaphore::new(budget_bytes));
+        Bodies { calls, message_bytes_max, budget_bytes, free, joining: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Waits for the turn and the memory to hold a long response whole. Streams that did so at the same time would each
+    /// get a part of what they need.
+    pub async fn wait_to_join(&self) -> Option<OwnedSemaphorePermit> {
+        let host = self.calls.host();
+        let turn = async {
+            let turn = Arc::clone(&self.joining).acquire_owned().await.ok();
+            while !self.has_spare_memory() {
+                host.sleep(JOIN_TIMEOUT / 500).await;
+            }
+            turn
+        };
+        host.within(JOIN_TIMEOUT, turn).await?
+    }
+
+    /// Returns whether a response that is held whole may grow further.
+    pub fn may_join_more(&self) -> bool {
+        self.free.available_permits() >= self.budget_bytes / 4
     }
 
     /// Charges a response to the memory budget until the returned bytes are dropped. Fails if the budget is exhausted.

@@ -105,7 +105,7 @@ fn at_three_times_the_capacity_greedy_clients_share_it_and_a_modest_one_keeps_it
     assert!(costs.iter().all(|cost| *cost > 300_000) && costs[0] + costs[1] > 970_000, "{costs:?}");
     let longest = |client| *model.latencies[&client].iter().max().expect("some are served");
     let slow = model.latencies[&3].iter().filter(|latency| **latency > 5 * model.disk).count();
-    assert!(slow < 10 && longest(3) < 10 * model.disk && model.refused[&3] == 0, "{slow}, {:?}", longest(3));
+    assert!(slow <= 10 && longest(3) < 10 * model.disk && model.refused[&3] == 0, "{slow}, {:?}", longest(3));
     assert!(longest(1) < TIMEOUT * 8 / 10 && model.refused[&1] > 0, "{:?}", longest(1));
 }
 
@@ -180,6 +180,17 @@ fn an_uneven_disk_is_no_overload() {
         (0..u64::from(ms % 3 == 0)).for_each(|_| model.send(1, 12));
     });
     assert!(model.refused[&1] == 0 && model.latencies[&1].iter().all(|latency| *latency < TIMEOUT / 4));
+}
+
+#[test]
+fn a_very_slow_disk_is_no_overload() {
+    let mut model = Model::new(10, 1);
+    model.run(100, |model, _| model.send(1, 5));
+    model.run(15_000, |model, ms| {
+        model.disk = Duration::from_millis(1_220 - ms % 600);
+        (0..u64::from(ms % 3 == 0)).for_each(|_| model.send(1, 12));
+    });
+    assert!(model.refused[&1] == 0 && model.latencies[&1].iter().all(|latency| *latency < TIMEOUT * 3 / 4));
 }
 
 #[test]

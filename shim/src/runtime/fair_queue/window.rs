@@ -30,6 +30,8 @@ pub(super) struct Window {
     requests: usize,
     /// The latency without queueing.
     base: Duration,
+    /// The latency for which the last round shrank the window, if it did.
+    excessive: Option<Duration>,
     pub round: Round,
     /// How long the round before took.
     last_round: Duration,
@@ -94,15 +96,26 @@ impl Window {
 
     fn adapt(&mut self, latency: Duration, timeout: Duration, is_busy: bool, is_limiting: bool) {
         let size_min = self.limits.window_min;
-        let allowed = (2 * self.base + SLACK).max(if is_busy { Duration::ZERO } else { timeout / TIMEOUT_PARTS });
         // Other members' windows would keep this node busy, too, and members that took their queues for the base would
         // drive each other's windows up.
-        if !is_busy && self.size == size_min {
-            self.base += (latency - self.base) / 8;
+        let is_unloaded = !is_busy && self.size == size_min;
+        if is_unloaded {
+            self.base = (self.base + (latency - self.base) / 8).max(latency / 2);
+        } else if !is_busy && self.excessive.is_some_and(|before| 8 * latency > 7 * before) {
+            // A smaller window has not helped, so the disk or link has become slower.
+            self.base = self.base.max((latency / 2).min(timeout / TIMEOUT_PARTS));
         }
+        // A request may wait for the fsync in progress before its own, whatever the window.
+        let unqueued = 3 * self.base;
+        let allowed = if is_busy { 2 * self.base + SLACK } else { unqueued.max(timeout / TIMEOUT_PARTS) };
+        self.excessive = (latency > allowed).then_some(latency);
         let size = match is_limiting {
             _ if latency > allowed => self.size - self.size.div_ceil(4),
-            true if !is_busy && 2 * latency <= allowed => 2 * self.size,
+            // Few long rounds fit into a timeout, so the first step is towards what the CPU can do in one.
+            true if is_unloaded => {
+                (self.limits.busy_cost_per_s * latency.as_millis() as u64 / 1_000).clamp(2 * size_min, 8 * size_min)
+            }
+            true if !is_busy && latency <= unqueued.max(allowed / 2) => 2 * self.size,
             true => self.size + self.size.div_ceil(4),
             false => self.size,
         };

@@ -365,7 +365,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             || matches!(running.intake, Intake::Plain(_));
         if is_growing {
             self.update_usage();
-            if self.usage.exceeds_share() {
+            // Unsent responses pause the connection instead.
+            if self.usage.exceeds_share() && self.request_bytes() > self.usage.share_bytes() / 2 {
                 self.refuse(
                     number,
                     Status::new(Code::ResourceExhausted, "the server's memory budget for requests is exhausted"),
@@ -456,9 +457,12 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         ready_calls.len() > before
     }
 
+    fn request_bytes(&self) -> usize {
+        self.assembling_bytes + self.head_bytes + self.waiting_bytes.load(Ordering::Relaxed)
+    }
+
     fn update_usage(&mut self) {
-        let waiting = self.waiting_bytes.load(Ordering::Relaxed);
-        self.usage.set(self.connection.held_bytes() + self.assembling_bytes + self.head_bytes + waiting);
+        self.usage.set(self.connection.held_bytes() + self.request_bytes());
         if !self.ready_calls.is_empty() && self.is_paused_for_memory() {
             self.wake_within(MEMORY_PAUSE);
         }
