@@ -25,7 +25,7 @@ fn ensure_purging() {
     if std::env::var(SETTING).is_ok_and(|delay| delay.starts_with('-'))
         && let Ok(program) = std::env::current_exe()
     {
-        // If this fails, the program goes on with the setting.
+        // If this fails, the program continues with the setting.
         drop(std::process::Command::new(program).args(std::env::args_os().skip(1)).env_remove(SETTING).exec());
     }
 }
