@@ -8,7 +8,7 @@ use crate::voters::quorum;
 /// The result of [`meet`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meeting {
-    /// The member goes on, and reports two histories.
+    /// The member keeps running, and reports two histories.
     TwoHistories,
     /// The member stops and keeps its data: its cluster was founded beside the one that it belongs to.
     Displaced,

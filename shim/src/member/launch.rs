@@ -92,7 +92,7 @@ impl Drop for Unlaunched {
 }
 
 impl Launch {
-    /// Starts the node. If the member has to wait for the other founders, returns the task that goes on with that,
+    /// Starts the node. If the member has to wait for the other founders, returns the task that keeps waiting,
     /// because the caller may be about to start them.
     pub async fn begin(self, node: NodeConfig) -> Result<Option<Task>, StartError> {
         let host = self.start.dialer.host.clone();

@@ -34,7 +34,7 @@ pub(crate) struct Volume {
     pub failed_at: Option<Nanos>,
     /// The number of changes after which the process is interrupted, and how.
     pub interrupt: Option<(u64, Interrupt)>,
-    /// A disk that was mounted over this one. The running process goes on with the hidden files, and can tell only by
+    /// A disk that was mounted over this one. The running process keeps using the hidden files, and can tell only by
     /// the device numbers of its paths. The next process gets the mounted disk.
     pub mounted_over: Option<Disk>,
     /// What the fsyncs of the WAL take in addition, in turn.
