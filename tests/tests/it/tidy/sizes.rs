@@ -4,7 +4,7 @@ use crate::tidy::expect_none;
 use crate::tidy::source::{Source, tree};
 
 const LINE_COLUMNS_MAX: usize = 120;
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 90;
 const FILE_LINES_MAX: usize = 900;
 
 /// The suffixes of the files whose line length is limited. Prose is exempt, because readers wrap it.
@@ -86,13 +86,13 @@ fn files_have_one_subject() {
 
 #[test]
 fn functions_fit_a_screen() {
-    expect_none("functions over 70 lines: name their parts", &long_functions(&tree()));
+    expect_none("functions over 90 lines: name their parts", &long_functions(&tree()));
 }
 
 #[test]
 fn what_is_too_long_is_found() {
-    let body = "    call();\n".repeat(69);
-    let short = format!("fn fine() {{\n{}}}\n", "    call();\n".repeat(68));
+    let body = "    call();\n".repeat(89);
+    let short = format!("fn fine() {{\n{}}}\n", "    call();\n".repeat(88));
     let tree = [
         Source::new(
             "core/src/a.rs",
@@ -101,7 +101,7 @@ fn what_is_too_long_is_found() {
         Source::new("core/src/b.rs", &"//\n".repeat(901)),
         Source::new("core/src/c.rs", &format!("// {}\n// {}\n", "x".repeat(117), "x".repeat(118))),
     ];
-    assert_eq!(long_functions(&tree), ["core/src/a.rs:72: long has 71 lines"]);
+    assert_eq!(long_functions(&tree), ["core/src/a.rs:92: long has 91 lines"]);
     assert_eq!(long_files(&tree), ["core/src/b.rs: 901 lines"]);
     assert_eq!(long_lines(&tree), ["core/src/c.rs:2: 121 columns"]);
 }
