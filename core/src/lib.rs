@@ -10,6 +10,8 @@
 //! never iterates over a hashed collection: the driver supplies time, bytes and seeds. Sockets, files, gRPC, simulation
 //! scenarios and client retry policies all live in other crates.
 
+#[doc(hidden)]
+pub mod accounts;
 pub mod activity;
 pub mod api;
 #[doc(hidden)]
@@ -39,6 +41,8 @@ mod node_status;
 pub mod peer;
 pub mod proto;
 mod released;
+#[doc(hidden)]
+pub mod scaling;
 #[doc(hidden)]
 pub mod seed;
 #[doc(hidden)]

@@ -1,7 +1,6 @@
 //! A small gRPC client for etcd's API, and the flags with which subcommands reach a cluster.
 
 use std::convert::Infallible;
-use std::error::Error as _;
 use std::io;
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -21,6 +20,7 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 
 use crate::config::urls::Url;
+use crate::net::http_client::cause;
 use crate::net::tls::{FlagFile, Http, Pair, Tls, TlsConfig};
 use crate::observe::http::HISTORY_PATH;
 use crate::runtime::host::{Host, Task};
@@ -142,19 +142,6 @@ struct Spawner(Host);
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Spawner {
     fn execute(&self, future: F) {
         self.0.spawn_detached(future);
-    }
-}
-
-/// Unwraps an error of hyper, whose own message says only "connection error".
-pub(crate) fn cause(error: hyper::Error) -> io::Error {
-    io::Error::other(error.source().unwrap_or(&error).to_string())
-}
-
-/// Returns the `key` and `range_end` that select the keys with a UTF-8 prefix, in which no byte is 0xff.
-pub(crate) fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
-    match prefix.split_last() {
-        Some((last, rest)) => (prefix.clone(), [rest, &[last + 1]].concat().into()),
-        None => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs a server process, from its start to the signal or error that ends it.
 
 use detcd_core::HaltReason;
+use futures_util::future::OptionFuture;
 
 use crate::bootstrap::directory;
 use crate::config::flags::FlagValues;
@@ -89,22 +90,51 @@ pub async fn run(
             () = systemd::watchdog(&host, &member) => unreachable!("the watchdog never returns"),
         }
     };
-    let signal = tokio::select! {
-        biased;
-        end = running => {
-            if let Err(End::Halted(reason)) = &end {
-                directory::record_halt(&config, reason, &member.published().view());
-            }
-            exit_result(end, &advice)?;
-            if !config.adds_itself || !has_served {
-                return Ok(None);
-            }
-            // If it exited, a supervisor that is about to stop it for good could restart it first.
-            tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
-            return Ok(Some(next_signal().await));
+    let mut received = None;
+    let stop_request = async {
+        let signal = *received.insert(next_signal().await);
+        let Some(scaling) = member.scaling.as_ref().filter(|_| signal == Signal::Terminate) else { return signal };
+        tokio::select! {
+            biased;
+            again = next_signal() => again,
+            () = scaling.hold_while_surplus() => signal,
         }
-        signal = next_signal() => signal,
     };
+    let end = tokio::select! {
+        biased;
+        end = running => Ok(end),
+        signal = stop_request => Err(signal),
+    };
+    let end = match end {
+        Ok(end) => end,
+        Err(signal) => return shut_down(member, signal, next_signal, &advice).await,
+    };
+    if let Err(End::Halted(reason)) = &end {
+        directory::record_halt(&config, reason, &member.published().view());
+    }
+    exit_result(end, &advice)?;
+    if received.is_some() || !config.adds_itself || !has_served {
+        return Ok(received);
+    }
+    // If it exited, a supervisor that is about to stop it for good could restart it first.
+    tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
+    tokio::select! {
+        biased;
+        signal = next_signal() => Ok(Some(signal)),
+        Some(()) = OptionFuture::from(member.scaling.as_ref().map(|it| it.wanted())) => {
+            tracing::warn!("exiting to rejoin, because the StatefulSet wants this pod");
+            Ok(None)
+        }
+    }
+}
+
+/// Stops a member after `signal`. Another signal ends the wait.
+async fn shut_down(
+    member: Member,
+    signal: Signal,
+    mut next_signal: impl AsyncFnMut() -> Signal,
+    advice: &str,
+) -> Result<Option<Signal>, Failure> {
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
     tracing::info!(signal = name, "received signal; shutting down");
     systemd::stopping();
@@ -119,7 +149,7 @@ pub async fn run(
                 tracing::warn!("next-step" = "check whether the disk hangs", "timed out stopping the server; exiting");
                 Ok(Some(signal))
             }
-            Some(end) => exit_result(Err(end), &advice).map(|()| Some(signal)),
+            Some(end) => exit_result(Err(end), advice).map(|()| Some(signal)),
         },
         again = next_signal() => Ok(Some(again)),
     }

@@ -26,6 +26,9 @@ pub struct Flags {
     pub adds_itself: bool,
     /// `--force-new-cluster`.
     pub forces: bool,
+    /// With `--statefulset`, the IDs that the flags give the pods which it wants now: none if it cannot be read. All of
+    /// them must agree to found a cluster, also those that are no initial members.
+    pub pods: Option<Vec<NodeId>>,
 }
 
 /// What the member's directories hold.

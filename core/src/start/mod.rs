@@ -104,7 +104,7 @@ impl Evidence<'_> {
         let has_founded = self.reports().any(|(_, it)| self.is_founding(it) && !it.has_history());
         self.may_found()
             && self.by_agreement().rule == Rule::Agreed
-            && (has_founded || self.agreeing() >= self.flags.founders)
+            && (has_founded || self.flags.pods.is_none() && self.agreeing().len() >= self.flags.founders)
     }
 
     fn may_found(&self) -> bool {
@@ -123,7 +123,9 @@ impl Evidence<'_> {
         }
         let own = report.find(flags);
         let is_foreign = self.may_found() && report.cluster != flags.cluster;
+        let is_surplus = flags.pods.as_ref().is_some_and(|pods| !pods.is_empty() && !pods.contains(&flags.member));
         let rule = match own {
+            None if is_surplus => Rule::NotWanted,
             None if flags.adds_itself && report.has_history() => Rule::AddsItself,
             None if is_foreign => Rule::OtherCluster,
             None if self.is_overdue && !flags.adds_itself => Rule::NotAdded,
@@ -154,14 +156,14 @@ impl Evidence<'_> {
             && report.member(self.flags.member).is_some_and(|own| !own.has_started)
     }
 
-    /// Returns how many initial members agree to found the cluster, including this one.
-    fn agreeing(&self) -> usize {
+    /// Returns the members that agree to found the cluster, including this one.
+    fn agreeing(&self) -> BTreeSet<NodeId> {
         let agrees = |answer: &Answer| match answer {
             Answer::Empty { member, founds } => founds.is_none_or(|it| it == self.flags.cluster).then_some(*member),
             Answer::Report(report) => self.is_founding(report).then_some(report.from),
             _ => None,
         };
-        self.answers.iter().filter_map(agrees).chain([self.flags.member]).collect::<BTreeSet<_>>().len()
+        self.answers.iter().filter_map(agrees).chain([self.flags.member]).collect()
     }
 
     fn by_agreement(&self) -> Decision {
@@ -174,7 +176,13 @@ impl Evidence<'_> {
             Some(Decision { rule, peer: Some(peer), member: None })
         };
         let needed = if self.flags.requires_all { self.flags.founders } else { quorum(self.flags.founders) };
-        let rule = if self.agreeing() >= needed { Rule::Agreed } else { Rule::TooFew };
+        let agreeing = self.agreeing();
+        let rule = match &self.flags.pods {
+            Some(pods) if !pods.contains(&self.flags.member) => Rule::NotWanted,
+            Some(pods) if !pods.iter().all(|pod| agreeing.contains(pod)) => Rule::PodsMissing,
+            _ if agreeing.len() >= needed => Rule::Agreed,
+            _ => Rule::TooFew,
+        };
         self.answers.iter().enumerate().find_map(objection).unwrap_or(rule.into())
     }
 

@@ -65,6 +65,8 @@ rules! {
     LostData "lost-data" Replace "a peer has seen this member start, and it has `--auto-replace`";
     Asking "asking" Wait "the first request to a peer is still open";
     TooFew "too-few" Wait "too few initial members agree to found the cluster";
+    PodsMissing "pods-missing" Wait "not every pod of `--statefulset` has agreed to found the cluster";
+    NotWanted "not-wanted" Wait "`--statefulset` does not want this pod, or cannot be read to found a cluster";
     OtherCluster "other-cluster" Wait "a peer has the data of another cluster (cluster ID mismatch)";
     ClusterExists "cluster-exists" Wait
         "this directory or a peer has belonged to a cluster, and no peer has sent its member list yet";

@@ -119,10 +119,12 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
         || answers.iter().filter_map(Answer::report).filter(|it| Some(history(it)) == report.map(history));
     let agreeing = 1 + votes.iter().filter(|vote| **vote == Vote::Agrees).count();
     let has_founder = answers.iter().filter_map(Answer::report).any(|it| it.cluster == OURS && !it.has_writes);
+    let agrees = |pod: &NodeId| *pod == OWN || votes.get(pod.0 as usize - 2) == Some(&Vote::Agrees);
     let should_found = *directory == Directory::Empty
         && !flags.joins
         && !votes.contains(&Vote::Objects)
         && (has_founder || !answers.contains(&Answer::Pending))
+        && flags.pods.as_ref().is_none_or(|pods| pods.contains(&OWN) && pods.iter().all(agrees))
         && if flags.requires_all { agreeing == flags.founders } else { 2 * agreeing > flags.founders };
     let may_give_up = match directory {
         Directory::Data | Directory::Displaced => false,
@@ -181,8 +183,12 @@ fn all_inputs_keep_the_invariants_and_reach_all_rules() {
         for bits in 0..if choice.len() > 2 { 4 } else { 64 } {
             let [requires_all, adds_itself, joins, replaces_itself, forces, is_overdue] =
                 std::array::from_fn(|bit| bits >> bit & 1 == 1);
-            let flags = &Flags { joins, requires_all, replaces_itself, adds_itself, forces, ..flags(choice.len() + 1) };
-            for directory in directories {
+            let plain = Flags { joins, requires_all, replaces_itself, adds_itself, forces, ..flags(choice.len() + 1) };
+            let sizes = [0..0, 2..4, 1..2, 1..4].into_iter().filter(|_| adds_itself && choice.len() <= 2);
+            let mut all: Vec<_> =
+                sizes.map(|it| Flags { pods: Some(it.map(NodeId).collect()), ..plain.clone() }).collect();
+            all.push(plain);
+            for (flags, directory) in all.iter().flat_map(|flags| directories.iter().map(move |it| (flags, it))) {
                 let evidence = Evidence { flags, directory, answers: &answers, is_overdue };
                 let decision = decide(&evidence);
                 assert_eq!(broken(&evidence, &votes, decision), None, "{decision:?} for {evidence:?}");

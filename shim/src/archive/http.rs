@@ -22,8 +22,8 @@ use super::failure::{Failure, Kind, element};
 use super::listing::Listing;
 use super::profile::Settings;
 use super::proxy;
-use crate::client::cause;
 use crate::config::urls::Url;
+use crate::net::http_client::cause;
 use crate::net::tls::{FlagFile, Http, Tls, TlsConfig};
 use crate::runtime::host::{Host, Task};
 

@@ -9,7 +9,7 @@ use detcd_core::{HaltReason, StoreView};
 use super::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::disk::fs::fs;
-use crate::disk::{DataDir, DataDirError, Marker, wal_dir};
+use crate::disk::{DataDir, DataDirError, Marker, lost, wal_dir};
 use crate::member::StartError;
 use crate::runtime::host::Host;
 
@@ -60,7 +60,7 @@ pub(super) fn open(config: &Config, joins: bool, host: &Host) -> Result<DataDir,
     let dir = DataDir::open(path)?;
     if joins && dir.holds_files()? {
         Marker::Replacing.set(path, true)?;
-        let name = format!("lost-{}", host.calendar_nanos() / 1_000_000_000);
+        let name = lost::next_name(path, (host.calendar_nanos() / 1_000_000_000) as u64);
         dir.move_aside(&name)?;
         tracing::warn!(
             "moved-to" = format!("member/wal/{name},member/snap/{name}"),

@@ -1,5 +1,6 @@
 //! Gathers the evidence for [`detcd_core::start::decide`], and carries out its decision.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,25 +12,26 @@ use tokio::sync::Notify;
 use super::initial_cluster::list;
 use super::join::{JoinError, Joining};
 use super::survey::Survey;
-use super::{directory, etcdutl, force_new_cluster, restore};
+use super::{directory, etcdutl, force_new_cluster, ids, restore};
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::disk::{DataDir, Marker, database_copy, wal_dir};
 use crate::encryption::Keys;
 use crate::member::StartError;
+use crate::net::kubernetes::StatefulSet;
+use crate::observe::log_rate_limit::Repeated;
 use crate::peers::{Dialer, Starting, request_addition};
 use crate::runtime::driver::Published;
 
 /// The pause after a request to add this member, whose refusal each peer logs.
 const ADDITION_PAUSE: Duration = Duration::from_secs(1);
-/// How often an unchanged wait is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The start of one member.
 pub(crate) struct Start {
     pub config: Config,
     pub dialer: Dialer,
     pub starting: Arc<Starting>,
+    pub stateful_set: Option<Arc<StatefulSet>>,
     /// Notified when the member waits for the other founders.
     pub waits_to_found: Arc<Notify>,
 }
@@ -38,15 +40,29 @@ impl Start {
     /// Must be called before the peer ports are served, so that their first answers are right.
     pub fn new(config: Config, dialer: Dialer, starting: Arc<Starting>) -> Result<Start, StartError> {
         starting.announce(&config, &directory::inspect(&config)?.0);
-        Ok(Start { config, dialer, starting, waits_to_found: Arc::default() })
+        let stateful_set = config.stateful_set.clone().map(|it| Arc::new(StatefulSet::new(dialer.host.clone(), it)));
+        Ok(Start { config, dialer, starting, stateful_set, waits_to_found: Arc::default() })
     }
 
     /// Decides how the member starts, and prepares its directory. Returns that, and `node` with the member's IDs.
     pub async fn prepare(&self, mut node: NodeConfig, keys: &Keys) -> Result<(Arc<DataDir>, NodeConfig), StartError> {
         let Start { config, dialer, .. } = self;
-        let (rule, joining) = self.decide().await?;
+        let mut survey = Survey::new(self);
+        // A WAL alone does not show that the bootstrap was completed, but a checkpoint does.
+        if self.stateful_set.is_some()
+            && !(directory::inspect(config)?.0 == Directory::Data && wal_dir::holds_checkpoint(&config.data_dir))
+        {
+            survey.follow_stateful_set().await;
+        }
+        let (rule, joining) = self.decide(&mut survey).await?;
+        let founding = &config.with_wanted_founders(&survey.wanted);
+        if let Some(set) = &config.stateful_set {
+            (node.cluster_id, node.members) = founding.members();
+            node.may_found &= survey.wanted.contains(&set.ordinal);
+        }
+        drop(survey);
         if rule == Rule::Agreed {
-            restore::before_bootstrap(config, &dialer.host).await.map_err(JoinError::Restore)?;
+            restore::before_bootstrap(founding, &dialer.host).await.map_err(JoinError::Restore)?;
         } else if config.backups.restore_from.is_some() && joining.is_none() {
             tracing::warn!("ignoring --restore-from, because this member has data");
         }
@@ -72,15 +88,13 @@ impl Start {
 
     /// Returns the first rule that neither waits nor refuses, and the member list with which the member joins or has
     /// joined.
-    async fn decide(&self) -> Result<(Rule, Option<Joining>), StartError> {
+    async fn decide(&self, survey: &mut Survey<'_>) -> Result<(Rule, Option<Joining>), StartError> {
         let Start { config, dialer: Dialer { host, .. }, .. } = self;
-        if config.replaces_itself && config.other_peer_urls().is_empty() {
+        if config.replaces_itself && config.other_peer_urls().is_empty() && config.stateful_set.is_none() {
             tracing::warn!("--auto-replace has no effect, because --initial-cluster names no other member");
         }
-        let flags = &flags(config);
-        let mut survey = Survey::new(self);
         let mut waiting = (Rule::Asking, host.now());
-        let mut logged = (None, host.now());
+        let mut logged = Repeated::default();
         let mut addition = (None, host.now());
         loop {
             // Each time, because a volume may be mounted while the member waits.
@@ -88,7 +102,9 @@ impl Start {
             if !matches!(directory, Directory::Unpaired(_)) {
                 force_new_cluster::check(config)?;
             }
-            self.starting.announce(config, &directory);
+            let founding = &config.with_wanted_founders(&survey.wanted);
+            let flags = &flags(founding, &survey.wanted);
+            self.starting.announce(founding, &directory);
             survey.add(saved.iter().flat_map(Joining::other_peer_urls));
             let evidence = Evidence { flags, directory: &directory, answers: &survey.answers, is_overdue: false };
             let reason = decide(&evidence).rule;
@@ -102,10 +118,10 @@ impl Start {
                     (self.add_self(&survey.urls, &survey.answers, decision).await.err(), host.now() + ADDITION_PAUSE);
             }
             let has_asked = survey.answers.iter().any(|it| *it != Answer::Pending) && rule != Rule::Asking;
-            let line = Some((rule, has_asked.then(|| survey.describe()), addition.0.clone()));
-            if let Some((_, peers, error)) = line.as_ref().filter(|_| line != logged.0 || host.now() >= logged.1) {
-                log(rule, peers.as_deref(), error.as_deref().filter(|_| rule == Rule::AddsItself));
-                logged = (line, host.now() + LOG_INTERVAL);
+            let peers = has_asked.then(|| survey.describe());
+            let error = addition.0.as_deref().filter(|_| rule == Rule::AddsItself);
+            if logged.due(Some(format!("{rule:?} {peers:?} {error:?}")), host.now()).is_some() {
+                log(rule, peers.as_deref(), error);
             }
             match rule.action() {
                 Action::Resume | Action::Found => return Ok((rule, saved)),
@@ -114,8 +130,10 @@ impl Start {
                     let (list, own) = list.zip(decision.member).expect("a member list has decided");
                     return Ok((rule, Some(Joining::new(list, own))));
                 }
-                Action::Refuse => return Err(self.refuse(decision, &evidence, &survey)),
-                Action::Wait if matches!(rule, Rule::TooFew | Rule::OtherCluster | Rule::ClusterExists) => {
+                Action::Refuse => return Err(self.refuse(decision, &evidence, survey)),
+                Action::Wait
+                    if matches!(rule, Rule::TooFew | Rule::PodsMissing | Rule::OtherCluster | Rule::ClusterExists) =>
+                {
                     self.waits_to_found.notify_one();
                 }
                 Action::Wait => {}
@@ -162,7 +180,7 @@ impl Start {
     /// Keeps the question open while a joining member has no snapshot. Returns if its next start would turn to another
     /// cluster, as after a force or a restore.
     pub async fn join_outdated(&self, published: &Published) {
-        let flags = &flags(&self.config);
+        let flags = &flags(&self.config, &(0..0));
         let mut survey = Survey::new(self);
         let saved = Joining::load(&self.config).ok().flatten();
         survey.add(saved.iter().flat_map(Joining::other_peer_urls));
@@ -187,7 +205,9 @@ impl Start {
     }
 }
 
-fn flags(config: &Config) -> Flags {
+/// `wanted` are the ordinals of `--statefulset`.
+fn flags(config: &Config, wanted: &Range<u32>) -> Flags {
+    let id_of = |url: Url| ids::member_id([url.to_string().as_str()].into_iter(), &config.cluster_token);
     let (cluster, founders) = config.members();
     Flags {
         name: config.name.clone(),
@@ -200,6 +220,10 @@ fn flags(config: &Config) -> Flags {
         replaces_itself: config.replaces_itself,
         adds_itself: config.adds_itself,
         forces: config.forces_new_cluster,
+        pods: config
+            .stateful_set
+            .as_ref()
+            .map(|set| wanted.clone().filter_map(|it| set.url_of(it)).map(id_of).collect()),
     }
 }
 
@@ -210,7 +234,9 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         Rule::LostData => (false, "this member has lost its data; replacing it"),
         Rule::NotReplaceable => (false, "cannot replace this member's data; trying it again"),
         Rule::AddsItself | Rule::NotListed | Rule::NoList => (false, "failed to get cluster response"),
-        _ if rule.action() == Action::Wait => (matches!(rule, Rule::Asking | Rule::TooFew), "waiting to start"),
+        _ if rule.action() == Action::Wait => {
+            (matches!(rule, Rule::Asking | Rule::TooFew | Rule::PodsMissing), "waiting to start")
+        }
         _ => (true, "decided how to start"),
     };
     let hint = matches!(rule, Rule::OtherCluster | Rule::ClusterExists).then_some(

@@ -1,10 +1,12 @@
 //! Asks the peers of a starting member over and over, each at its own pace, so that absent ones delay nothing.
 
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
+use detcd_core::scaling::Size;
 use detcd_core::start::Answer;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::initial_cluster::same_urls;
@@ -14,6 +16,8 @@ use crate::peers::{MemberList, ask_for_members, peer_urls};
 
 /// The pause between two requests to one URL.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The pause between two reads of the StatefulSet.
+const API_PAUSE: Duration = Duration::from_secs(1);
 
 type Reply = io::Result<(Answer, Option<MemberList>)>;
 
@@ -23,6 +27,9 @@ pub(super) struct Survey<'a> {
     pub answers: Vec<Answer>,
     /// The member list behind each answer, or why there is none.
     pub lists: Vec<Result<MemberList, String>>,
+    /// The ordinals that `--statefulset` wants, by the latest attempt to read it.
+    pub wanted: Range<u32>,
+    reading: Option<BoxFuture<'a, Size>>,
     start: &'a Start,
     requests: FuturesUnordered<BoxFuture<'a, (usize, Reply)>>,
 }
@@ -31,9 +38,34 @@ impl<'a> Survey<'a> {
     /// Nothing is sent before [`Survey::next`].
     pub fn new(start: &'a Start) -> Survey<'a> {
         let requests = FuturesUnordered::new();
-        let mut survey = Survey { urls: Vec::new(), answers: Vec::new(), lists: Vec::new(), start, requests };
+        let mut survey = Survey {
+            urls: Vec::new(),
+            answers: Vec::new(),
+            lists: Vec::new(),
+            wanted: 0..0,
+            reading: None,
+            start,
+            requests,
+        };
         survey.add(start.config.other_peer_urls().into_iter().cloned());
         survey
+    }
+
+    /// Reads the StatefulSet if there is one, and keeps doing so. All its pods are asked from now on.
+    pub async fn follow_stateful_set(&mut self) {
+        if let Some(set) = &self.start.stateful_set {
+            self.resize(&set.size().await);
+        }
+    }
+
+    fn resize(&mut self, size: &Size) {
+        let Start { stateful_set: Some(set), dialer, .. } = self.start else { return };
+        self.wanted = size.ordinals();
+        self.add(size.ordinals().filter(|it| *it != set.config.ordinal).filter_map(|it| set.config.url_of(it)));
+        self.reading = Some(Box::pin(async {
+            dialer.host.sleep(API_PAUSE).await;
+            set.size().await
+        }));
     }
 
     pub fn add(&mut self, urls: impl Iterator<Item = Url>) {
@@ -49,11 +81,16 @@ impl<'a> Survey<'a> {
 
     /// Waits for the next answer or failure.
     pub async fn next(&mut self) {
-        let Some((peer, reply)) = self.requests.next().await else { return std::future::pending().await };
+        let (peer, reply) = tokio::select! {
+            biased;
+            Some(size) = OptionFuture::from(self.reading.as_mut()) => return self.resize(&size),
+            Some(answered) = self.requests.next() => answered,
+            else => return std::future::pending().await,
+        };
         (self.answers[peer], self.lists[peer]) = match reply {
             Ok((answer, Some(list))) => (answer, Ok(list)),
             Ok((answer @ Answer::Empty { founds, .. }, None)) => {
-                let config = &self.start.config;
+                let config = self.start.config.with_wanted_founders(&self.wanted);
                 let differs = !config.joins && founds.is_some_and(|it| it != config.members().0);
                 let text = if differs { "is empty, but has other flags (cluster ID mismatch)" } else { "is empty" };
                 (answer, Err(text.into()))

@@ -1,24 +1,22 @@
 //! `detcd reconcile`: removes the members that are not wanted, and creates users. It needs no shell and can be
 //! repeated, so that a Job can run it.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use detcd_core::api::Status;
-use detcd_core::proto::authpb::{Permission, permission};
+use detcd_core::accounts::{Account, Found, NewPassword, ROOT};
+use detcd_core::api::{Request, Status};
+use detcd_core::proto::authpb::permission;
 use detcd_core::proto::etcdserverpb as pb;
 use prost::Message;
 
 use super::newest::names;
 use crate::client::{CallError, Client, ClientFlags, Endpoints};
-use crate::disk::fs::fs;
+use crate::config::accounts::read_password;
 use crate::runtime::blocking::Blocking;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const ROOT: &str = "root";
 
 /// The arguments of `detcd reconcile`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +42,8 @@ fn say(what: impl std::fmt::Display) {
 /// Retries until the cluster is as `args` say. Returns one line, or a one-line error.
 pub fn reconcile(args: &Reconcile) -> Result<String, String> {
     let blocking = Blocking::new()?;
-    let (host, mut endpoints) = (&blocking.host, args.client.resolve(&blocking.host)?);
+    let host = &blocking.host;
+    let mut endpoints = args.client.resolve(host)?;
     // A Secret that was made from a file ends with a newline.
     let trimmed = |text: &str| text.trim_end_matches(['\r', '\n']).to_string();
     endpoints.login.iter_mut().for_each(|(_, password)| *password = trimmed(password));
@@ -57,16 +56,10 @@ pub fn reconcile(args: &Reconcile) -> Result<String, String> {
     } else if args.users.iter().any(|(name, _)| name == ROOT) {
         return Err("--ensure-user: root is created by --enable-auth".into());
     }
-    let password = |(_, file): &(String, PathBuf)| {
-        let text = fs()
-            .read(file)
-            .map_err(|error| error.to_string())
-            .and_then(|it| String::from_utf8(it).map_err(|it| it.to_string()));
-        let text = text.map_err(|why| format!("--ensure-user: cannot read {}: {why}", file.display()))?;
-        Some(trimmed(&text)).filter(|it| !it.is_empty()).ok_or(format!("--ensure-user: {} is empty", file.display()))
-    };
-    let passwords = args.users.iter().map(password).collect::<Result<Vec<_>, String>>()?;
-    let (end, mut logged) = (host.now() + args.timeout, String::new());
+    let passwords = args.users.iter().map(|(_, file)| read_password(file)).collect::<Result<Vec<_>, String>>();
+    let passwords = passwords.map_err(|why| format!("--ensure-user: {why}"))?;
+    let end = host.now() + args.timeout;
+    let mut logged = String::new();
     loop {
         match blocking.run(attempt(args, &endpoints, &passwords)) {
             Ok(members) => return Ok(format!("the cluster is as given; its members are {members}\n")),
@@ -102,18 +95,12 @@ async fn attempt(args: &Reconcile, endpoints: &Endpoints, passwords: &[String]) 
     }
     refusal.map_or(Ok(()), Err)?;
     for ((name, _), password) in args.users.iter().zip(passwords) {
-        ensure_user(&client, name, password).await?;
-        // A role has one permission for each range.
-        let mut grants = BTreeMap::new();
-        for (_, access, prefix) in args.grants.iter().filter(|(user, ..)| user == name) {
-            let differs = grants.get(prefix).is_some_and(|other| other != access);
-            grants.insert(prefix, if differs { permission::Type::Readwrite } else { *access });
-        }
-        set_permissions(&client, name, grants.iter().map(|(prefix, access)| of_prefix(*access, prefix)).collect())
-            .await?;
+        let grants = args.grants.iter().filter(|(user, ..)| user == name);
+        let grants = grants.map(|(_, access, prefix)| (*access, prefix.clone())).collect();
+        ensure(&client, &Account { name: name.clone(), grants }, password).await?;
     }
     if let Some((_, password)) = endpoints.login.as_ref().filter(|_| args.enables_auth) {
-        ensure_user(&client, ROOT, password).await?;
+        ensure(&client, &Account::root(), password).await?;
         if !client.call::<pb::AuthStatusResponse>("Auth/AuthStatus", &pb::AuthStatusRequest {}).await?.enabled {
             change(&client, "AuthEnable", &pb::AuthEnableRequest {}).await?;
             say("enabled authentication");
@@ -122,58 +109,46 @@ async fn attempt(args: &Reconcile, endpoints: &Endpoints, passwords: &[String]) 
     Ok(names(&kept))
 }
 
-/// Calls a method of the Auth service whose response has only a header. Returns false if its object exists already.
-async fn change(client: &Client, method: &str, request: &impl Message) -> Result<bool, CallError> {
-    match client.call::<()>(&format!("Auth/{method}"), request).await {
-        Err(error) if error.is(Status::UserExists) || error.is(Status::RoleExists) => Ok(false),
-        result => result.map(|()| true),
+/// Calls a method of the Auth service whose response has only a header. It is no error if its object exists already.
+async fn change(client: &Client, method: &str, request: &impl Message) -> Result<(), CallError> {
+    let result = client.call::<()>(&format!("Auth/{method}"), request).await;
+    unless(&[Status::UserExists, Status::RoleExists], result).map(drop)
+}
+
+/// Turns the `expected` errors into `None`.
+fn unless<T>(expected: &[Status], result: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    match result {
+        Err(error) if expected.iter().any(|status| error.is(*status)) => Ok(None),
+        result => result.map(Some),
     }
 }
 
-/// Gives a user this password, and a role of its own name. Changes nothing if it has both, so that its tokens stay.
-async fn ensure_user(client: &Client, user: &str, password: &str) -> Result<(), CallError> {
-    let (name, password) = (|| user.to_string(), || password.to_string());
-    if change(client, "UserAdd", &pb::AuthUserAddRequest { name: name(), password: password(), ..Default::default() })
-        .await?
-    {
-        say(format!("added the user {user}"));
-    } else if let Err(error) =
-        change(client, "Authenticate", &pb::AuthenticateRequest { name: name(), password: password() }).await
-    {
-        if !error.is(Status::AuthFailed) && !error.is(Status::AuthNotEnabled) {
-            return Err(error);
-        }
-        let request = pb::AuthUserChangePasswordRequest { name: name(), password: password(), ..Default::default() };
-        change(client, "UserChangePassword", &request).await?;
-        say(format!("set the password of {user}"));
-    }
-    change(client, "RoleAdd", &pb::AuthRoleAddRequest { name: name() }).await?;
-    let found: pb::AuthUserGetResponse = client.call("Auth/UserGet", &pb::AuthUserGetRequest { name: name() }).await?;
-    if !found.roles.contains(&name()) {
-        change(client, "UserGrantRole", &pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
+/// Makes the changes that an account needs.
+async fn ensure(client: &Client, account: &Account, password: &str) -> Result<(), CallError> {
+    let name = &account.name;
+    let user = client.call("Auth/UserGet", &pb::AuthUserGetRequest { name: name.clone() }).await;
+    let role = client.call("Auth/RoleGet", &pb::AuthRoleGetRequest { role: name.clone() }).await;
+    let found = Found {
+        roles: unless(&[Status::UserNotFound], user)?.map(|user: pb::AuthUserGetResponse| user.roles),
+        permissions: unless(&[Status::RoleNotFound], role)?.map(|role: pb::AuthRoleGetResponse| role.perm),
+    };
+    let login = pb::AuthenticateRequest { name: name.clone(), password: password.into() };
+    let has_password = found.roles.is_some()
+        && unless(&[Status::AuthFailed, Status::AuthNotEnabled], change(client, "Authenticate", &login).await)?
+            .is_some();
+    for request in account.changes(&found, (!has_password).then_some(NewPassword::Plain(login.password))) {
+        let method = request.name();
+        match &request {
+            Request::UserAdd(it) => change(client, method, it).await.map(|()| say(format!("added the user {name}"))),
+            Request::UserChangePassword(it) => {
+                change(client, method, it).await.map(|()| say(format!("set the password of {name}")))
+            }
+            Request::UserGrantRole(it) => change(client, method, it).await,
+            Request::RoleAdd(it) => change(client, method, it).await,
+            Request::RoleGrantPermission(it) => change(client, method, it).await,
+            Request::RoleRevokePermission(it) => change(client, method, it).await,
+            _ => unreachable!("an account needs no {method}"),
+        }?;
     }
     Ok(())
-}
-
-/// Gives a role exactly these permissions.
-async fn set_permissions(client: &Client, role: &str, wanted: Vec<Permission>) -> Result<(), CallError> {
-    let found: pb::AuthRoleGetResponse =
-        client.call("Auth/RoleGet", &pb::AuthRoleGetRequest { role: role.into() }).await?;
-    for new in wanted.iter().filter(|new| !found.perm.contains(new)) {
-        let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(new.clone()) };
-        change(client, "RoleGrantPermission", &request).await?;
-    }
-    // A grant has replaced a permission of the same range.
-    let is_wanted =
-        |old: &Permission| wanted.iter().any(|new| (&new.key, &new.range_end) == (&old.key, &old.range_end));
-    for Permission { key, range_end, .. } in found.perm.into_iter().filter(|old| !is_wanted(old)) {
-        let request = pb::AuthRoleRevokePermissionRequest { role: role.into(), key, range_end };
-        change(client, "RoleRevokePermission", &request).await?;
-    }
-    Ok(())
-}
-
-fn of_prefix(access: permission::Type, prefix: &str) -> Permission {
-    let (key, range_end) = crate::client::prefix_range(Bytes::from(prefix.to_string()));
-    Permission { perm_type: access.into(), key, range_end }
 }

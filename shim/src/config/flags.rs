@@ -118,6 +118,12 @@ flags! {
     "auto-join", "false",
         "If this member is not in its cluster, or starts after its removal, add it through the members in \
          --initial-cluster, which need not list it. They need this flag, too, and then let any peer add a member";
+    "statefulset", "",
+        "NAMESPACE/NAME of the Kubernetes StatefulSet that states the cluster's size. The leader removes surplus pods, \
+         and founding needs all wanted ones. Requires --auto-join";
+    "kubernetes-api-url", "", "URL of the API for --statefulset. Defaults to the one that the kubelet gives every pod";
+    "kubernetes-credentials-dir", "/var/run/secrets/kubernetes.io/serviceaccount",
+        "Directory with the files token and ca.crt, for --statefulset";
     "hold-cluster-version", "false",
         "Keep the cluster version after an upgrade, so that it can be rolled back. `etcdctl downgrade cancel` \
          finalizes the upgrade";
@@ -211,6 +217,10 @@ flags! {
         "Auth token type: 'simple', or 'jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m' with one or both \
          keys";
     "auth-token-ttl", "300", "Time (in seconds) after its last use at which a simple token expires";
+    "auth-passwords-dir", "",
+        "Directory with a password file for root and each declared user. The member enables authentication, and serves \
+         no client while it is off";
+    "auth-users-file", "", "YAML file that declares users and their key prefixes. Requires --auth-passwords-dir";
     "bcrypt-cost", "10",
         "Cost factor of bcrypt for hashing passwords, from 4 to 31. Each increment doubles the hashing time";
 

@@ -1,5 +1,6 @@
 //! A member's configuration: turns flag values into a [`Config`], validating them as etcd does (contract, section 4).
 
+pub(crate) mod accounts;
 mod backups;
 pub mod config_file;
 pub(crate) mod durations;
@@ -9,6 +10,7 @@ mod implied;
 mod logging;
 pub mod peering;
 mod security;
+pub(crate) mod stateful_set;
 mod subcommands;
 pub mod urls;
 mod yaml;
@@ -147,6 +149,12 @@ pub struct Config {
     pub token_discovery: Option<TokenDiscovery>,
     /// Whether the member adds itself to its cluster, and lets others do so.
     pub adds_itself: bool,
+    /// The StatefulSet that states the size of the cluster.
+    #[doc(hidden)]
+    pub stateful_set: Option<stateful_set::StatefulSetConfig>,
+    /// The declared users. With them, no client is served while authentication is off.
+    #[doc(hidden)]
+    pub accounts: Option<accounts::AccountsConfig>,
     /// Continuous backup, the copy at `member/snap/db`, and a restore at the first start.
     pub backups: Backups,
     /// The flight recorder's settings, or `None` if it is off.
@@ -183,11 +191,13 @@ impl Config {
     /// Validates the flag values and fills in the defaults.
     pub fn new(given: &FlagValues) -> Result<Config, ConfigError> {
         let (ref given, mut adjustments) = implied::resolve(given);
-        let (name, wal_dir) = (text(given, "name").to_string(), given.get("wal-dir").map(PathBuf::from));
+        let name = text(given, "name").to_string();
+        let wal_dir = given.get("wal-dir").map(PathBuf::from);
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
         let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
         check_unsupported(given, has_data)?;
-        let ((heartbeat_interval, election_timeout), peering) = (timing(given)?, Peering::new(given)?);
+        let (heartbeat_interval, election_timeout) = timing(given)?;
+        let peering = Peering::new(given)?;
         let (founders, has_valid_initial_cluster) = founders(given, &name, &peering.advertised_urls, has_data)?;
         let listen_client_urls = listen_client_urls(given)?;
         let listen_metrics_urls = more_urls(given, "listen-metrics-urls")?;
@@ -202,6 +212,8 @@ impl Config {
             tls: security::with_clients(given, &data_dir, &[&listen_client_urls[..], &listen_metrics_urls].concat())?,
             initial_cluster: founders,
             has_valid_initial_cluster,
+            stateful_set: stateful_set::StatefulSetConfig::new(given, &peering.advertised_urls)?,
+            accounts: accounts::AccountsConfig::new(given)?,
             peering,
             token_discovery: peering::token_discovery(given, has_data)?,
             name,

@@ -156,6 +156,12 @@ pub(super) fn token_ttl(given: &FlagValues) -> Result<Duration, ConfigError> {
 }
 
 impl Config {
+    /// Returns whether the peer port requires no name, and trusts a CA of the clients.
+    fn admits_clients_as_peers(&self) -> bool {
+        let requires_name = !self.peer_tls.hostnames.is_empty() || !self.peer_tls.common_names.is_empty();
+        self.listen_peer_urls.iter().any(Url::is_tls) && !requires_name && self.peer_tls.trusts_a_ca_of(&self.tls)
+    }
+
     /// Logs a warning for each TLS setting that gives less protection than it appears to.
     pub(crate) fn warn_of_tls(&self) {
         for (tls, urls) in [(&self.tls, &self.listen_client_urls), (&self.peer_tls, &self.listen_peer_urls)] {
@@ -171,6 +177,12 @@ impl Config {
         if self.peer_tls.trusted_cas.is_none() && self.listen_peer_urls.iter().any(Url::is_tls) {
             tracing::warn!(
                 "peer certificates are not verified, so anyone can act as a member; set --peer-trusted-ca-file"
+            );
+        }
+        if self.adds_itself && self.admits_clients_as_peers() {
+            tracing::warn!(
+                "next-step" = "give the peers a CA of their own, or set --peer-cert-allowed-hostname",
+                "the peer port trusts the clients' CA, so with --auto-join any client's certificate can add a member"
             );
         }
         if !self.tls.suites.left_out.is_empty() {

@@ -11,6 +11,7 @@ mod data_dir;
 pub(crate) mod durable;
 pub(crate) mod etcd_files;
 pub(crate) mod fs;
+pub(crate) mod lost;
 pub(crate) mod marks_link;
 mod os;
 pub(crate) mod own_directories;

@@ -12,6 +12,7 @@ use futures_util::future::Either;
 
 use super::status::to_grpc;
 use super::{CallMetadata, Services};
+use crate::observe::log_rate_limit::limited;
 use crate::runtime::calls::Outcome;
 use crate::users::Password;
 use crate::users::audit::{self, AuditEvent};
@@ -223,6 +224,19 @@ impl Services {
             header: newest.header().copied(),
             token: jwt.issue(name, view.auth().revision())?,
         })
+    }
+
+    /// Refuses `AuthDisable` on a member with `--auth-passwords-dir`.
+    pub(super) async fn check_auth_disable(
+        &self,
+        _: &CallMetadata,
+        _: &mut pb::AuthDisableRequest,
+    ) -> Result<(), grpc::Status> {
+        if self.calls.requires_auth {
+            limited!(1, warn, "refused to disable authentication, because --auth-passwords-dir is set");
+            return Err(to_grpc(Status::InvalidAuthManagement));
+        }
+        Ok(())
     }
 
     /// Replaces the plaintext password in a `UserAdd` request with its bcrypt hash.

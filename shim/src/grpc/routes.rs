@@ -200,7 +200,7 @@ pub static METHODS: [Row; 53] = [
     row("/etcdserverpb.Auth/AuthStatus", "auth/status", node!(AuthStatus)),
     row("/etcdserverpb.Auth/Authenticate", "auth/authenticate", answer!(Services::authenticate)),
     row("/etcdserverpb.Auth/AuthEnable", "auth/enable", node!(AuthEnable)),
-    row("/etcdserverpb.Auth/AuthDisable", "auth/disable", node!(AuthDisable)),
+    row("/etcdserverpb.Auth/AuthDisable", "auth/disable", node!(AuthDisable, Services::check_auth_disable)),
     row("/etcdserverpb.Auth/UserAdd", "auth/user/add", node!(UserAdd, Services::hash_user_add_password)),
     row("/etcdserverpb.Auth/UserGet", "auth/user/get", node!(UserGet)),
     row("/etcdserverpb.Auth/UserList", "auth/user/list", node!(UserList)),
@@ -304,6 +304,9 @@ impl Routes {
         if let Some(Err(status)) = self.console.as_ref().map(|console| console.origins.check_call(&call)) {
             return CallResponse::refused(status);
         }
+        if self.services.calls.awaits_auth() {
+            return CallResponse::refused(to_grpc(api::Status::Stopped));
+        }
         self.stats.count_client_version(&call);
         serve(&METHODS[call.method.number], Arc::clone(&self.services), CallMetadata::from(call))
     }
@@ -313,6 +316,9 @@ impl Routes {
     fn admit(&self, request: &http::Request<Body>) -> Result<AllowedOrigin, Box<axum::response::Response>> {
         if let Some(console) = &self.console {
             console.origins.check_request(request).map_err(|status| gateway::refused(&status))?;
+            if console::serves(request.uri().path()) && self.services.calls.awaits_auth() {
+                return Err(gateway::refused(&to_grpc(api::Status::Stopped)).into());
+            }
         }
         self.access.admit(request).map_err(|refusal| {
             refusal.log(self.services.calls.host().now());
@@ -372,7 +378,7 @@ impl Service for Routes {
     }
 
     fn takes_calls(&self) -> bool {
-        self.services.calls.status().phase.takes_part()
+        self.services.calls.status().phase.takes_part() && !self.services.calls.awaits_auth()
     }
 
     fn is_refusing(&self) -> bool {

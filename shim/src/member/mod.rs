@@ -1,21 +1,24 @@
 //! Starts and stops a complete member: its listeners, data directory, node, peer connections and client services.
 
 mod launch;
+mod scaling;
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use detcd_core::api::{Caller, Request};
 use detcd_core::encryption::Keyring;
 use detcd_core::types::NodeId;
-use detcd_core::{Input, NodeStatus, Phase, Readiness, Role};
+use detcd_core::{Input, NodeStatus, Phase, Readiness, Role, Standing};
 use detcd_wire::{ConnectionConfig, Memory, Server};
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt as _, join_all};
 use tokio::sync::{Semaphore, watch};
 
 use self::launch::{Handles, Launch, Launched};
+use self::scaling::Scaling;
 use crate::archive::{self, Archiving};
 use crate::bootstrap::etcdutl::RestoredDirError;
 use crate::bootstrap::force_new_cluster::ForceError;
@@ -24,7 +27,7 @@ use crate::bootstrap::join::JoinError;
 use crate::bootstrap::start::Start;
 use crate::config::Config;
 use crate::config::urls::Url;
-use crate::disk::DataDirError;
+use crate::disk::{DataDirError, lost};
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
 use crate::net::client_port::{self, connections};
@@ -43,6 +46,7 @@ use crate::runtime::driver::{End, Published};
 use crate::runtime::environment::Limit;
 use crate::runtime::host::{Host, Task};
 use crate::runtime::recording::RecordConfig;
+use crate::users::declared::DeclaredUsers;
 use crate::users::{JwtError, Users};
 
 /// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
@@ -115,6 +119,8 @@ pub struct Member {
     client_addresses: Vec<SocketAddr>,
     tasks: Vec<Task>,
     archiving: Option<Archiving>,
+    /// Set with `--statefulset`.
+    pub(crate) scaling: Option<Arc<Scaling>>,
 }
 
 impl Member {
@@ -147,10 +153,14 @@ impl Member {
         let outboxes = Outboxes::new(metrics.peers.clone());
         let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone(), &config);
         let timeout = node_config.request_timeout();
-        let calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
+        let mut calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
+        calls.requires_auth = config.accounts.is_some();
         let calls = Arc::new(calls.with_budgets(budgets));
         let start = Start::new(config.clone(), dialer.clone(), links.starting())?;
         let mut tasks = start_peer_tasks(&config, &calls, links, peer_ports, &metrics);
+        let scaling = start.stateful_set.clone();
+        let scaling = scaling.map(|set| Arc::new(Scaling { set, calls: Arc::clone(&calls), dialer: dialer.clone() }));
+        tasks.extend(start_upkeep(&config, &calls, scaling.clone()));
 
         let (stopping, stops) = watch::channel(false);
         let (refusing, refuses) = watch::channel(false);
@@ -182,7 +192,19 @@ impl Member {
                 return Err(error);
             }
         };
-        Ok(Member { host, calls, node, launch, stopping, refusing, connections, client_addresses, tasks, archiving })
+        Ok(Member {
+            host,
+            calls,
+            node,
+            launch,
+            stopping,
+            refusing,
+            connections,
+            client_addresses,
+            tasks,
+            archiving,
+            scaling,
+        })
     }
 
     /// Returns the TCP addresses of the client listeners, with the actual ports where the flags said 0.
@@ -206,6 +228,10 @@ impl Member {
         let round_trip = async {
             loop {
                 let leader = status.wait_for(is_ready).await.ok()?.leader;
+                if self.calls.awaits_auth() {
+                    self.host.sleep(READY_RETRY_INTERVAL).await;
+                    continue;
+                }
                 let read = self.calls.call(Caller::Member, Request::AuthStatus(Default::default()));
                 let Err(error) = read.await else { return Some(()) };
                 tracing::warn!(
@@ -314,6 +340,33 @@ fn start_peer_tasks(
     let changes = log_changes(Arc::clone(calls), metrics.clone(), config.holds_version);
     tasks.push(host.spawn(after_loading(calls.published().status(), changes)));
     tasks
+}
+
+/// Starts the tasks that do an operator's work, once the node has loaded.
+fn start_upkeep(config: &Config, calls: &Arc<Calls>, scaling: Option<Arc<Scaling>>) -> Vec<Task> {
+    let users = config.accounts.clone().map(|it| DeclaredUsers::new(it, Arc::clone(calls), config.users.bcrypt_cost));
+    let mut tasks = vec![prune_lost(Arc::clone(calls), config.data_dir.clone()).boxed()];
+    tasks.extend(users.map(|users| users.run().boxed()));
+    tasks.extend(scaling.map(|scaling| scaling.run().boxed()));
+    tasks.into_iter().map(|task| calls.host().spawn(after_loading(calls.published().status(), task))).collect()
+}
+
+/// Deletes all but the newest of the directories that were moved aside, once a linearizable read has shown that this
+/// directory has all committed data and is bound.
+async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf) {
+    for name in lost::outdated(&data_dir) {
+        let read = || calls.call(Caller::Member, Request::AuthStatus(Default::default()));
+        while read().await.is_err() || calls.status().standing != Standing::Counts {
+            calls.host().sleep(READY_RETRY_INTERVAL).await;
+        }
+        let host = calls.host().clone();
+        let data_dir = data_dir.clone();
+        let delete = move || match lost::delete(&host, &data_dir, &name) {
+            Ok(()) => tracing::info!(name, "deleted data that an earlier replacement had moved aside"),
+            Err(error) => tracing::warn!(name, %error, "cannot delete data that was moved aside"),
+        };
+        calls.host().spawn_blocking(delete).await;
+    }
 }
 
 /// Loads the certificates of the client and metrics ports, if one of them uses TLS.

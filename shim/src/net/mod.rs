@@ -2,6 +2,8 @@
 
 pub(crate) mod client_port;
 pub mod cors;
+pub(crate) mod http_client;
+pub(crate) mod kubernetes;
 pub(crate) mod port;
 pub(crate) mod socket;
 pub mod tls;

@@ -117,6 +117,9 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     if serializable && matches!(status.phase, Phase::Loading { .. }) {
         return Ok(());
     }
+    if !serializable && calls.awaits_auth() {
+        return Err("AUTH NOT ENABLED".into());
+    }
     if let Some((peer, why)) = split_brain(&status, &calls.view()) {
         return Err(format!("TWO HISTORIES: MEMBER {peer}: {why}"));
     }

@@ -94,6 +94,21 @@ impl LogRateLimiter {
     }
 }
 
+/// A lasting condition, which is logged when it changes and every 30 seconds.
+#[derive(Default)]
+pub(crate) struct Repeated(Option<(String, Instant)>);
+
+impl Repeated {
+    /// Returns `text` if it should be logged now. `None` means that the condition has ended.
+    pub fn due(&mut self, text: Option<String>, now: Instant) -> Option<String> {
+        if self.0.as_ref().is_some_and(|(last, at)| Some(last) == text.as_ref() && now.since(*at) < 30 * EVERY) {
+            return None;
+        }
+        self.0 = text.clone().map(|text| (text, now));
+        text
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -102,9 +102,11 @@ async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], que
         Phase::Loading { .. } => Some("the member is still loading its data"),
         _ if is_behind && status.leader == NodeId(0) => Some("the member has not found a leader yet"),
         _ if is_behind => Some("the member is catching up to the state it served before its restart"),
+        _ if calls.awaits_auth() => Some("authentication is not enabled yet"),
         _ => None,
     };
-    let (mut report, mut is_healthy) = (String::new(), true);
+    let mut report = String::new();
+    let mut is_healthy = true;
     for check in checks.iter().filter(|check| !is_excluded(check)) {
         let result = match not_yet {
             Some(_) if path == LIVEZ => Ok(()),

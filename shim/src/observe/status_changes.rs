@@ -17,8 +17,10 @@ use crate::runtime::driver::Published;
 /// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
 pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: bool) {
     let published = calls.published();
-    let (mut status, mut led_by) = (published.status(), NodeId(0));
-    let (mut logged_version, mut logged_rejection) = (0, None);
+    let mut status = published.status();
+    let mut led_by = NodeId(0);
+    let mut logged_version = 0;
+    let mut logged_rejection = None;
     let mut logged_encryption = EncryptionStatus::default();
     loop {
         let NodeStatus { phase, leader, unheard: rejection, version, encryption, .. } = *status.borrow_and_update();

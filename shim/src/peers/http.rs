@@ -19,8 +19,8 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 
 use super::Dialer;
-use crate::client::cause;
 use crate::config::urls::Url;
+use crate::net::http_client;
 use crate::net::port::Admitted;
 use crate::observe::http::{answer, method_not_allowed, version};
 use crate::runtime::calls::Calls;
@@ -107,13 +107,10 @@ async fn add_member(body: Incoming, joins: Option<&Arc<Calls>>) -> Response {
 pub async fn request_addition(dialer: &Dialer, url: &Url, own: String) -> io::Result<()> {
     let stream = dialer.open(url).await?;
     let exchange = async {
-        let stream = TokioIo::new(dialer.secure(stream, url).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(cause)?;
-        let _connection = dialer.host.spawn(async { drop(connection.await) });
+        let stream = dialer.secure(stream, url).await?;
         let request = Request::post(JOIN_PATH).header(HOST, "detcd").body(Full::new(Bytes::from(own)));
-        let (head, body) = sender.send_request(request.map_err(io::Error::other)?).await.map_err(cause)?.into_parts();
-        let why = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(io::Error::other)?.to_bytes();
-        if head.status.is_success() { Ok(()) } else { Err(io::Error::other(why.escape_ascii().to_string())) }
+        let (status, why) = http_client::exchange(&dialer.host, stream, request, BODY_BYTES_MAX).await?;
+        if status.is_success() { Ok(()) } else { Err(io::Error::other(why.escape_ascii().to_string())) }
     };
     dialer.handshake(exchange).await
 }

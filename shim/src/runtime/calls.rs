@@ -52,6 +52,8 @@ pub struct Calls {
     /// One permit for each watch stream that may still be opened.
     pub streams_free: Arc<Semaphore>,
     pub budgets: Budgets,
+    /// Whether clients are served only while authentication is enabled.
+    pub requires_auth: bool,
 }
 
 /// A read that the node has authorized and that is not executed yet.
@@ -139,7 +141,13 @@ impl Calls {
             chunked_ranges_max,
             streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
             budgets,
+            requires_auth: false,
         }
+    }
+
+    /// Returns whether no client may be served, because authentication is required and not enabled.
+    pub fn awaits_auth(&self) -> bool {
+        self.requires_auth && !self.published.auth_enabled()
     }
 
     /// Replaces the budgets, which are otherwise those without a memory limit.

@@ -3,6 +3,7 @@
 
 pub(crate) mod audit;
 mod cache;
+pub(crate) mod declared;
 mod jwt;
 mod passwords;
 

@@ -12,8 +12,9 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
-use crate::client::{ClientFlags, Endpoints, cause};
+use crate::client::{ClientFlags, Endpoints};
 use crate::config::urls::Url;
+use crate::net::http_client::cause;
 use crate::net::tls::{Http, Tls};
 use crate::observe::load::report::Report;
 use crate::runtime::host::Host;

@@ -41,7 +41,7 @@ impl Keys {
     pub fn ranges(&self) -> impl Iterator<Item = (usize, (Bytes, Bytes))> {
         let range = |literals: &Vec<Bytes>| match &literals[..] {
             [key] => (key.clone(), Bytes::new()),
-            _ => crate::client::prefix_range(literals[0].clone()),
+            _ => detcd_core::accounts::prefix_range(literals[0].clone()),
         };
         self.0.iter().map(range).enumerate()
     }

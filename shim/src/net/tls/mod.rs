@@ -84,6 +84,20 @@ pub struct TlsConfig {
     pub auto_tls: Option<(Vec<String>, u32)>,
 }
 
+impl TlsConfig {
+    /// Returns whether one of the CAs that `other` trusts is one of these, or was issued by one.
+    pub(crate) fn trusts_a_ca_of(&self, other: &TlsConfig) -> bool {
+        let load = |config: &TlsConfig| {
+            let file = config.trusted_cas.as_ref().and_then(|file| crate::disk::fs::fs().read(&file.path).ok());
+            let blocks = pem::Pem::parse(&file.unwrap_or_default()).blocks;
+            blocks.iter().flat_map(|block| x509::Certificate::parse(&block.der)).collect::<Vec<_>>()
+        };
+        let own = load(self);
+        let now = crate::runtime::host::wall_clock().as_secs().cast_signed();
+        load(other).iter().any(|ca| x509::verify_chain(ca, &[], &own, Role::Client, now).is_ok())
+    }
+}
+
 /// The HTTP version to prefer in ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Http {

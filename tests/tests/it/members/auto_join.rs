@@ -1,4 +1,4 @@
-//! Tests `--auto-join` and `detcd reconcile`, which the Helm chart scales with, and HTTP on the peer port.
+//! Tests `--auto-join` and `detcd reconcile`, and HTTP on the peer port.
 
 use std::process::Command;
 

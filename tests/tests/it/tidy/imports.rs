@@ -40,9 +40,9 @@ const WORLDLY: [&str; 10] =
 /// The layers of core's modules, from the bottom up. A module may use only those of lower layers.
 const FLOORS: [&[&str]; 10] = [
     &["digest", "encryption", "fields", "incarnation", "proto", "seed", "time", "types", "voters"],
-    &["config", "in_order", "key_range", "log", "mark", "node_status", "start"],
+    &["config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
     &["contract", "peer"],
-    &["input", "state_machine"],
+    &["accounts", "input", "state_machine"],
     &["activity", "watch_message"],
     &["effect"],
     &["disk_queue"],

@@ -1,0 +1,136 @@
+//! Turns a declared user into the Auth requests that bring the cluster there, for `--auth-users-file` and
+//! `detcd reconcile`. A user that is already as declared needs none, so its tokens stay valid.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::contract::Request;
+use crate::proto::authpb::{Permission, permission};
+use crate::proto::etcdserverpb as pb;
+
+/// The user and the role without which authentication cannot be enabled.
+pub const ROOT: &str = "root";
+
+/// A user with a role of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    /// The name of both.
+    pub name: String,
+    /// The role's access to key prefixes. Root's permissions are left as they are.
+    pub grants: Vec<(permission::Type, String)>,
+}
+
+/// What the cluster has of an [`Account`].
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// The user's roles, or `None` if there is no such user.
+    pub roles: Option<Vec<String>>,
+    /// The role's permissions, or `None` if there is no such role.
+    pub permissions: Option<Vec<Permission>>,
+}
+
+/// A new password, in the form that its request needs.
+pub enum NewPassword {
+    /// For a request to a server.
+    Plain(String),
+    /// For a request to a node: the bcrypt hash in base64.
+    Hashed(String),
+}
+
+impl Account {
+    /// Returns the account of root.
+    pub fn root() -> Account {
+        Account { name: ROOT.into(), grants: Vec::new() }
+    }
+
+    /// Returns the requests, in order. `password` is `None` if the user exists and has the right one.
+    pub fn changes(&self, found: &Found, password: Option<NewPassword>) -> Vec<Request> {
+        let name = || self.name.clone();
+        let mut requests = Vec::new();
+        if found.permissions.is_none() {
+            requests.push(Request::RoleAdd(pb::AuthRoleAddRequest { name: name() }));
+        }
+        if self.name != ROOT {
+            requests.extend(self.permission_changes(found.permissions.as_deref().unwrap_or_default()));
+        }
+        requests.extend(password.map(|password| self.password_change(found, password)));
+        if !found.roles.iter().flatten().any(|role| *role == self.name) {
+            requests.push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name(), role: name() }));
+        }
+        requests
+    }
+
+    fn password_change(&self, found: &Found, password: NewPassword) -> Request {
+        let name = self.name.clone();
+        let (password, hashed_password) = match password {
+            NewPassword::Plain(text) => (text, String::new()),
+            NewPassword::Hashed(hash) => (String::new(), hash),
+        };
+        if found.roles.is_some() {
+            return Request::UserChangePassword(pb::AuthUserChangePasswordRequest { name, password, hashed_password });
+        }
+        Request::UserAdd(pb::AuthUserAddRequest { name, password, hashed_password, options: None })
+    }
+
+    /// Grants before it revokes, so that access which stays is never interrupted.
+    fn permission_changes(&self, found: &[Permission]) -> Vec<Request> {
+        // A role has one permission for each range, which a grant replaces.
+        let mut wanted = BTreeMap::new();
+        for (access, prefix) in &self.grants {
+            let merged = wanted.entry(prefix_range(prefix.clone().into())).or_insert(*access);
+            if merged != access {
+                *merged = permission::Type::Readwrite;
+            }
+        }
+        let mut requests = Vec::new();
+        for ((key, range_end), access) in wanted.clone() {
+            let permission = Permission { perm_type: access.into(), key, range_end };
+            if !found.contains(&permission) {
+                let request = pb::AuthRoleGrantPermissionRequest { name: self.name.clone(), perm: Some(permission) };
+                requests.push(Request::RoleGrantPermission(request));
+            }
+        }
+        for Permission { key, range_end, .. } in found.iter().cloned() {
+            if !wanted.contains_key(&(key.clone(), range_end.clone())) {
+                let request = pb::AuthRoleRevokePermissionRequest { role: self.name.clone(), key, range_end };
+                requests.push(Request::RoleRevokePermission(request));
+            }
+        }
+        requests
+    }
+}
+
+/// Returns the `key` and `range_end` that select the keys with a UTF-8 prefix, in which no byte is 0xff.
+pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
+    match prefix.split_last() {
+        Some((last, rest)) => (prefix.clone(), [rest, &[last + 1]].concat().into()),
+        None => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::permission::Type::{Read, Readwrite, Write};
+    use super::*;
+
+    #[test]
+    fn only_what_differs_is_changed() {
+        let account = Account { name: "app".into(), grants: vec![(Read, "a".into()), (Write, "a".into())] };
+        let with = |access: permission::Type, prefix: &'static str| {
+            let (key, range_end) = prefix_range(prefix.into());
+            let permission = Permission { perm_type: access.into(), key, range_end };
+            Found { roles: Some(vec!["app".into()]), permissions: Some(vec![permission]) }
+        };
+        for (found, has_password, expected) in [
+            (Found::default(), false, "RoleAdd RoleGrantPermission UserAdd UserGrantRole"),
+            (with(Readwrite, "a"), true, ""),
+            (with(Readwrite, "a"), false, "UserChangePassword"),
+            (with(Read, "a"), true, "RoleGrantPermission"),
+            (with(Readwrite, ""), true, "RoleGrantPermission RoleRevokePermission"),
+        ] {
+            let changes = account.changes(&found, (!has_password).then(|| NewPassword::Plain("p".into())));
+            assert_eq!(changes.iter().map(Request::name).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads a member's StatefulSet from the Kubernetes API.
+
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use detcd_core::Instant;
+use detcd_core::scaling::Size;
+use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
+use http::{Request, StatusCode};
+use serde_json::Value;
+
+use super::http_client::exchange;
+use super::tls::{FlagFile, Http, Tls, TlsConfig};
+use crate::config::stateful_set::{CREDENTIALS_FLAG, StatefulSetConfig};
+use crate::disk::fs::fs;
+use crate::runtime::host::Host;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const OBJECT_BYTES_MAX: usize = 4 << 20;
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// A starting member probes every pod, so a larger number is taken for a mistake.
+const REPLICAS_MAX: u32 = 256;
+
+/// The client for one StatefulSet.
+pub(crate) struct StatefulSet {
+    pub config: StatefulSetConfig,
+    host: Host,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last_answer: Option<Size>,
+    logged_at: Option<Instant>,
+}
+
+impl StatefulSet {
+    pub fn new(host: Host, config: StatefulSetConfig) -> StatefulSet {
+        StatefulSet { config, host, state: Mutex::default() }
+    }
+
+    /// Returns the last result other than [`Size::Unknown`].
+    pub fn last_answer(&self) -> Option<Size> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).last_answer.clone()
+    }
+
+    /// Reads the current size, and logs a failure. Without a `resourceVersion`, the read is linearizable.
+    pub async fn size(&self) -> Size {
+        let response = self.host.within(TIMEOUT, self.get()).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
+        let result = response.map_err(|error| (Size::Unknown, error.to_string()));
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let size = result.and_then(|(status, body)| interpret(status, &body)).unwrap_or_else(|(size, error)| {
+            if state.logged_at.is_none_or(|at| self.host.now().since(at) >= LOG_INTERVAL) {
+                state.logged_at = Some(self.host.now());
+                tracing::warn!(
+                    url = format!("{}{}", self.config.api, self.config.path),
+                    error,
+                    "next-step" = "let this pod reach the API, and its service account get the StatefulSet",
+                    "cannot read the StatefulSet; no cluster is founded and no member is removed"
+                );
+            }
+            size
+        });
+        if size != Size::Unknown {
+            state.last_answer = Some(size.clone());
+        }
+        size
+    }
+
+    /// Reads both files each time, because the kubelet rotates them.
+    async fn get(&self) -> io::Result<(StatusCode, Bytes)> {
+        let StatefulSetConfig { api, path, credentials, .. } = &self.config;
+        let file = credentials.join("token");
+        let token = fs().read(&file).map_err(|error| io::Error::other(format!("{}: {error}", file.display())))?;
+        let trusted_cas = api.is_tls().then(|| FlagFile { flag: CREDENTIALS_FLAG, path: credentials.join("ca.crt") });
+        let tls = Tls::new(self.host.clone(), TlsConfig { trusted_cas, ..TlsConfig::default() });
+        let stream = tls.map_err(io::Error::other)?.dial(api, Http::One).await?;
+        let request = Request::get(path)
+            .header(HOST, api.to_string().rsplit('/').next().unwrap_or_default())
+            .header(AUTHORIZATION, [b"Bearer ", token.trim_ascii()].concat())
+            .header(ACCEPT, "application/json")
+            .header(USER_AGENT, "detcd");
+        exchange(&self.host, stream, request.body(Default::default()), OBJECT_BYTES_MAX).await
+    }
+}
+
+/// A failure comes with the size that it stands for.
+fn interpret(status: StatusCode, body: &[u8]) -> Result<Size, (Size, String)> {
+    let object: Value = serde_json::from_slice(body).unwrap_or_default();
+    if status != StatusCode::OK {
+        let size = if matches!(status.as_u16(), 401 | 403 | 404) { Size::Refused } else { Size::Unknown };
+        return Err((size, format!("{status}: {}", object["message"].as_str().unwrap_or_default())));
+    }
+    let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
+    let replicas = number(&object["spec"]["replicas"]);
+    let Some(replicas) = replicas.filter(|it| *it <= REPLICAS_MAX && object["kind"] == "StatefulSet") else {
+        return Err((Size::Unknown, format!("the response is no StatefulSet with at most {REPLICAS_MAX} replicas")));
+    };
+    let start = number(&object["spec"]["ordinals"]["start"]).unwrap_or(0);
+    Ok(Size::new(start, replicas, !object["metadata"]["deletionTimestamp"].is_null()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_statefulset_states_a_size() {
+        for (status, fields, expected) in [
+            (200, r#""spec":{"replicas":3}}"#, Size::Wants(0..3)),
+            (200, r#""spec":{"replicas":3,"ordinals":{"start":2}}}"#, Size::Wants(2..5)),
+            (200, r#""spec":{"replicas":3},"metadata":{"deletionTimestamp":"2027"}}"#, Size::Stopped),
+            (200, r#""spec":{"replicas":3}"#, Size::Unknown),
+            (200, r#""spec":{}}"#, Size::Unknown),
+            (429, r#""spec":{"replicas":3}}"#, Size::Unknown),
+            (403, "", Size::Refused),
+        ] {
+            let body = format!(r#"{{"kind":"StatefulSet",{fields}"#);
+            let result = interpret(StatusCode::from_u16(status).expect("a status"), body.as_bytes());
+            assert_eq!(result.unwrap_or_else(|(size, _)| size), expected, "{body}");
+        }
+    }
+}
