@@ -40,6 +40,8 @@ choices! {
         Move = "move",
         /// Bootstrap an empty cluster at addresses of the present one, of which one member then returns.
         Reinstall = "reinstall",
+        /// Install a cluster with `--statefulset`, then scale it, roll back, reinstall it and lose volumes.
+        StatefulSet = "stateful-set",
     }
 }
 

@@ -25,6 +25,7 @@ use crate::event::Event;
 use crate::flags::ORIGINAL;
 use crate::host::audit::{DiskAudit, FrameAudit};
 use crate::host::executor::{Owner, Scheduler};
+use crate::host::kubernetes::Api;
 use crate::host::memory::LiveMemory;
 use crate::host::process::Process;
 use crate::host::tcp::{PEER_PORT, Tcp};
@@ -80,6 +81,7 @@ pub(crate) struct State {
     pub roster: (LogIndex, Vec<pb::Member>),
     /// The members of the cluster that an operator tends. They replace the roster, which follows only one cluster.
     pub tended: Vec<MachineId>,
+    pub api: Api,
     pub frames: FrameAudit,
 }
 
@@ -211,6 +213,7 @@ impl World {
             tcp: Tcp::new(&plan, &settings, prng),
             roster: Default::default(),
             tended: Vec::new(),
+            api: Api::default(),
             frames: FrameAudit::default(),
         };
         let (began, state) = (tokio::time::Instant::now(), Mutex::new(state));

@@ -5,6 +5,7 @@ pub(crate) mod cpu;
 mod dns;
 pub(crate) mod executor;
 pub(crate) mod files;
+pub(crate) mod kubernetes;
 pub(crate) mod memory;
 pub(crate) mod process;
 pub(crate) mod socket;

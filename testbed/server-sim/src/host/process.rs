@@ -20,9 +20,9 @@ use detcd_sim::scenario::Load;
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 
 use super::audit::DiskAudit;
-use super::cpu;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
+use super::{cpu, kubernetes};
 use crate::event::Event;
 use crate::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
 use crate::{overload, scratch};
@@ -200,7 +200,11 @@ impl Environment for Process {
     }
 
     fn connect(&self, address: SocketAddr, user_timeout: Duration) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let (world, owner) = (Arc::clone(&self.world), self.owner);
+        let world = Arc::clone(&self.world);
+        let owner = self.owner;
+        if address == kubernetes::API_ADDRESS {
+            return Box::pin(sleep(5 * MS).map(move |()| Ok(world.lock().api.connect())));
+        }
         world.scratch.iter().for_each(|scratch| scratch.lock().dials += 1);
         Box::pin(async move {
             Ok(Box::new(socket::connect(world, Some(owner), address, nanos(user_timeout)).await?) as Box<dyn Socket>)

@@ -10,6 +10,7 @@ mod members;
 mod recovery;
 mod services;
 mod starts;
+mod stateful_set;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
@@ -138,6 +139,7 @@ impl Operator {
             }
             Procedure::Move => self.move_cluster().await,
             Procedure::Reinstall => self.reinstall().await,
+            Procedure::StatefulSet => self.follow_stateful_set().await,
         }
     }
 

@@ -15,6 +15,7 @@ use crate::check::promises::ClusterNumber;
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
 use crate::flags;
 use crate::host::executor::spawn;
+use crate::host::kubernetes::API_ADDRESS;
 use crate::host::process::{Death, Process};
 use crate::world::{SECOND, sleep};
 
@@ -46,6 +47,8 @@ pub(super) struct Unit {
     pub replaces_itself: bool,
     pub adds_itself: bool,
     pub requires_all: bool,
+    /// Whether it has `--statefulset`.
+    pub is_pod: bool,
     /// The newest cluster version that its release supports.
     pub version: u64,
     /// It may only exit by itself with one of these texts.
@@ -64,6 +67,7 @@ impl Unit {
             replaces_itself: false,
             adds_itself: false,
             requires_all: false,
+            is_pod: false,
             version: if is_old { OLD_VERSION } else { CLUSTER_VERSION },
             exits: &[],
         }
@@ -156,6 +160,11 @@ impl Operator {
         flags.extend(unit.replaces_itself.then(|| "--auto-replace".into()));
         flags.extend(unit.adds_itself.then(|| "--auto-join".into()));
         flags.extend(unit.requires_all.then(|| "--initial-cluster-require-all".into()));
+        if unit.is_pod {
+            world.lock().machines[machine].volume.provision("token", b"token");
+            flags.extend(["--statefulset=sim/m", "--kubernetes-credentials-dir=/"].map(String::from));
+            flags.push(format!("--kubernetes-api-url=http://{API_ADDRESS}"));
+        }
         let arguments = flags::in_any_form(world, machine, flags);
         let host = &mut world.lock().machines[machine];
         (host.cluster, host.version) = (unit.token, unit.version);
@@ -176,7 +185,7 @@ impl Operator {
         self.disable(machine)
     }
 
-    fn disable(&self, machine: MachineId) -> Unit {
+    pub(super) fn disable(&self, machine: MachineId) -> Unit {
         let service = self.services.borrow_mut().remove(&machine).expect("the operator has started it");
         service.is_stopped.set(true);
         service.unit.borrow().clone()

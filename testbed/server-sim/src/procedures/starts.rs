@@ -171,11 +171,11 @@ impl Operator {
         if *self.ids.borrow() == ids { Ok(()) } else { Err("a member has rejoined under another ID".into()) }
     }
 
-    fn power_off_all(&self, machines: &[MachineId]) -> Vec<(MachineId, Unit)> {
+    pub(super) fn power_off_all(&self, machines: &[MachineId]) -> Vec<(MachineId, Unit)> {
         machines.iter().map(|machine| (*machine, self.power_off(*machine))).collect()
     }
 
-    async fn start_in_any_order(self: &Rc<Self>, mut units: Vec<(MachineId, Unit)>) {
+    pub(super) async fn start_in_any_order(self: &Rc<Self>, mut units: Vec<(MachineId, Unit)>) {
         units.sort_by_cached_key(|_| self.draw());
         for (machine, unit) in units {
             self.maybe_interrupt(machine);

@@ -170,6 +170,20 @@ pub(super) async fn peer_cas(drill: &Drill) -> DrillResult {
     members.start_pair(&format!("{flags} --peer-auto-tls")).await
 }
 
+/// `--auto-join` warns if the peer port trusts the clients' CA, and requires no name.
+pub(super) async fn shared_ca(drill: &Drill) -> DrillResult {
+    let members = Members::with_tls(drill);
+    let [machine] = machines();
+    members.provision(machine, "other.crt", pki::Authority::new(102, KeyKind::Ed25519, false).pem());
+    let flags =
+        format!("{FOR_CLIENTS} {FOR_PEERS} --trusted-ca-file=/ca.crt --peer-trusted-ca-file=/ca.crt --auto-join");
+    for more in ["", "--auto-join=false", "--peer-cert-allowed-cn=member", "--peer-trusted-ca-file=/other.crt"] {
+        members.start(machine, &format!("{flags} {more}")).await?;
+        check_equal(&format!("the warnings up to `{more}`"), members.logged("trusts the clients' CA").len(), 1)?;
+    }
+    Ok(())
+}
+
 /// A member negotiates only the listed suites. Weak ones are dropped, but cannot be the only ones.
 pub(super) async fn cipher_suites(drill: &Drill) -> DrillResult {
     const WEAK: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA";

@@ -130,7 +130,8 @@ pub(super) async fn held_version(drill: &Drill) -> DrillResult {
 
 /// `Status` names a peer whose messages the member rejects, here because it has lost its data directory.
 pub(super) async fn rejected_peer(drill: &Drill) -> DrillResult {
-    let (members, [machine, peer, absent]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine, peer, absent] = machines();
     let listing = members.listing(&[machine, peer, absent]);
     members.start_pair(&listing).await?;
     members.wait("the members are not bound", || members.view(machine).binds()).await?;

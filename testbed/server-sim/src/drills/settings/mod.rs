@@ -1,5 +1,6 @@
 //! Drills of flags, certificates, credentials and the lock services. Most start members of their own.
 
+mod accounts;
 mod bootstrap;
 mod certificates;
 mod cluster;
@@ -40,4 +41,6 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     certificates::cipher_suites,
     files::key_command,
     files::live_copy,
+    accounts::declared_users,
+    certificates::shared_ca,
 ];

@@ -1,0 +1,62 @@
+//! The drill of `--auth-passwords-dir` and `--auth-users-file`.
+
+use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::machine::MachineId;
+
+use super::cluster::{Members, check_equal, machines};
+use crate::clients::raw::{End, PUT, Protocol, Session};
+use crate::drills::{Drill, DrillResult};
+use crate::world::{MS, SECOND, sleep};
+
+const FLAGS: &str = "--auth-passwords-dir=/ --auth-users-file=/users";
+
+async fn put(session: &Session<'_>, key: &'static str) -> Result<pb::PutResponse, End> {
+    session.unary(PUT, &pb::PutRequest { key: key.into(), ..Default::default() }).await
+}
+
+/// Tries anonymous puts for three seconds.
+async fn check_closed(members: &Members, machine: MachineId) -> DrillResult {
+    for attempt in 0..30 {
+        let protocol = Protocol::draw(detcd_sim::prng::nth(0, attempt));
+        let result = async { put(&members.clients.session(machine, protocol).await?, "k").await }.await;
+        ensure!(result.is_err(), "a member with declared users takes an anonymous put");
+        sleep(100 * MS).await;
+    }
+    Ok(())
+}
+
+/// One member with the flags enables authentication, and serves nobody before. The users then follow the files.
+pub(super) async fn declared_users(drill: &Drill) -> DrillResult {
+    let members = Members::new(drill);
+    let pair @ [first, second] = machines();
+    let provision = |name, text| pair.iter().for_each(|machine| members.provision(*machine, name, text));
+    provision("users", "users: [{name: late}, {name: app, readwrite: [a]}]");
+    provision("app", "app\n");
+    members.start_pair(&members.listing(&pair)).await?;
+    members.spawn(first, FLAGS);
+    check_closed(&members, first).await?;
+    ensure!(!members.world.lock().machines[first].is_ready, "a member without root's password is ready");
+    provision("root", "root");
+    check_closed(&members, first).await?;
+    members.ready(first).await?;
+    let app = members.session_of(first, "app").await?;
+    check_equal("what app may write", [put(&app, "a").await.is_ok(), put(&app, "b").await.is_ok()], [true, false])?;
+
+    let revision = members.view(first).auth().revision();
+    members.start(second, FLAGS).await?;
+    sleep(3 * SECOND).await;
+    check_equal("the auth revision after a restart", members.view(first).auth().revision(), revision)?;
+    let mut root = members.client(first).await?;
+    root.update_user(Some(("root".into(), "root".into()))).await?;
+    ensure!(root.auth_disable().await.is_err(), "authentication is disabled despite declared users");
+
+    provision("users", "users: [{name: app, readwrite: [b]}, {name: late}]");
+    provision("late", "late");
+    members.wait("a new user is not added", || members.view(first).auth().user("late").is_some()).await?;
+    check_equal("what app may write", [put(&app, "a").await.is_ok(), put(&app, "b").await.is_ok()], [false, true])?;
+    let set_at = || members.view(first).auth().user("root").map(|root| root.since);
+    let before = set_at();
+    provision("root", "another");
+    members.wait("a password does not follow its file", || set_at() != before).await?;
+    Ok(members.session(first).await?.log_in("root", "another").await.map(drop)?)
+}
