@@ -123,21 +123,25 @@ section_formats() {
 # Rolling upgrades and rollbacks under load, with released mains. Their builds share a target directory.
 section_upgrade() {
     needs_etcd
-    local commit tree
+    local commit
     for commit in $older $released; do
-        tree=target/released/$commit
-        if [ ! -e $tree/detcd ]; then
-            git cat-file -e $commit || { echo "commit $commit is missing; try git fetch --unshallow"; return 1; }
-            mkdir -p $tree
-            git archive $commit | tar --extract --touch --directory $tree
-            # All get the profiles of $released, which end the file. Those of 7734d58 optimise every dependency.
-            sed -i '/^\[profile/,$d' $tree/Cargo.toml
-            git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml
-            (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir ../target)
-            cp target/released/target/unoptimised/detcd $tree/detcd
-        fi
-        DETCD_RELEASED_BIN=$PWD/$tree/detcd integration restarts::upgrade::
+        build_released $commit
+        DETCD_RELEASED_BIN=$PWD/target/released/$commit/detcd integration restarts::upgrade::
     done
+}
+
+# Unpacks a commit into target/released/COMMIT, and builds its `detcd` there.
+build_released() {
+    local tree=target/released/$1
+    [ ! -e $tree/detcd ] || return 0
+    git cat-file -e $1 || { echo "commit $1 is missing; try git fetch --unshallow"; return 1; }
+    mkdir -p $tree
+    git archive $1 | tar --extract --touch --directory $tree
+    # All get the profiles of $released, which end the file. Those of 7734d58 optimise every dependency.
+    sed -i '/^\[profile/,$d' $tree/Cargo.toml
+    git show $released:Cargo.toml | sed -n '/^\[profile/,$p' >>$tree/Cargo.toml
+    (cd $tree && cargo build --locked --profile unoptimised --package detcd --target-dir ../target)
+    cp target/released/target/unoptimised/detcd $tree/detcd
 }
 
 # Runs the cross-crate tests that match a filter. Fails if none matches, or if one is skipped.
@@ -283,7 +287,11 @@ section_console() {
 section_packaging() {
     needs_etcd
     programs
-    packaging/check target/debug/detcd
+    # 0.3.0, whose chart has hooks.
+    local commit
+    commit=$(git rev-parse 6dbba0c4)
+    build_released $commit
+    packaging/check target/debug/detcd target/released/$commit
 }
 
 # With --examples, dependencies have the features with which `lint` has already checked them. The programs that are left

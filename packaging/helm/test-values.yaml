@@ -10,9 +10,8 @@ console: true
 resources:
   limits: {memory: 2Gi}
 spreading: {required: true, topologyKey: topology.kubernetes.io/zone}
-monitoring: {enabled: true}
 extraArgs: [--bcrypt-cost=4]
 extraVolumes:
-- {name: archive, nfs: {server: files.example, path: /archive}}
+- {name: archive, persistentVolumeClaim: {claimName: archive}}
 extraVolumeMounts:
 - {name: archive, mountPath: /archive}

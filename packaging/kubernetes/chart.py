@@ -1,246 +1,193 @@
-"""Runs the pods and hooks of the Helm chart as processes, through a cluster's whole lifetime, under a writer:
+"""Tests the Helm chart with real controllers, under a writer:
 
-    unshare --net --mount python3 chart.py BINARY HELM DIR
+    unshare --net --mount --pid --fork --mount-proc python3 chart.py BINARY DIR CASE...
 
-Commands, variables, Secrets and probes come from the rendered chart. This program plays Helm, the StatefulSet
-controller and the kubelet: each new pod gets a new loopback address, its name resolves through /etc/hosts, and a
-container that exits is restarted. It cannot show scheduling, disruption budgets, security contexts, cgroup limits,
-failing probes, real DNS or volumes.
+A case is a seed, which draws five steps, or `quorum`, `values` or `upgrade`. The PATH must have etcd, helm, kubectl,
+coredns and the programs of the control plane. All logs are in DIR.
 """
 
-import base64
+import argparse
+import concurrent.futures
 import contextlib
-import http.client
-import itertools
 import json
-import os
+import random
 import shutil
-import ssl
-import subprocess
 import sys
-import threading
 import time
-import urllib.request
+import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-import yaml
-from pods import NAMESPACE, TIMEOUT_S, Pod, image
+from cluster import Cluster, eventually, fetch
+from kubelet import Kubelet
+from release import DEPLOYERS, SELECTOR, Client, Release, encode
 
-HELM = Path(__file__).parent.with_name("helm")
-DOMAIN = f"detcd-members.{NAMESPACE}.svc"
-Object = dict[str, Any]
-
-
-def render(helm: Path, *arguments: str) -> list[Object]:
-    command = [str(helm), "template", "detcd", f"{HELM}/detcd", f"--values={HELM}/test-values.yaml", *arguments]
-    return [one for one in yaml.safe_load_all(subprocess.check_output(command)) if one]
+STEPS = 5
+REPLICAS_MAX = 5
 
 
-def create_secrets(sources: Path) -> None:
-    texts = {"passwords/root": "r", "passwords/app": "a", "master-key/key": os.urandom(32).hex(), "aws/AWS_REGION": "x"}
-    for name, text in (texts | {"tls/ca.crt": ""}).items():
-        (sources / name).parent.mkdir(parents=True, exist_ok=True)
-        (sources / name).write_text(text)
-    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 1"
-    leaf = f"-addext subjectAltName=DNS:*.{DOMAIN} -addext basicConstraints=CA:FALSE -CA ca.crt -CAkey ca.key"
-    authority = "-subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca.crt"
-    for command in (f"{new} {authority}", f"{new} {leaf} -subj /O=detcd -keyout tls.key -out tls.crt"):
-        subprocess.run(command.split(), cwd=sources / "tls", check=True, capture_output=True)
-
-
-def eventually(what: str, is_done: Callable[[], bool]) -> None:
-    end = time.monotonic() + TIMEOUT_S
-    while not is_done():
-        assert time.monotonic() < end, f"timed out: {what}"
-        time.sleep(0.1)
-
-
-class Release:
-    """A Helm release, with the controllers that act on it."""
-
-    def __init__(self, helm: Path, programs: Path, data: Path) -> None:
-        self.helm, self.programs, self.data = helm, programs, data
-        self.values: dict[str, object] = {}
-        self.pods: dict[int, Pod] = {}
-        self.spec: Object = {}
-        self.addresses = (f"127.0.{number // 250}.{number % 250 + 2}" for number in itertools.count())
-        self.lock = threading.RLock()
-
-    def restart_exited(self) -> None:
-        with self.lock:
-            for pod in self.pods.values():
-                if pod.process and pod.process.poll() is not None:
-                    pod.start(self.programs)
-
-    def create(self, number: int) -> None:
-        name = f"detcd-{number}"
-        with self.lock:
-            self.pods[number] = Pod(name, next(self.addresses), self.spec, self.data / name, self.data / "sources")
-            # Unlike a DNS server, the file would be empty for a moment if it were truncated.
-            with (self.data / "hosts").open("r+") as hosts:
-                hosts.write("".join(f"{pod.address} {pod.name}.{DOMAIN}\n" for pod in self.pods.values()).ljust(999))
-            self.pods[number].start(self.programs)
-
-    def delete(self, *numbers: int) -> None:
-        with self.lock:
-            processes = [process for number in numbers if (process := self.pods.pop(number).process)]
-        for process in processes:
-            process.terminate()
-        for process in processes:
-            process.wait(TIMEOUT_S)
-
-    def replace_volume(self, number: int) -> None:
-        self.delete(number)
-        shutil.rmtree(self.data / f"detcd-{number}/var")
-        self.create(number)
-        self.wait_ready()
-
-    def uninstall(self) -> None:
-        """Deletes the pods and their volumes."""
-        self.delete(*self.pods)
-        for volume in self.data.glob("detcd-*/var"):
-            shutil.rmtree(volume)
-
-    def wait_ready(self) -> None:
-        for pod in list(self.pods.values()):
-            for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
-                pod.wait_for(probe, is_restarted=True)
-
-    def run_hooks(self, objects: list[Object], hook: str) -> None:
-        for job in (one for one in objects if hook in one["metadata"].get("annotations", {}).get("helm.sh/hook", "")):
-            pod = Pod("job", "127.0.0.1", job["spec"]["template"]["spec"], self.data / "job", self.data / "sources")
-            with contextlib.closing(pod):
-                pod.start(self.programs)
-                assert pod.process and pod.process.wait(TIMEOUT_S) == 0, pod.log.read_text()
-
-    def apply(self, kind: str, values: dict[str, object]) -> None:
-        """Installs or upgrades, without waiting between the hooks, as Helm does by default."""
-        self.values |= values
-        settings = [f"--set={name}={value}" for name, value in self.values.items()]
-        objects = render(self.helm, *settings, *["--is-upgrade"] * (kind == "upgrade"))
-        (spec,) = (one["spec"] for one in objects if one["kind"] == "StatefulSet")
-        self.run_hooks(objects, f"pre-{kind}")
-        outdated = [] if self.spec == spec["template"]["spec"] else sorted(self.pods, reverse=True)
-        self.spec = spec["template"]["spec"]
-        self.delete(*(number for number in self.pods if number >= spec["replicas"]))
-        for number in range(spec["replicas"]):
-            if number not in self.pods:
-                self.create(number)
-        self.run_hooks(objects, f"post-{kind}")
-        self.wait_ready()
-        for number in outdated:
-            self.delete(number)
-            self.create(number)
-            self.wait_ready()
-
-
-class Client:
-    """Writes as the chart's user, to each pod in turn."""
-
-    def __init__(self, release: Release) -> None:
-        tls = release.data / "sources/tls"
-        self.tls = ssl.create_default_context(cafile=tls / "ca.crt")
-        self.tls.load_cert_chain(tls / "tls.crt", tls / "tls.key")
-        self.release, self.token, self.count = release, "", 0
-        self.acknowledged: list[str] = []
-
-    def call(self, number: int, path: str, body: Object) -> Object | None:
-        url = f"https://detcd-{number}.{DOMAIN}:2379/v3/"
-
-        def post(path: str, body: Object, headers: dict[str, str]) -> Object:
-            request = urllib.request.Request(url + path, json.dumps(body).encode(), headers)
-            with urllib.request.urlopen(request, timeout=2, context=self.tls) as response:
-                result: Object = json.load(response)
-            return result
-
-        try:
-            self.token = self.token or post("auth/authenticate", {"name": "app", "password": "a"}, {})["token"]
-            return post(path, body, {"Authorization": self.token})
-        except (OSError, http.client.HTTPException):
-            self.token = ""
-            return None
-
-    def write(self) -> None:
-        self.count += 1
-        key = base64.b64encode(f"/app/{self.count}".encode()).decode()
-        if self.call(self.count % max(1, len(self.release.pods)), "kv/put", {"key": key}):
-            self.acknowledged.append(key)
-
-    def check(self, step: str) -> None:
-        """Checks that writes go on, and that each pod has all of them and knows exactly the pods as members."""
-        count = len(self.acknowledged) + 10
-        eventually(f"{step}: writes", lambda: len(self.acknowledged) >= count)
-        due, names = set(self.acknowledged), sorted(pod.name for pod in self.release.pods.values())
-
-        def is_right(number: int) -> bool:
-            found = self.call(number, "kv/range", {"key": "L2FwcC8=", "range_end": "L2FwcDA=", "keys_only": True})
-            listed = self.call(number, "cluster/member/list", {})
-            if not found or not listed:
-                return False
-            lost = due - {kv["key"] for kv in found.get("kvs", [])}
-            assert not lost, f"{step}: detcd-{number} lacks {len(lost)} acknowledged writes"
-            return sorted(member.get("name", "") for member in listed["members"]) == names
-
-        eventually(f"{step}: the members", lambda: all(map(is_right, self.release.pods)))
-        assert not self.call(0, "kv/put", {"key": "L3NoYXJlZC8="}), "the user may only read /shared/"
-        print(f"==== {step}: {len(names)} members have all {len(due)} acknowledged writes")
-
-
-def exercise(release: Release, client: Client) -> None:
-    release.apply("install", {})
-    client.check("installed")
-    for replicas in (5, 3, 5):
-        before = release.pods[0].process
-        release.apply("upgrade", {"replicas": replicas})
-        assert release.pods[0].process is before, "scaling restarts no other member"
-        client.check(f"scaled to {replicas}")
-    release.apply("upgrade", {"bootstrap": "false"})
-    client.check("rolling update")
-    for number in (0, 4):
-        release.replace_volume(number)
-        client.check(f"detcd-{number} lost its volume")
-    release.delete(*release.pods)
-    for number in range(5):
-        release.create(number)
-    release.wait_ready()
-    client.check("all pods deleted")
-    release.uninstall()
-    release.apply("install", {"replicas": 3, "bootstrap": "true", "restore.from": "/archive"})
-    client.check("restored from the archive")
-    release.uninstall()
-    client.acknowledged = []
-    release.apply("install", {"replicas": 1, "founders": 1, "restore.from": ""})
-    release.apply("upgrade", {"replicas": 3, "bootstrap": "false"})
-    release.replace_volume(0)
-    client.check("a sole founder lost its volume")
-
-
-def main(binary: Path, helm: Path, data: Path) -> None:
-    (data / "hosts").touch()
-    subprocess.run(["mount", "--bind", data / "hosts", "/etc/hosts"], check=True)
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    create_secrets(data / "sources")
-    release, is_done = Release(helm, image(binary, data), data), threading.Event()
-    client = Client(release)
-
-    def repeat(step: Callable[[], None], pause_s: float) -> None:
-        while not is_done.wait(pause_s):
-            step()
-
-    threads = [threading.Thread(target=repeat, args=it) for it in ((client.write, 0.02), (release.restart_exited, 0.5))]
-    for thread in threads:
-        thread.start()
+def fails(action: Callable[[], object], text: str) -> bool:
     try:
-        exercise(release, client)
-    finally:
-        is_done.set()
-        for thread in threads:
-            thread.join()
-        for pod in release.pods.values():
-            pod.close()
+        action()
+    except OSError as error:
+        return text in str(error)
+    return False
+
+
+def take_step(release: Release, draw: random.Random) -> str:
+    """Takes a step that keeps a quorum of the volumes, and returns its name."""
+    before = release.values
+    count = release.replicas
+    other = draw.choice([number for number in range(1, REPLICAS_MAX + 1) if number != count])
+    kinds = ["scale", "upgrade", "rejected upgrade", "missing image", "rollback", "reinstall", "deleted pods"]
+    match kind := draw.choice(kinds + ["lost volumes"] * (count >= 3)):
+        case "scale":
+            staying = {pod for pod in release.pods() if int(pod.metadata["name"][-1]) < other}
+            release.scale(other)
+            eventually("scaling", release.is_rolled_out)
+            assert staying <= set(release.pods()), "scaling restarts no other pod"
+        case "upgrade":
+            release.apply(replicas=other, podAnnotations={"change": str(draw.random())})
+        case "rejected upgrade":
+            assert fails(lambda: release.apply(replicas=other, storage={"size": "16Gi"}), "Forbidden")
+            release.roll_back(before)
+        case "missing image":
+            release.apply(replicas=other, image={"tag": "missing"})
+            time.sleep(draw.uniform(5, 15))
+            release.roll_back(before)
+            # As the manual says. The controller replaces no pod while another is not ready.
+            broken = [pod.metadata["name"] for pod in release.pods() if pod.container["image"].endswith("missing")]
+            for name in broken:
+                release.kubectl(f"delete pod --ignore-not-found {name}")
+        case "rollback":
+            release.apply(replicas=other)
+            time.sleep(draw.uniform(0, 10))
+            release.roll_back(before)
+        case "reinstall":
+            release.uninstall()
+            release.apply(replicas=draw.randint(count // 2 + 1, REPLICAS_MAX))
+        case "deleted pods":
+            release.delete(draw.sample(range(count), draw.randint(1, count)))
+        case "lost volumes":
+            release.delete(draw.sample(range(count), (count - 1) // 2), with_volumes=True)
+    return kind
+
+
+def sequence(release: Release, client: Client, seed: int) -> None:
+    draw = random.Random(seed)
+    release.apply(replicas=draw.randint(1, REPLICAS_MAX))
+    client.check(f"installed by {release.deployer}")
+    for _ in range(STEPS):
+        client.check(take_step(release, draw))
+    assert client.histories, "no pod has named its cluster"
+
+
+def quorum(release: Release, client: Client) -> None:
+    """Without a quorum of the pods or volumes, no pod is ready, and the advice in the log works."""
+
+    def check_advice(text: str) -> None:
+        eventually(text, lambda: any(text in pod.log.read_text() for pod in release.pods()))
+        assert len(release.pods()) == release.replicas and not any(pod.probe() for pod in release.pods())
+        print(f"{release.namespace}: no pod is ready, and one logs: {text}")
+
+    release.apply()
+    client.check("installed")
+    release.uninstall()
+    release.apply(replicas=1)
+    check_advice("scale back to 3")
+    release.scale(3)
+    client.check("scaled back")
+    release.uninstall()
+    release.kubectl("delete pvc data-detcd-0 data-detcd-1")
+    release.apply()
+    check_advice("2 of the voters have lost their data")
+    release.uninstall()
+    release.kubectl(f"delete pvc {SELECTOR}")
+    client.histories.clear()
+    release.apply(replicas=2, restore={"from": "/archive"})
+    client.check("restored from the archive")
+
+
+def values(release: Release, client: Client) -> None:
+    """Users follow the values, an application is no peer, and data that was moved aside does not pile up."""
+    release.apply(replicas=1, networkPolicy={"enabled": True}, commonLabels={"team": "a"})
+    client.check("installed")
+    (pod,) = release.pods()
+    assert fails(lambda: fetch(f"{pod.address}:2380", "/members", tls=client.tls), "")
+    eventually("the rejection", lambda: "none of the allowed host names" in pod.log.read_text())
+    put = {"key": encode("/shared/")}
+    assert fails(lambda: client.call(pod, "kv/put", put), "permission denied")
+    release.apply(auth={"users": [{"name": "new", "write": ["/shared/"]}]})
+    release.kubectl("patch secret passwords --patch", json.dumps({"stringData": {"new": "n", "root": "changed"}}))
+    eventually("the new user", lambda: client.call(pod, "kv/put", put, "new", "n"))
+    eventually("root's password", lambda: client.call(pod, "auth/user/list", {}, "root", "changed"))
+    for replicas in (2, 1, 2, 1, 2):
+        release.scale(replicas)
+        client.check("scaled")
+    volume = release.kubelet.volumes / release.kubectl("get pvc data-detcd-1 --output=jsonpath={.spec.volumeName}")
+    eventually("pruning", lambda: len(list(volume.glob("default/member/wal/lost-*"))) == 1)
+    release.apply(tls={"clientCertAuth": False}, podSecurityContext={"runAsGroup": 1000})
+    client.tls = client.tls_without_certificate()
+    client.check("without client certificates")
+
+
+def upgrade(release: Release, client: Client, chart: Path) -> None:
+    """A release of the last version upgrades with its values, rolls back, and shrinks only afterwards."""
+    command = f"upgrade detcd {release.chart} --reuse-values --set image.tag=current"
+    release.chart = chart
+    release.apply(image={"tag": "released"})
+    # That chart enables authentication late.
+    eventually("a login", lambda: client.acknowledged)
+    client.anonymous_writes = 0
+    client.check("installed")
+    assert fails(lambda: release.helm(f"{command},replicas=1"), "shrink once all pods are new")
+    for step in (command, "rollback detcd", command):
+        release.helm(step)
+        client.check(step.split()[0])
+    release.helm(f"{command},replicas=1")
+    release.values["replicas"] = 1
+    client.check("shrunk")
+
+
+def run_case(kubelet: Kubelet, case: str, released: Path) -> bool:
+    release = Release(kubelet, f"case-{case}", DEPLOYERS[int(case) % len(DEPLOYERS) if case.isdigit() else 0])
+    try:
+        with contextlib.closing(Client(release)) as client:
+            if case.isdigit():
+                sequence(release, client, int(case))
+            elif case == "upgrade":
+                upgrade(release, client, released / "packaging/helm/detcd")
+            else:
+                {"quorum": quorum, "values": values}[case](release, client)
+        release.uninstall()
+    except (AssertionError, OSError):
+        print(f"{release.namespace}: FAILED\n{traceback.format_exc()}{release.kubectl('get pods')}")
+        for log in kubelet.cluster.folder.glob(f"{release.namespace}.*.log"):
+            print(f"{log.name}: {log.read_text()[-2000:]}")
+        return False
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("dir", type=Path)
+    parser.add_argument("cases", nargs="+")
+    parser.add_argument("--released", type=Path, help="the source tree of 0.3.0, with its binary `detcd` at the top")
+    given = parser.parse_args()
+    if "upgrade" in given.cases and not given.released:
+        parser.error("upgrade requires --released")
+    folder = given.dir.resolve()
+    for tag, binary in {"current": given.binary, "released": given.released and given.released / "detcd"}.items():
+        if binary:
+            (folder / f"images/detcd:{tag}").mkdir(parents=True)
+            shutil.copy(binary, folder / f"images/detcd:{tag}/detcd")
+    kubelet = Kubelet(Cluster(folder), folder / "images")
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        results = list(pool.map(lambda case: run_case(kubelet, case, given.released), given.cases))
+    print(f"{sum(results)} of {len(results)} cases have passed")
+    sys.exit(not all(results))
 
 
 if __name__ == "__main__":
-    main(*(Path(argument).resolve() for argument in sys.argv[1:]))
+    main()

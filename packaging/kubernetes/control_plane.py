@@ -1,11 +1,11 @@
 """Tests detcd as the store of a control plane that kubeadm has set up:
 
-    unshare --net python3 control_plane.py BINARY KUBERNETES ETCD HELM DIR
+    unshare --net python3 control_plane.py BINARY KUBERNETES ETCD DIR
 
 KUBERNETES is a directory with kubeadm and kube-apiserver. kubeadm generates certificates and static pods under DIR. Its
 etcd pod must equal etcd.yaml except for the image, and must pass its probes. Then a kube-apiserver creates objects
-while three such members are migrated from the etcd in the directory ETCD, and while their leader is killed. It must also
-accept the objects of the Helm chart. The node's address is on the loopback interface of a private network namespace.
+while three such members are migrated from the etcd in the directory ETCD, and while their leader is killed.
+The node's address is on the loopback interface of a private network namespace.
 """
 
 import base64
@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from chart import render
 from pods import TIMEOUT_S, Pod, image
 
 NODE = "192.0.2.10"
@@ -110,21 +109,6 @@ class Administrator:
         request = urllib.request.Request(f"{OBJECTS}?{query}", body, {"Content-Type": "application/json"})
         response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=TIMEOUT_S, context=self.tls)
         return response
-
-    def try_chart(self, helm: Path) -> None:
-        """Has the server validate the chart's objects. It lacks the CRDs of cert-manager and Prometheus."""
-        paths = {"v1": "api/v1"} | {group: f"apis/{group}" for group in ("apps/v1", "batch/v1", "policy/v1")}
-        plain = yaml.safe_load_all(Path(__file__).with_name("detcd.yaml").read_text())
-        objects = [one for one in (*render(helm), *plain) if one and one["apiVersion"] in paths]
-        for one in objects:
-            url = f"https://{NODE}:6443/{paths[one['apiVersion']]}/namespaces/default/{one['kind'].lower()}s"
-            body, headers = json.dumps(one).encode(), {"Content-Type": "application/json"}
-            request = urllib.request.Request(f"{url}?dryRun=All&fieldValidation=Strict", body, headers)
-            try:
-                urllib.request.urlopen(request, timeout=TIMEOUT_S, context=self.tls).close()
-            except urllib.error.HTTPError as error:
-                sys.exit(error.read().decode())
-        print(f"the kube-apiserver accepts {len(objects)} objects of the chart and the plain manifest")
 
     def listed(self) -> dict[str, Any]:
         with self.request("labelSelector=tried") as response:
@@ -229,7 +213,7 @@ def migrate(members: list[Pod], programs: Path, node: Path, administrator: Admin
         writer.result()
 
 
-def survive_migration_and_leader_crash(programs: Path, kubernetes: Path, etcd: Path, helm: Path, node: Path) -> None:
+def survive_migration_and_leader_crash(programs: Path, kubernetes: Path, etcd: Path, node: Path) -> None:
     members = [one_of_three(static_pod(node, "etcd")["spec"], number, node) for number in NUMBERS]
     flags = {"--etcd-servers": ",".join(f"https://{NODE}:2379{number}" for number in NUMBERS)}
     server = Pod("kube-apiserver", NODE, with_flags(static_pod(node, "kube-apiserver")["spec"], flags), node)
@@ -250,16 +234,15 @@ def survive_migration_and_leader_crash(programs: Path, kubernetes: Path, etcd: P
         leader.start(programs)
         leader.wait_for("readinessProbe")
         administrator.work("after its restart")
-        administrator.try_chart(helm)
 
 
-def main(binary: Path, kubernetes: Path, etcd: Path, helm: Path, data: Path) -> None:
+def main(binary: Path, kubernetes: Path, etcd: Path, data: Path) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["ip", "address", "add", NODE, "dev", "lo"], check=True)
     programs, node = image(binary, data), data / "node"
     set_up(kubernetes / "kubeadm", node)
     alone(programs, node)
-    survive_migration_and_leader_crash(programs, kubernetes, etcd, helm, node)
+    survive_migration_and_leader_crash(programs, kubernetes, etcd, node)
 
 
 if __name__ == "__main__":

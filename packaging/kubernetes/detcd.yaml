@@ -1,23 +1,48 @@
 # Rendered by packaging/helm/render. Three members, each with its own volume. Clients connect to http://detcd:2379, and
-# anyone who can reach a member can read and write every key. Raising `replicas` adds members. Before you lower it,
-# remove them with `etcdctl member remove`; the chart does that by itself. Once the pods are ready, change
-# --initial-cluster-state to `existing`, so that empty volumes can never start a second cluster.
+# anyone who can reach a member can read and write every key. Changing `replicas` adds and removes members.
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: detcd
-  labels: {app.kubernetes.io/name: detcd}
+  labels: {"app.kubernetes.io/name":"detcd"}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: detcd}
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: detcd
+  labels: {"app.kubernetes.io/name":"detcd"}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: detcd
+  labels: {"app.kubernetes.io/name":"detcd"}
+rules:
+- apiGroups: [apps]
+  resources: [statefulsets]
+  resourceNames: [detcd]
+  verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: detcd
+  labels: {"app.kubernetes.io/name":"detcd"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: detcd}
+subjects:
+# Without a namespace, it is in that of the binding.
+- {kind: ServiceAccount, name: "detcd"}
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: detcd
-  labels: {app.kubernetes.io/name: detcd}
+  labels: {"app.kubernetes.io/name":"detcd"}
 spec:
   selector: {app.kubernetes.io/name: detcd}
   ports:
@@ -28,7 +53,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: detcd-members
-  labels: {app.kubernetes.io/name: detcd}
+  labels: {"app.kubernetes.io/name":"detcd"}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -41,7 +66,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: detcd
-  labels: {app.kubernetes.io/name: detcd}
+  labels: {"app.kubernetes.io/name":"detcd"}
 spec:
   serviceName: detcd-members
   replicas: 3
@@ -51,17 +76,23 @@ spec:
     matchLabels: {app.kubernetes.io/name: detcd}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: detcd}
+      labels: {"app.kubernetes.io/name":"detcd"}
     spec:
       enableServiceLinks: false
-      automountServiceAccountToken: false
+      serviceAccountName: "detcd"
+      # The API server would fill in this alias, which a rollback then could not remove.
+      serviceAccount: "detcd"
+      automountServiceAccountToken: true
+      # A surplus pod keeps voting until its member is removed. Any other pod stops at once.
+      terminationGracePeriodSeconds: 300
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -76,8 +107,10 @@ spec:
         imagePullPolicy: IfNotPresent
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         env:
         - name: POD
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -97,15 +130,15 @@ spec:
           detcd-1=http://detcd-1.$(MEMBERS):2380,\
           detcd-2=http://detcd-2.$(MEMBERS):2380"
         - --initial-cluster-state=new
-        # A pod that has lost its volume rejoins, and a new one adds itself.
+        # A pod that has lost its volume rejoins, a new one adds itself, and the leader removes surplus ones.
         - --auto-replace
         - --auto-join
+        - --statefulset=$(NAMESPACE)/detcd
         - --listen-metrics-urls=http://0.0.0.0:2381
         ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: probes, containerPort: 2381}
-        # A member answers no probe while it restores or waits to join.
         startupProbe:
           httpGet: {path: /livez, port: probes}
           periodSeconds: 2

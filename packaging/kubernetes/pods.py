@@ -1,6 +1,5 @@
-"""Runs a pod's container as a process, with the command, variables and probes of its manifest."""
+"""Runs a static pod's container as a process, with the command and probes of its manifest."""
 
-import re
 import signal
 import ssl
 import subprocess
@@ -11,52 +10,33 @@ from pathlib import Path
 from typing import Any
 
 TIMEOUT_S = 60
-NAMESPACE = "default"
 
 
 class Pod:
-    """A pod with one container. Its own volumes and its log are under `root`, and Secrets and shared volumes are
-    directories in `sources`."""
+    """A pod with one container. Its volumes and its log are under `root`."""
 
-    def __init__(self, name: str, address: str, spec: dict[str, Any], root: Path, sources: Path | None = None) -> None:
-        self.name, self.address, self.root, self.sources = name, address, root, sources or root
+    def __init__(self, name: str, address: str, spec: dict[str, Any], root: Path) -> None:
+        self.name = name
+        self.address = address
+        self.root = root
         self.log = root / f"{name}.log"
         (self.container,) = spec["containers"]
-        self.volumes = {volume["name"]: volume for volume in spec.get("volumes", [])}
         self.process: subprocess.Popen[bytes] | None = None
 
-    def value_of(self, source: dict[str, Any]) -> str:
-        if secret := source.get("secretKeyRef"):
-            return Path(self.sources, secret["name"], secret["key"]).read_text()
-        if "resourceFieldRef" in source:
-            return str(int(self.container["resources"]["limits"]["memory"].removesuffix("Gi")) << 30)
-        return {"metadata.name": self.name, "metadata.namespace": NAMESPACE}[source["fieldRef"]["fieldPath"]]
-
     def path_of(self, mount: dict[str, str]) -> str:
-        volume = self.volumes.get(mount["name"], {})
-        shared = volume.get("secret", {}).get("secretName") or "nfs" in volume and mount["name"]
-        path = self.sources / shared if shared else Path(f"{self.root}{mount['mountPath']}")
+        path = Path(f"{self.root}{mount['mountPath']}")
         path.mkdir(parents=True, exist_ok=True)
         return str(path)
 
     def start(self, programs: Path) -> None:
-        """Runs the container's command, expanding variables as Kubernetes does."""
-        secrets = (Path(self.sources, source["secretRef"]["name"]) for source in self.container.get("envFrom", []))
-        variables = {file.name: file.read_text() for secret in secrets for file in secret.iterdir()}
-
-        def expanded(text: str) -> str:
-            return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
-
-        for variable in self.container.get("env", []):
-            variables[variable["name"]] = expanded(variable.get("value") or self.value_of(variable["valueFrom"]))
-        program, *flags = map(expanded, self.container["command"])
+        program, *flags = self.container["command"]
         here = {mount["mountPath"]: self.path_of(mount) for mount in self.container.get("volumeMounts", [])}
         # 0.0.0.0 is all that a pod has.
         for there, replaced in (here | {"0.0.0.0": self.address}).items():
             flags = [flag.replace(there, replaced) for flag in flags]
         self.root.mkdir(exist_ok=True)
         with self.log.open("a") as log:
-            self.process = subprocess.Popen([programs / program, *flags], env=variables, stderr=log)
+            self.process = subprocess.Popen([programs / program, *flags], env={}, stderr=log)
 
     def url(self, probe: str) -> str:
         asked = self.container[probe]["httpGet"]
@@ -64,7 +44,7 @@ class Pod:
         scheme = asked.get("scheme", "HTTP").lower()
         return f"{scheme}://{asked.get('host', self.address)}:{ports[asked['port']]}{asked['path']}"
 
-    def wait_for(self, probe: str, is_restarted: bool = False) -> None:
+    def wait_for(self, probe: str) -> None:
         """Polls a probe until it returns 200. Like the kubelet, it accepts any certificate."""
         assert self.process, f"{self.name} was not started"
         url, tls = self.url(probe), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -75,7 +55,7 @@ class Pod:
                 urllib.request.urlopen(url, timeout=5, context=tls).close()
                 return
             except OSError as error:
-                if time.monotonic() > end or (not is_restarted and self.process.poll() is not None):
+                if time.monotonic() > end or self.process.poll() is not None:
                     sys.exit(f"{self.log.read_text()[-2000:]}{self.name}: {probe} {url}: {error}")
             time.sleep(0.2)
 

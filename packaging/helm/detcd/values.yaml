@@ -1,4 +1,15 @@
+# Objects are named RELEASE-detcd, or RELEASE if that contains "detcd". The first replaces "detcd", and the second the
+# whole name. Never change them later: the volumes have that name, too.
+nameOverride: ""
+fullnameOverride: ""
+# Labels of all objects and pods.
+commonLabels: {}
+
+global:
+  imageRegistry: ""    # replaces image.registry
+
 image:
+  registry: ""    # for a repository that names none
   repository: detcd
   tag: ""    # the chart's appVersion
   pullPolicy: IfNotPresent
@@ -6,11 +17,18 @@ image:
 
 # Changing this grows or shrinks the cluster, without restarting the other members.
 replicas: 3
-# The first pods, which bootstrap the cluster, and through which the others join. Do not raise it later.
+# The first pods, which bootstrap the cluster once all pods have answered that they are empty. The others join.
 founders: 3
-# Whether empty founders that reach no cluster may bootstrap one. Set it to false after the installation, and before
-# you shrink below the founders or grow from fewer than three.
+# If false, the pods never bootstrap an empty cluster, not even after all their volumes are lost.
 bootstrap: true
+# How long a surplus pod may wait for its removal.
+terminationGracePeriodSeconds: 300
+
+rbac:
+  # Creates a Role with which the members get their StatefulSet. Without that right, they neither bootstrap nor shrink.
+  create: true
+# An existing service account. Otherwise rbac.create creates one.
+serviceAccountName: ""
 
 storage:
   size: 8Gi    # four times the default storage quota
@@ -21,15 +39,20 @@ resources:
   requests: {cpu: 100m, memory: 256Mi}
 
 # Each Secret has tls.crt, tls.key and ca.crt. Its certificate must be valid for servers and clients, and for
-# *.NAME-members.NAMESPACE.svc; that for clients also for the Service. Clients then need a certificate, too.
+# *.NAME-members.NAMESPACE.svc; that for clients also for the Service.
+# Any certificate from the peers' CA with that name can act as a member, so give applications their own.
 tls:
   clientSecret: ""
   peerSecret: ""
   # A cert-manager issuer that fills in ca.crt, such as {name: my-ca, kind: ClusterIssuer}. It creates both Secrets.
   issuerRef: {}
+  # Another issuer for the peers. Use it if others may request any name from issuerRef. Choose it at the installation.
+  peerIssuerRef: {}
+  # Whether clients need a certificate.
+  clientCertAuth: true
 
 auth:
-  # Enables authentication. This Secret has a key "root", and one for each user, with their passwords.
+  # Enables authentication before any client is served. This Secret has the passwords, under "root" and each user's name.
   secret: ""
   # Such as [{name: app, readwrite: [/app/], read: [/shared/]}]. The lists are key prefixes. A user who is dropped
   # from this list is not deleted.
@@ -64,7 +87,20 @@ monitoring:
   enabled: false
   labels: {}
 
-serviceAccountName: ""
+networkPolicy:
+  # Lets only the members reach the peer port.
+  enabled: false
+  # Who may reach the client port and the metrics port, as in a NetworkPolicy's `from`. Empty lists allow everyone.
+  clientsFrom: []
+  metricsFrom: []
+
+# By default, the pods meet the "restricted" standard as user and group 65532. Fields here replace those, and "" removes
+# one, as in {runAsUser: 1000, fsGroup: ""}.
+podSecurityContext: {}
+containerSecurityContext: {}
+# Leaves user and groups to OpenShift. It is detected, except by a `helm template` without --api-versions.
+openshift: false
+
 priorityClassName: ""
 podAnnotations: {}
 nodeSelector: {}

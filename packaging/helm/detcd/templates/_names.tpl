@@ -1,13 +1,30 @@
+{{/*
+`helm upgrade --reuse-values` ignores the defaults of a newer chart. So the templates repeat the default of each value
+that 0.3.0 lacked.
+*/}}
+
 {{- define "detcd.name" -}}
-{{ ternary .Release.Name (printf "%s-detcd" .Release.Name) (contains "detcd" .Release.Name) }}
+{{- $chart := .Values.nameOverride | default "detcd" -}}
+{{ .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name)) }}
 {{- end }}
 
-{{- define "detcd.labels" -}}
+{{- define "detcd.selector" -}}
 {app.kubernetes.io/name: {{ include "detcd.name" . }}}
 {{- end }}
 
+{{- define "detcd.labels" -}}
+{{ merge (dict "app.kubernetes.io/name" (include "detcd.name" .)) (.Values.commonLabels | default dict) | toJson }}
+{{- end }}
+
 {{- define "detcd.image" -}}
+{{- $registry := (.Values.global).imageRegistry | default .Values.image.registry -}}
+{{- if and $registry (not (regexMatch "^([^/]*[.:][^/]*|localhost)/" .Values.image.repository)) }}{{ $registry }}/{{ end -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Empty for the namespace's default account. */}}
+{{- define "detcd.serviceAccount" -}}
+{{ .Values.serviceAccountName | default (ternary (include "detcd.name" .) "" (dig "create" true (.Values.rbac | default dict))) }}
 {{- end }}
 
 {{/* The names of the Secrets with certificates, which are empty without TLS. */}}
@@ -27,40 +44,25 @@ http{{ if include "detcd.clientSecret" . }}s{{ end }}
 http{{ if include "detcd.peerSecret" . }}s{{ end }}
 {{- end }}
 
-{{/* The variables from which the URLs of the members are built. */}}
-{{- define "detcd.env" -}}
-- name: NAMESPACE
-  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-- name: MEMBERS
-  value: {{ include "detcd.name" . }}-members.$(NAMESPACE).svc
+{{/* Takes a list of two maps, and replaces the fields of the first by those of the second. "" removes a field. */}}
+{{- define "detcd.override" -}}
+{{- $fields := first . }}
+{{- range $field, $value := last . }}
+{{- $_ := set $fields $field $value }}
+{{- if has (toJson $value) (list "null" `""`) }}{{ $_ = unset $fields $field }}{{ end }}
+{{- end -}}
+{{ toYaml $fields }}
 {{- end }}
 
-{{/* What the pods of the members and of the Job have in common. */}}
-{{- define "detcd.pod" -}}
-enableServiceLinks: false
-automountServiceAccountToken: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- range $field, $value := pick .Values "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
-{{- with $value }}
-{{ $field }}: {{ toJson . }}
-{{- end }}
-{{- end }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets: {{ toJson . }}
-{{- end }}
+{{- define "detcd.podSecurityContext" -}}
+{{- $fields := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if not (or .Values.openshift (.Capabilities.APIVersions.Has "security.openshift.io/v1")) }}
+{{- $fields = merge $fields (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) }}
+{{- end -}}
+{{ include "detcd.override" (list $fields .Values.podSecurityContext) }}
 {{- end }}
 
-{{- define "detcd.container" -}}
-image: {{ include "detcd.image" . }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+{{- define "detcd.containerSecurityContext" -}}
+{{- $fields := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{ include "detcd.override" (list $fields .Values.containerSecurityContext) }}
 {{- end }}

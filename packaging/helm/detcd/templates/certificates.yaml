@@ -9,13 +9,16 @@ metadata:
   labels: {{ include "detcd.labels" $ }}
 spec:
   secretName: {{ include (printf "detcd.%sSecret" $side) $ }}
-  issuerRef: {{ toJson $.Values.tls.issuerRef }}
+  issuerRef: {{ and (eq $side "peer") $.Values.tls.peerIssuerRef | default $.Values.tls.issuerRef | toJson }}
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}
   subject: {organizations: [detcd]}
   dnsNames:
   - "*.{{ $name }}-members.{{ $.Release.Namespace }}.svc"
-  {{- if eq $side "client" }}
+  {{- if eq $side "peer" }}
+  # Peers must have this name, which the certificate of the client port lacks.
+  - {{ $name }}-members.{{ $.Release.Namespace }}.svc
+  {{- else }}
   - {{ $name }}
   - {{ $name }}.{{ $.Release.Namespace }}
   - {{ $name }}.{{ $.Release.Namespace }}.svc

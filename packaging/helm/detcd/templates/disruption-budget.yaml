@@ -6,4 +6,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ include "detcd.labels" . }}
+    matchLabels: {{ include "detcd.selector" . }}

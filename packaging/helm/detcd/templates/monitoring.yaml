@@ -1,6 +1,6 @@
 {{- if .Values.monitoring.enabled }}
 {{- $name := include "detcd.name" . }}
-{{- $labels := merge (dict "app.kubernetes.io/name" $name) .Values.monitoring.labels }}
+{{- $labels := merge (dict "app.kubernetes.io/name" $name) .Values.monitoring.labels (.Values.commonLabels | default dict) }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -8,7 +8,7 @@ metadata:
   labels: {{ toJson $labels }}
 spec:
   selector:
-    matchLabels: {{ include "detcd.labels" . }}
+    matchLabels: {{ include "detcd.selector" . }}
   podMetricsEndpoints:
   - port: probes
 ---

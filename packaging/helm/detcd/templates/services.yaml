@@ -4,7 +4,7 @@ metadata:
   name: {{ include "detcd.name" . }}
   labels: {{ include "detcd.labels" . }}
 spec:
-  selector: {{ include "detcd.labels" . }}
+  selector: {{ include "detcd.selector" . }}
   ports:
   - {name: client, port: 2379}
 ---
@@ -17,7 +17,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{ include "detcd.labels" . }}
+  selector: {{ include "detcd.selector" . }}
   ports:
   - {name: client, port: 2379}
   - {name: peer, port: 2380}

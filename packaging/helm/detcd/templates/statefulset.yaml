@@ -1,38 +1,20 @@
+{{- include "detcd.checks" . }}
 {{- $name := include "detcd.name" . }}
 {{- $client := include "detcd.clientScheme" . }}
 {{- $peer := include "detcd.peerScheme" . }}
-{{- $replicas := int .Values.replicas }}
 {{- $seeds := int .Values.founders }}
 {{- if not .Values.bootstrap }}
 {{- /* A pod that has lost its volume needs other pods to ask. */}}
 {{- $seeds = int (max $seeds 3) }}
-{{- else if or (lt $replicas $seeds) (and (gt $replicas $seeds) (lt $seeds 3)) }}
-{{- /* Empty founders could bootstrap a second cluster. */}}
-{{- fail "for a new cluster, set founders to the number of replicas; to resize this one, set bootstrap=false" }}
-{{- end }}
-{{- if and .Values.restore.to (not .Values.restore.from) }}
-{{- fail "restore.to requires restore.from" }}
-{{- end }}
-{{- if and .Values.tls.issuerRef (or .Values.tls.clientSecret .Values.tls.peerSecret (not .Values.tls.issuerRef.name)) }}
-{{- fail "tls.issuerRef needs a name, and excludes tls.clientSecret and tls.peerSecret" }}
-{{- end }}
-{{- if and (hasPrefix "/" .Values.archive.url) (not .Values.extraVolumeMounts) }}
-{{- fail "a directory in archive.url requires extraVolumeMounts" }}
-{{- end }}
-{{- if gt (len $name) 50 }}
-{{- fail "the release's name is too long for the names of its objects" }}
-{{- end }}
-{{- if and .Values.auth.users (not .Values.auth.secret) }}
-{{- fail "auth.users requires auth.secret" }}
-{{- end }}
-{{- if and .Values.restore.from (not .Values.bootstrap) .Release.IsInstall }}
-{{- fail "restore.from requires bootstrap" }}
 {{- end }}
 {{- $founders := list }}
 {{- range until $seeds }}
 {{- $founders = append $founders (printf "%s-%d=%s://%s-%d.$(MEMBERS):2380" $name . $peer $name .) }}
 {{- end }}
 {{- $secrets := dict "client-tls" (include "detcd.clientSecret" .) "peer-tls" (include "detcd.peerSecret" .) }}
+{{- with .Values.auth.secret }}
+{{- $secrets = merge $secrets (dict "passwords" . "users" (printf "%s-declared-users" $name)) }}
+{{- end }}
 {{- $_ := set $secrets "encryption" .Values.encryption.secret -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -45,7 +27,7 @@ spec:
   # The first member cannot become ready without a quorum.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{ include "detcd.labels" . }}
+    matchLabels: {{ include "detcd.selector" . }}
   template:
     metadata:
       labels: {{ include "detcd.labels" . }}
@@ -53,21 +35,39 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      {{- include "detcd.pod" . | nindent 6 }}
+      enableServiceLinks: false
+      {{- with include "detcd.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      # The API server would fill in this alias, which a rollback then could not remove.
+      serviceAccount: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: true
+      # A surplus pod keeps voting until its member is removed. Any other pod stops at once.
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 300 | int }}
+      securityContext:
+        {{- include "detcd.podSecurityContext" . | nindent 8 }}
+      {{- range $field, $value := pick .Values "priorityClassName" "nodeSelector" "tolerations" }}
+      {{- with $value }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
       affinity:
         podAntiAffinity:
           {{- if .Values.spreading.required }}
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
-              matchLabels: {{ include "detcd.labels" . }}
+              matchLabels: {{ include "detcd.selector" . }}
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
           - weight: 100
             podAffinityTerm:
               topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {{ include "detcd.labels" . }}
+                matchLabels: {{ include "detcd.selector" . }}
           {{- end }}
       {{- with .Values.spreading.topologyKey }}
       topologySpreadConstraints:
@@ -75,15 +75,21 @@ spec:
         maxSkew: 1
         whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $.Values.spreading.required }}
         labelSelector:
-          matchLabels: {{ include "detcd.labels" $ }}
+          matchLabels: {{ include "detcd.selector" $ }}
       {{- end }}
       containers:
       - name: detcd
-        {{- include "detcd.container" . | nindent 8 }}
+        image: {{ include "detcd.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        securityContext:
+          {{- include "detcd.containerSecurityContext" . | nindent 10 }}
         env:
         - name: POD
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
-        {{- include "detcd.env" . | nindent 8 }}
+        - name: NAMESPACE
+          valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+        - name: MEMBERS
+          value: {{ $name }}-members.$(NAMESPACE).svc
         {{- if dig "limits" "memory" "" (.Values.resources | default dict) }}
         - name: ETCD_MEMORY_LIMIT_BYTES
           valueFrom: {resourceFieldRef: {resource: limits.memory}}
@@ -105,23 +111,31 @@ spec:
         - --initial-advertise-peer-urls={{ $peer }}://$(POD).$(MEMBERS):2380
         - "--initial-cluster={{ join ",\\\n          " $founders }}"
         - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
-        # A pod that has lost its volume rejoins, and a new one adds itself.
+        # A pod that has lost its volume rejoins, a new one adds itself, and the leader removes surplus ones.
         - --auto-replace
         - --auto-join
+        - --statefulset=$(NAMESPACE)/{{ $name }}
         - --listen-metrics-urls=http://0.0.0.0:2381
         {{- if eq $client "https" }}
-        - --client-cert-auth
         - --cert-file=/etc/detcd/client-tls/tls.crt
         - --key-file=/etc/detcd/client-tls/tls.key
+        {{- if dig "clientCertAuth" true .Values.tls }}
+        - --client-cert-auth
         - --trusted-ca-file=/etc/detcd/client-tls/ca.crt
+        {{- end }}
         {{- end }}
         {{- if eq $peer "https" }}
         - --peer-client-cert-auth
         - --peer-cert-file=/etc/detcd/peer-tls/tls.crt
         - --peer-key-file=/etc/detcd/peer-tls/tls.key
         - --peer-trusted-ca-file=/etc/detcd/peer-tls/ca.crt
-        # The reverse DNS record of a new pod appears late. Use a CA that signs only these members' certificates.
+        # The reverse DNS record of a new pod appears late, so the name is checked instead of the address.
         - --peer-skip-client-san-verification
+        - --peer-cert-allowed-hostname={{ if not .Values.tls.issuerRef }}{{ $name }}-0.{{ end }}$(MEMBERS)
+        {{- end }}
+        {{- if .Values.auth.secret }}
+        - --auth-passwords-dir=/etc/detcd/passwords
+        - --auth-users-file=/etc/detcd/users/users.json
         {{- end }}
         {{- if .Values.encryption.secret }}
         - --encryption-key-file=/etc/detcd/encryption/key
@@ -146,7 +160,6 @@ spec:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: probes, containerPort: 2381}
-        # A member answers no probe while it restores or waits to join.
         startupProbe:
           httpGet: {path: /livez, port: probes}
           periodSeconds: 2

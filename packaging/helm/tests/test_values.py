@@ -1,0 +1,72 @@
+"""Tests the values whose effect shows in the rendered chart."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+CHART = Path(__file__).parent.with_name("detcd")
+ALL = "monitoring.enabled=true,networkPolicy.enabled=true,auth.secret=s,tls.issuerRef.name=ca"
+
+
+def render(values, *options):
+    output = subprocess.check_output(["helm", "template", "shop", CHART, f"--set={values}", *options])
+    return [one for one in yaml.safe_load_all(output) if one]
+
+
+def stateful_set(values, *options):
+    return next(one for one in render(values, *options) if one["kind"] == "StatefulSet")
+
+
+def pod(values, *options):
+    return stateful_set(values, *options)["spec"]["template"]["spec"]
+
+
+def test_the_pods_do_not_depend_on_the_replicas_or_users():
+    assert pod(f"{ALL},replicas=1") == pod(f"{ALL},replicas=5,auth.users[0].name=app")
+
+
+@pytest.mark.parametrize(("values", "name"), [("nameOverride=db", "shop-db"), ("fullnameOverride=db", "db")])
+def test_all_objects_have_the_name_and_the_common_labels_but_no_selector_has(values, name):
+    values = f"{ALL},{values},commonLabels.team=a"
+    for one in render(values):
+        assert one["metadata"]["name"].startswith(name) and one["metadata"]["labels"]["team"] == "a"
+        assert "team" not in str(one.get("spec", {}).get("selector"))
+    assert stateful_set(values)["spec"]["template"]["metadata"]["labels"]["team"] == "a"
+
+
+@pytest.mark.parametrize(
+    ("values", "image"),
+    [
+        ("image.registry=a.example", "a.example/detcd:x"),
+        ("image.registry=a.example,global.imageRegistry=b.example,image.repository=t/detcd", "b.example/t/detcd:x"),
+        ("global.imageRegistry=b.example,image.repository=c:5000/detcd", "c:5000/detcd:x"),
+    ],
+)
+def test_a_registry_applies_to_a_repository_without_one(values, image):
+    assert pod(f"{values},image.tag=x")["containers"][0]["image"] == image
+
+
+def test_the_security_context_adapts_to_openshift_and_to_the_values():
+    for spec in (pod("openshift=true"), pod("", "--api-versions=security.openshift.io/v1")):
+        assert not spec["securityContext"].keys() & {"runAsUser", "runAsGroup", "fsGroup"}
+    context = pod("podSecurityContext.fsGroup=", "--set-json=podSecurityContext.runAsUser=1000660000")[
+        "securityContext"
+    ]
+    assert context["runAsUser"] == 1000660000 and "fsGroup" not in context
+    (container,) = pod("containerSecurityContext.readOnlyRootFilesystem=false")["containers"]
+    assert container["securityContext"]["readOnlyRootFilesystem"] is False
+
+
+def test_an_existing_service_account_gets_the_role():
+    objects = {one["kind"]: one for one in render("serviceAccountName=mine")}
+    assert objects["RoleBinding"]["subjects"][0]["name"] == "mine" and "ServiceAccount" not in objects
+    assert not {one["kind"] for one in render("rbac.create=false")} & {"Role", "RoleBinding", "ServiceAccount"}
+
+
+def test_only_the_peers_certificate_has_the_name_that_peers_require():
+    client, peer = (one["spec"] for one in render(f"{ALL},tls.peerIssuerRef.name=own") if one["kind"] == "Certificate")
+    assert [client["issuerRef"]["name"], peer["issuerRef"]["name"]] == ["ca", "own"]
+    assert set(peer["dnsNames"]) - set(client["dnsNames"]) == {"shop-detcd-members.default.svc"}
+    assert "--peer-cert-allowed-hostname=$(MEMBERS)" in pod(ALL)["containers"][0]["command"]
