@@ -19,11 +19,11 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 
-use crate::config::urls::Url;
 use crate::net::http_client::cause;
 use crate::net::tls::{FlagFile, Http, Pair, Tls, TlsConfig};
 use crate::observe::http::HISTORY_PATH;
-use crate::runtime::host::{Host, Task};
+use crate::os::host::{Host, Task};
+use crate::os::urls::Url;
 
 /// How long a connection, and each piece of a response, may take. `HashKV` reads the whole store.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

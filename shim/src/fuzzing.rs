@@ -3,9 +3,9 @@
 use futures_util::FutureExt as _;
 
 use crate::grpc::gateway::websocket_frames::{Writer, receive};
-use crate::net::tls::pem::Pem;
-use crate::net::tls::private_key::PrivateKey;
-use crate::net::tls::x509::{Certificate, Role, revoked_serials, verify_chain};
+use crate::pki::pem::Pem;
+use crate::pki::private_key::PrivateKey;
+use crate::pki::x509::{Certificate, Role, revoked_serials, verify_chain};
 
 /// Parses `data` as a PEM file, a private key, a CRL and a certificate, which is then verified as its own issuer.
 pub fn tls_file(data: &[u8]) -> bool {

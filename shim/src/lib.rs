@@ -34,54 +34,46 @@ mod commands;
 pub mod config;
 #[doc(hidden)]
 pub mod disk;
+pub mod driver;
 #[doc(hidden)]
 pub mod encryption;
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc;
+mod load;
+mod logging;
 pub mod member;
+mod metrics;
 mod net;
 mod observe;
+mod os;
 mod peers;
+mod pki;
 #[doc(hidden)]
 pub mod process;
-mod runtime;
+mod recovery;
+mod released;
 #[doc(hidden)]
 pub mod users;
+#[doc(hidden)]
+pub mod version;
 
-#[doc(hidden)]
-pub use bootstrap::ids;
-#[doc(hidden)]
-pub use commands::{
-    archive_now, check_certs, migrate, reconcile, restore, tcp_proxy, tcp_proxy as gateway, top, undelete, verify,
-};
 pub use config::{config_file, etcd_flags, flags, urls};
-#[doc(hidden)]
-pub use net::{cors as access, tls};
-#[doc(hidden)]
-pub use observe::{log_format, log_outputs, systemd, version};
-pub use runtime::{driver, environment};
-#[doc(hidden)]
-pub use runtime::{host, inbox, recording};
-#[doc(hidden)]
-pub use {
-    archive::{ArchiveSettings, Location},
-    client::ClientFlags,
-    commands::point_in_time::PointInTime,
-};
-
 pub use driver::{End, Published};
+pub use os::environment;
+#[doc(hidden)]
+pub use released::*;
 
 /// The usual values of the limits that a simulator lowers, which it compares with the contract.
 #[doc(hidden)]
 pub mod usual_limits {
+    pub use crate::driver::budgets::{
+        CONNECTION_BYTES_MAX as MEMORY_BYTES_MAX, CONNECTION_BYTES_MAX as TEXT_BYTES_MAX,
+    };
+    pub use crate::driver::calls::CHUNKED_RANGES_MAX;
     pub use crate::grpc::SHORT_BYTES_MAX;
     pub use crate::grpc::gateway::request_body::TEXT_BYTES_MIN;
     pub use crate::net::client_port::CONNECTIONS_MAX;
-    pub use crate::runtime::budgets::{
-        CONNECTION_BYTES_MAX as MEMORY_BYTES_MAX, CONNECTION_BYTES_MAX as TEXT_BYTES_MAX,
-    };
-    pub use crate::runtime::calls::CHUNKED_RANGES_MAX;
 }
 
 #[cfg(feature = "rpc")]

@@ -6,10 +6,10 @@ use futures_util::future::OptionFuture;
 use crate::bootstrap::directory;
 use crate::config::flags::FlagValues;
 use crate::config::{Config, config_file};
+use crate::driver::End;
 use crate::member::Member;
-use crate::observe::systemd;
-use crate::runtime::driver::End;
-use crate::runtime::host::Host;
+use crate::os::host::Host;
+use crate::os::systemd;
 
 /// The message of the log line that says that the member is ready.
 pub const READY: &str = "ready to serve client requests";

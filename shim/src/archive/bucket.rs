@@ -14,7 +14,7 @@ use super::listing::Listing;
 use super::profile::Settings;
 use super::retry::Retry;
 use super::{credentials, endpoint, http};
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 /// The S3 side of [`super::store::Store`], which describes the methods.
 pub(super) struct Bucket {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use detcd_core::archive::{Contents, MISSING};
 use rustix::io::Errno;
 
-use crate::disk::durable;
-use crate::disk::fs::fs;
+use crate::os::durable;
+use crate::os::fs::fs;
 
 /// Ends the name of an object that is being written. One that a crash leaves behind expires like any other.
 pub(super) const UNFINISHED: &str = ".tmp";

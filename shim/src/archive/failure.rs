@@ -4,7 +4,7 @@ use std::error::Error;
 
 use http::response::Parts;
 
-use crate::config::urls::redact;
+use crate::os::urls::redact;
 
 /// Codes that ask for a retry although their status is below 500.
 const BUSY_CODES: [&str; 10] = [

@@ -22,10 +22,10 @@ use super::failure::{Failure, Kind, element};
 use super::listing::Listing;
 use super::profile::Settings;
 use super::proxy;
-use crate::config::urls::Url;
 use crate::net::http_client::cause;
 use crate::net::tls::{FlagFile, Http, Tls, TlsConfig};
-use crate::runtime::host::{Host, Task};
+use crate::os::host::{Host, Task};
+use crate::os::urls::Url;
 
 /// A request may take this long, plus a second for each [`BYTES_PER_SECOND_MIN`] that it uploads. So may each piece of
 /// its response.

@@ -34,12 +34,12 @@ pub use self::store::Location;
 use self::store::Store;
 use self::task::{Executor, Task};
 use crate::config::Config;
+use crate::driver::Step;
+use crate::driver::calls::Calls;
+use crate::metrics::ArchiveMetrics;
 use crate::observe::memory::limit_bytes;
-use crate::observe::metrics::ArchiveMetrics;
+use crate::os::host::{Host, wall_clock};
 use crate::peers::Dialer;
-use crate::runtime::calls::Calls;
-use crate::runtime::driver::Step;
-use crate::runtime::host::{Host, wall_clock};
 
 /// The size of an object before compression.
 const OBJECT_BYTES: usize = 4 << 20;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::disk::fs::fs;
+use crate::os::fs::fs;
 
 /// Returns the settings of a profile in an INI file. A nested one is named like `s3.addressing_style`.
 pub(crate) fn parse_profile(text: &str, profile: &str) -> BTreeMap<String, String> {

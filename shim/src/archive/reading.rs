@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
 use super::store::{Location, Store};
-use crate::commands::progress::Progress;
-use crate::runtime::blocking::Blocking;
+use crate::logging::progress::Progress;
+use crate::os::blocking::Blocking;
 
 /// The number of objects that are read ahead. A day has thousands of small segments.
 const READS_IN_FLIGHT: usize = 8;

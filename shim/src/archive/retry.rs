@@ -8,8 +8,8 @@ use std::time::Duration;
 use detcd_core::Instant;
 
 use super::failure::{Failure, Kind};
-use crate::commands::progress::SCRIPT_INTERVAL;
-use crate::runtime::host::Host;
+use crate::logging::progress::SCRIPT_INTERVAL;
+use crate::os::host::Host;
 
 /// How long to try a store that has never answered. Its endpoint is probably wrong.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);

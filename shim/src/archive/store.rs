@@ -11,8 +11,8 @@ use object_store::path::Path as ObjectPath;
 
 use super::bucket::Bucket;
 use super::directory;
-use crate::disk::fs::fs;
-use crate::runtime::host::Host;
+use crate::os::fs::fs;
+use crate::os::host::Host;
 
 /// The value of `--archive-url`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,11 +13,10 @@ use tokio::sync::watch;
 use super::demands::{Demands, Progress};
 use super::store::Store;
 use super::{format_time, lock, unix_ms};
-use crate::config::urls::Url;
-use crate::observe::metrics::ArchiveMetrics;
-use crate::peers::Dialer;
-use crate::peers::measure;
-use crate::runtime::calls::Calls;
+use crate::driver::calls::Calls;
+use crate::metrics::ArchiveMetrics;
+use crate::os::urls::Url;
+use crate::peers::{Dialer, measure};
 
 /// A lasting problem is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

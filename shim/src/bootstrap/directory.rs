@@ -8,10 +8,10 @@ use detcd_core::{HaltReason, StoreView};
 
 use super::join::{JoinError, Joining};
 use crate::config::Config;
-use crate::disk::fs::fs;
 use crate::disk::{DataDir, DataDirError, Marker, lost, wal_dir};
 use crate::member::StartError;
-use crate::runtime::host::Host;
+use crate::os::fs::fs;
+use crate::os::host::Host;
 
 /// Reads the directories. Also returns the saved member list, if the member has joined.
 pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), StartError> {

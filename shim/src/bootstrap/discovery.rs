@@ -6,11 +6,11 @@ use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 
-use super::ids::member_id;
 use super::initial_cluster::list;
 use crate::client::{CallError, Client, ClientFlags, Endpoints};
+use crate::config::ids::member_id;
 use crate::config::{Config, parse_members};
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -10,8 +10,8 @@ use detcd_core::backup::etcdutl::{self, ConvertError, Converted, DATABASE};
 use detcd_core::encryption::Encryption;
 
 use crate::config::Config;
-use crate::disk::fs::{File, LockMode, OpenMode, fs};
 use crate::disk::{DataDir, DataDirError, performer};
+use crate::os::fs::{File, LockMode, OpenMode, fs};
 
 /// The reason why a member cannot start on a directory with etcd's files, as one line for the operator.
 #[derive(Debug, thiserror::Error)]

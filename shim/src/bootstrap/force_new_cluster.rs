@@ -19,8 +19,8 @@ use detcd_core::{DiskAction, DiskReply, HaltReason, NodeConfig};
 
 use super::initial_cluster::same_urls;
 use crate::config::Config;
-use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError, Marker, performer};
+use crate::os::urls::Url;
 use crate::peers::{Dialer, Occupant, occupant};
 
 /// How long a listener may stay silent. A proxy needs several connect timeouts to find that its backend is gone.

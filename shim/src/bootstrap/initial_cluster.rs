@@ -10,10 +10,10 @@ use futures_util::future::{join_all, try_join_all};
 use super::join::JoinError;
 use crate::config::Config;
 use crate::config::peering::SrvDiscovery;
-use crate::config::urls::Url;
 use crate::disk::DataDir;
 use crate::disk::wal_dir::{holds_checkpoint, is_unpaired};
-use crate::runtime::host::Host;
+use crate::os::host::Host;
+use crate::os::urls::Url;
 
 /// How long a member's own name may fail to resolve, as in etcd. A new pod's record appears after the pod starts.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -167,7 +167,7 @@ mod tests {
 
     use super::*;
     use crate::config::flags::{self, Command};
-    use crate::runtime::dns::mock::Zone;
+    use crate::os::dns::mock::Zone;
 
     fn config(line: &str) -> Config {
         let Ok(Command::Run(given)) = flags::parse(line.split_whitespace().map(String::from), []) else {

@@ -9,8 +9,8 @@ use detcd_core::{Member, NodeConfig};
 use prost::Message;
 
 use crate::config::Config;
-use crate::config::urls::Url;
 use crate::disk::{DataDir, DataDirError};
+use crate::os::urls::Url;
 use crate::peers::{MemberList, peer_urls};
 
 /// The reason why a member cannot join or bootstrap, as one line for the operator.

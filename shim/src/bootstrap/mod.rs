@@ -5,7 +5,6 @@ pub(crate) mod directory;
 pub mod discovery;
 pub(crate) mod etcdutl;
 pub(crate) mod force_new_cluster;
-pub mod ids;
 pub(crate) mod initial_cluster;
 pub(crate) mod join;
 mod restore;

@@ -3,11 +3,11 @@
 use std::io;
 
 use crate::archive::Location;
-use crate::commands::restore::{Restore, restore_with};
 use crate::config::Config;
-use crate::disk::durable;
-use crate::disk::fs::fs;
-use crate::runtime::host::Host;
+use crate::os::durable;
+use crate::os::fs::fs;
+use crate::os::host::Host;
+use crate::recovery::restore::{Restore, restore_with};
 
 /// The directory within the data directory that is restored first. It becomes the member's with one rename, so that an
 /// interrupted restore never looks like an empty cluster.

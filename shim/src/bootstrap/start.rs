@@ -12,16 +12,16 @@ use tokio::sync::Notify;
 use super::initial_cluster::list;
 use super::join::{JoinError, Joining};
 use super::survey::Survey;
-use super::{directory, etcdutl, force_new_cluster, ids, restore};
-use crate::config::Config;
-use crate::config::urls::Url;
+use super::{directory, etcdutl, force_new_cluster, restore};
+use crate::config::{Config, ids};
 use crate::disk::{DataDir, Marker, database_copy, wal_dir};
+use crate::driver::Published;
 use crate::encryption::Keys;
 use crate::member::StartError;
 use crate::net::kubernetes::StatefulSet;
-use crate::observe::log_rate_limit::Repeated;
+use crate::os::log_rate_limit::Repeated;
+use crate::os::urls::Url;
 use crate::peers::{Dialer, Starting, request_addition};
-use crate::runtime::driver::Published;
 
 /// The pause after a request to add this member, whose refusal each peer logs.
 const ADDITION_PAUSE: Duration = Duration::from_secs(1);

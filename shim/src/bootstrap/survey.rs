@@ -11,7 +11,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::initial_cluster::same_urls;
 use super::start::Start;
-use crate::config::urls::Url;
+use crate::os::urls::Url;
 use crate::peers::{MemberList, ask_for_members, peer_urls};
 
 /// The pause between two requests to one URL.

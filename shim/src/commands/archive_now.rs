@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt as _};
 
 use crate::client::ClientFlags;
 use crate::grpc::archive::{STORE_BASE, StoreBaseResponse};
-use crate::runtime::blocking::Blocking;
+use crate::os::blocking::Blocking;
 
 /// The arguments of `detcd archive-now`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,17 +18,18 @@ use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
 use prost::Message as _;
 
-use super::newest::{Selection, names};
-use super::point_in_time::save;
-use super::progress::Progress;
-use super::restore::check_checksum;
 use super::verify::Examined;
 use crate::client::{CallError, Client, ClientFlags, Endpoints};
-use crate::config::urls::Url;
-use crate::disk::fs::{File, OpenMode, fs};
-use crate::disk::{ReadOnlyDir, durable, etcd_files};
+use crate::disk::{ReadOnlyDir, etcd_files};
 use crate::encryption::KeyFlags;
-use crate::runtime::blocking::Blocking;
+use crate::logging::progress::Progress;
+use crate::os::blocking::Blocking;
+use crate::os::durable;
+use crate::os::fs::{File, OpenMode, fs};
+use crate::os::urls::Url;
+use crate::recovery::newest::{Selection, names};
+use crate::recovery::point_in_time::save;
+use crate::recovery::restore::check_checksum;
 
 /// The member ID of the alarm: "migrate" in ASCII.
 const FENCE_ID: u64 = 0x6d_6967_7261_7465;

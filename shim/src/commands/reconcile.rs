@@ -11,10 +11,10 @@ use detcd_core::proto::authpb::permission;
 use detcd_core::proto::etcdserverpb as pb;
 use prost::Message;
 
-use super::newest::names;
 use crate::client::{CallError, Client, ClientFlags, Endpoints};
 use crate::config::accounts::read_password;
-use crate::runtime::blocking::Blocking;
+use crate::os::blocking::Blocking;
+use crate::recovery::newest::names;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use detcd_core::Instant;
 use tokio::io::copy_bidirectional;
 
-use crate::config::urls::Url;
 use crate::net::client_port;
-use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::runtime::host::{Host, Stream};
+use crate::os::host::{Host, Stream};
+use crate::os::log_rate_limit::LogRateLimiter;
+use crate::os::urls::Url;
 
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -184,7 +184,7 @@ mod tests {
     async fn discovered_endpoints_need_tls_and_are_used_by_priority() {
         let ((plain, plain_url), (secure, secure_url)) = (free().await, free().await);
         let record = |priority: u16, url: &Url| format!("{priority} member.test {}", url.port());
-        let (host, _) = crate::runtime::dns::mock::Zone::host(&[
+        let (host, _) = crate::os::dns::mock::Zone::host(&[
             ("_etcd-client._tcp.test", &[record(1, &plain_url).as_str()]),
             ("_etcd-client-ssl._tcp.test", &[record(2, &secure_url).as_str()]),
             ("member.test", &["127.0.0.1"]),

@@ -11,12 +11,12 @@ use detcd_core::encryption::{KeyError, Keyring};
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
 
-use super::newest::{Selected, Selection, position};
-use super::point_in_time::{PointInTime, same_cluster, save, wanted};
-use super::progress::reading;
 use crate::archive::Location;
 use crate::disk::ReadOnlyDir;
 use crate::encryption::KeyFlags;
+use crate::logging::progress::reading;
+use crate::recovery::newest::{Selected, Selection, position};
+use crate::recovery::point_in_time::{PointInTime, same_cluster, save, wanted};
 use report::{Problem, Report, line};
 
 /// The arguments of `detcd verify`.
@@ -50,9 +50,9 @@ pub struct Verified {
 }
 
 /// The contents of a detcd data directory, and what is wrong with it.
-pub(super) struct Examined {
-    pub(super) found: Inspected,
-    pub(super) problem: Option<Problem>,
+pub(crate) struct Examined {
+    pub(crate) found: Inspected,
+    pub(crate) problem: Option<Problem>,
     /// Why it may lack acknowledged writes even without damage.
     doubt: Option<&'static str>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Examined {
 impl Examined {
     /// Reads a directory, and tries a member's recovery on it. Keeps the state of `revision`, if it has one. Fails if a
     /// key is missing.
-    pub(super) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
+    pub(crate) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
         let found = inspect_revision(&dir.listing, keyring, &reading(dir), revision);
         // Without the key, a backup would silently lack data.
         if let Some(missing) = missing_key(&found) {
@@ -79,7 +79,7 @@ impl Examined {
     }
 
     /// Returns why the recoverable state may lack writes that the member has acknowledged, if it may.
-    pub(super) fn loss(&self) -> Option<String> {
+    pub(crate) fn loss(&self) -> Option<String> {
         let Some(problem) = &self.problem else { return self.doubt.map(String::from) };
         let applied = self.found.newest.as_ref().map(|newest| newest.view.applied()).unwrap_or_default();
         let last = self.found.log.parts.iter().filter_map(|part| part.entries.last()).map(|entry| entry.index).max();

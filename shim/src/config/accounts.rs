@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::flags::FlagValues;
 use super::{ConfigError, invalid, yaml};
-use crate::disk::fs::fs;
+use crate::os::fs::fs;
 
 /// Where the declared users are. The files may change while the member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::flags::FlagValues;
 use super::subcommands::{parse_revision, parse_time};
 use super::{ConfigError, duration, invalid, number};
 use crate::archive::{ArchiveSettings, Location};
-use crate::commands::point_in_time::PointInTime;
+use crate::recovery::point_in_time::PointInTime;
 
 /// The settings of a member's backups.
 #[derive(Clone, Debug, PartialEq, Eq)]

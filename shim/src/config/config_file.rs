@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::config::flags::{self, FLAGS, FlagValues};
 use crate::config::yaml;
 use crate::disk::DataDir;
-use crate::disk::fs::fs;
+use crate::os::fs::fs;
 
 /// The nested sections, each with the prefix that turns its keys into flag names.
 const GROUPS: [(&str, &str); 7] = [

@@ -10,7 +10,6 @@ use crate::commands::archive_now::ArchiveNow;
 use crate::commands::check_certs::CheckCerts;
 use crate::commands::migrate::Migrate;
 use crate::commands::reconcile::Reconcile;
-use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::top::Top;
 use crate::commands::undelete::Undelete;
@@ -18,6 +17,7 @@ use crate::commands::verify::Verify;
 use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
 use crate::config::subcommands::{self, SUBCOMMANDS, USAGE};
+use crate::recovery::restore::Restore;
 
 /// The definition of a server flag.
 #[derive(Clone, Copy, Debug)]
@@ -323,7 +323,6 @@ pub struct FlagValues {
 }
 
 /// The former name of [`FlagValues`].
-pub use self::FlagValues as Given;
 
 /// The action that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]

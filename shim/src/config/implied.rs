@@ -11,8 +11,8 @@ use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 use detcd_wire::limits::STREAMS_MAX;
 
 use super::flags::{self, FLAGS, FlagValues};
-use super::urls::Url;
 use super::{PERIOD_MIN, REQUEST_BYTES_MAX, durations, text};
+use crate::os::urls::Url;
 
 /// The flags for which 0, or a negative value, selects the default.
 const ZERO_IS_DEFAULT: [&str; 9] = [
@@ -130,7 +130,7 @@ fn derive_urls(given: &mut FlagValues, default_host: fn() -> Option<Ipv4Addr>) {
 
 /// Returns this machine's IPv4 address on the interface of its default route.
 pub(super) fn default_host() -> Option<Ipv4Addr> {
-    let read = |file: &str| String::from_utf8(crate::disk::fs::fs().read(file.as_ref()).ok()?).ok();
+    let read = |file: &str| String::from_utf8(crate::os::fs::fs().read(file.as_ref()).ok()?).ok();
     default_host_in(&read("/proc/net/route")?, &read("/proc/net/fib_trie")?)
 }
 

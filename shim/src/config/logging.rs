@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use super::flags::FlagValues;
 use super::{Adjustment, ConfigError, invalid, names, switch, text};
-use crate::observe::log_outputs::{LogConfig, LogOutput};
-use crate::observe::log_rotation::Rotation;
+use crate::logging::log_outputs::{LogConfig, LogOutput};
+use crate::logging::log_rotation::Rotation;
 
 const SETTINGS: &str = "log-rotation-config-json";
 

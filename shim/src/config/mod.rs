@@ -2,17 +2,21 @@
 
 pub(crate) mod accounts;
 mod backups;
+pub(crate) mod cipher_suites;
 pub mod config_file;
 pub(crate) mod durations;
 pub mod etcd_flags;
 pub mod flags;
+#[doc(hidden)]
+pub mod ids;
 mod implied;
 mod logging;
 pub mod peering;
+#[doc(hidden)]
+pub mod recording;
 mod security;
 pub(crate) mod stateful_set;
 mod subcommands;
-pub mod urls;
 mod yaml;
 
 use std::path::PathBuf;
@@ -26,18 +30,18 @@ use detcd_core::{Member, NodeConfig};
 use detcd_wire::Manners;
 
 pub use self::backups::Backups;
+use self::recording::RecordConfig;
 use crate::bootstrap::discovery::TokenDiscovery;
-use crate::bootstrap::ids;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
-use crate::config::urls::Url;
 use crate::disk::{DataDir, wal_dir};
 use crate::encryption::EncryptionConfig;
+use crate::logging::log_outputs::LogConfig;
 use crate::net::cors::Access;
 use crate::net::tls::TlsConfig;
-use crate::observe::log_outputs::LogConfig;
+pub use crate::os::urls;
+use crate::os::urls::Url;
 use crate::peers::FRAME_BYTES_MAX;
-use crate::runtime::recording::RecordConfig;
 use crate::users::UsersConfig;
 
 pub use implied::Adjustment;

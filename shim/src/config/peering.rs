@@ -6,7 +6,7 @@ use super::{ConfigError, duration, gate, implied, invalid, switch, text, urls};
 use crate::bootstrap::discovery::TokenDiscovery;
 use crate::client::ClientFlags;
 use crate::config::flags::FlagValues;
-use crate::config::urls::Url;
+use crate::os::urls::Url;
 
 const ADVERTISE: &str = "initial-advertise-peer-urls";
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::{Config, ConfigError, duration, invalid, names, number, switch, text, u32_of};
 use crate::config::flags::FlagValues;
-use crate::config::urls::Url;
 use crate::encryption::{EncryptionConfig, KeySource};
 use crate::net::tls::{FlagFile, Pair, Suites, TlsConfig, Versions};
+use crate::os::urls::Url;
 use crate::users::{JwtConfig, UsersConfig};
 
 /// The flags for one kind of port.

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::flags::FlagValues;
-use super::urls::Url;
 use super::{Config, ConfigError, invalid, switch, text};
+use crate::os::urls::Url;
 
 const FLAG: &str = "statefulset";
 const API_FLAG: &str = "kubernetes-api-url";

@@ -8,18 +8,18 @@ use detcd_core::proto::authpb::permission;
 
 use super::durations;
 use super::flags::{Command, FlagsError, boolean, flag};
-use super::urls::{Url, UrlError};
 use crate::client::ClientFlags;
 use crate::commands::archive_now::ArchiveNow;
 use crate::commands::migrate::Migrate;
-use crate::commands::point_in_time::PointInTime;
 use crate::commands::reconcile::Reconcile;
-use crate::commands::restore::Restore;
 use crate::commands::tcp_proxy::Gateway;
 use crate::commands::top::Top;
 use crate::commands::undelete::{Matching, Undelete};
 use crate::commands::verify::Verify;
 use crate::encryption::KeyFlags;
+use crate::os::urls::{Url, UrlError};
+use crate::recovery::point_in_time::PointInTime;
+use crate::recovery::restore::Restore;
 
 /// The subcommands that take no flags of a member.
 pub(super) const WITH_OWN_FLAGS: [&str; 7] =

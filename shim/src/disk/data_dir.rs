@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use detcd_core::Listing;
 use detcd_core::backup::etcdutl::{self, DATABASE};
 
-use super::durable;
 use super::etcd_files::has_stray_database;
-use super::fs::{File, FileKind, LockMode, OpenMode, fs};
+use crate::os::durable;
+use crate::os::fs::{File, FileKind, LockMode, OpenMode, fs};
 
 /// The folders inside a data directory, as etcd has them.
 const FOLDERS: [&str; 3] = ["member", "member/wal", "member/snap"];

@@ -16,10 +16,11 @@ use detcd_core::wal::MARKS_FILE;
 use detcd_core::{Listing, StoreView};
 use tokio::sync::{oneshot, watch};
 
-use super::fs::{OpenMode, fs};
-use super::{DataDir, durable};
-use crate::runtime::driver::Published;
-use crate::runtime::host::Host;
+use super::DataDir;
+use crate::driver::Published;
+use crate::os::durable;
+use crate::os::fs::{OpenMode, fs};
+use crate::os::host::Host;
 
 const GUARD: &str = "proxy";
 const GUARD_TEXT: &str = "This is a data directory of detcd. This file keeps etcd from starting on member/snap/db.\n";

@@ -11,7 +11,7 @@ use detcd_core::backup::is_unused_database;
 use detcd_core::wal::MARKS_FILE;
 
 use super::data_dir::{DataDirError, refused};
-use super::fs::{File, LockMode, OpenMode, fs};
+use crate::os::fs::{File, LockMode, OpenMode, fs};
 
 /// Returns a function that reads a byte range of `file`, or returns `None` if the file lacks part of it.
 pub(crate) fn reader(file: &File) -> impl Fn(u64, usize) -> Option<Vec<u8>> {

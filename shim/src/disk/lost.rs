@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use super::fs::{OpenMode, fs};
 use super::reclaim::SpaceReclaimer;
-use crate::runtime::host::Host;
+use crate::os::fs::{OpenMode, fs};
+use crate::os::host::Host;
 
 const FOLDERS: [&str; 2] = ["member/wal", "member/snap"];
 

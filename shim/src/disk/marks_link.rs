@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use detcd_core::wal::{MARKS_FILE, is_marks_link, marks_link};
 
 use super::DataDir;
-use super::fs::fs;
+use crate::os::fs::fs;
 
 /// The link of this boot, which is removed when this is dropped.
 #[derive(Debug)]

@@ -8,12 +8,9 @@
 pub(crate) mod database_copy;
 pub(crate) use data_dir::lock;
 mod data_dir;
-pub(crate) mod durable;
 pub(crate) mod etcd_files;
-pub(crate) mod fs;
 pub(crate) mod lost;
 pub(crate) mod marks_link;
-mod os;
 pub(crate) mod own_directories;
 mod read_only;
 mod reclaim;
@@ -37,8 +34,8 @@ pub use read_only::ReadOnlyDir;
 use reclaim::SpaceReclaimer;
 use worker::Worker;
 
-use crate::runtime::host::Host;
-use crate::runtime::tasks::block_on;
+use crate::os::host::Host;
+use crate::os::tasks::block_on;
 
 /// The callback that receives the result of a disk action. It runs on a worker thread.
 pub type Done = Arc<dyn Fn(DiskOp, Result<DiskReply, DiskError>) + Send + Sync>;

@@ -10,8 +10,8 @@ use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
 use super::DataDir;
-use super::fs::{File, OpenMode, fs};
-use crate::runtime::host::Host;
+use crate::os::fs::{File, OpenMode, fs};
+use crate::os::host::Host;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -10,8 +10,8 @@ use detcd_core::{DiskError, Listing};
 
 use super::data_dir::{DataDirError, files_with_wal};
 use super::etcd_files::has_stray_database;
-use super::fs::{File, LockMode, OpenMode, fs};
 use super::wal_dir::{check_id, holds_checkpoint, holds_wal, path_of};
+use crate::os::fs::{File, LockMode, OpenMode, fs};
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.
 #[derive(Debug)]

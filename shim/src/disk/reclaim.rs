@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use super::fs::File;
-use crate::runtime::host::Host;
+use crate::os::fs::File;
+use crate::os::host::Host;
 
 /// How much of a file is freed by one truncation.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -87,7 +87,7 @@ mod tests {
     use std::fs::File;
 
     use super::*;
-    use crate::runtime::tasks::block_on;
+    use crate::os::tasks::block_on;
 
     #[test]
     fn settling_waits_until_the_space_of_large_files_is_freed() {

@@ -16,9 +16,9 @@ use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
 use super::data_dir::{DataDirError, Marker, create, lock, refused, sync_with_ancestors};
-use super::durable;
-use super::fs::fs;
-use crate::runtime::host::Host;
+use crate::os::durable;
+use crate::os::fs::fs;
+use crate::os::host::Host;
 
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
 pub(super) const ID_FILE: &str = "wal.id";

@@ -8,7 +8,7 @@ use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 
 use super::DataDir;
-use super::fs::{OpenMode, fs};
+use crate::os::fs::{OpenMode, fs};
 
 /// The node ignores this name.
 pub(super) const FILE: &str = "member/wal/segment.reserve";

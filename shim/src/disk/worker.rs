@@ -9,10 +9,11 @@ use bytes::Bytes;
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError, DiskReply};
 
-use super::fs::{File, OpenMode, fs};
 use super::reclaim::SpaceReclaimer;
-use super::{DataDir, durable, wal_reserve};
-use crate::runtime::host::Host;
+use super::{DataDir, wal_reserve};
+use crate::os::durable;
+use crate::os::fs::{File, OpenMode, fs};
+use crate::os::host::Host;
 
 /// How many files a worker keeps open. Files with unsynced writes stay open beyond that.
 const OPEN_FILES_MAX: usize = 16;

@@ -18,10 +18,10 @@ use tokio::sync::watch;
 use self::format::Appearance;
 pub use self::source::KeySource;
 use crate::config::Config;
-use crate::disk::fs::fs;
 use crate::disk::wal_dir::{holds_checkpoint, holds_wal, path_of};
-use crate::runtime::calls::Calls;
-use crate::runtime::host::Host;
+use crate::driver::calls::Calls;
+use crate::os::fs::fs;
+use crate::os::host::Host;
 
 /// How long reloaded keys must stay the same before they are used.
 const SETTLE_TIME: Duration = Duration::from_millis(250);

@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 
 use super::format::Appearance;
-use crate::disk::durable::sync_ancestors;
-use crate::disk::fs::{FileKind, OpenMode, fs};
-use crate::runtime::environment;
+use crate::os::durable::sync_ancestors;
+use crate::os::environment;
+use crate::os::fs::{FileKind, OpenMode, fs};
 
 /// The limit on the size of a key file, and on a command's output.
 const BYTES_MAX: u64 = 64 << 10;

@@ -12,10 +12,10 @@ use futures_util::future::Either;
 
 use super::status::to_grpc;
 use super::{CallMetadata, Services};
-use crate::observe::log_rate_limit::limited;
-use crate::runtime::calls::Outcome;
+use crate::driver::calls::Outcome;
+use crate::logging::audit::{self, AuditEvent};
+use crate::os::log_rate_limit::limited;
 use crate::users::Password;
-use crate::users::audit::{self, AuditEvent};
 
 /// The maximum number of attempts of a request that fails because of concurrent auth changes.
 const ATTEMPTS_MAX: usize = 8;

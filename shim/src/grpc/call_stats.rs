@@ -5,10 +5,10 @@ use std::time::Duration;
 use detcd_wire::{Call, Report};
 
 use super::routes::METHODS;
-use crate::net::socket::origin;
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::{CallMetrics, RequestMetrics};
-use crate::runtime::host::Host;
+use crate::metrics::{CallMetrics, RequestMetrics};
+use crate::os::host::Host;
+use crate::os::log_rate_limit::limited;
+use crate::os::socket::origin;
 
 /// The metrics of calls, and the thresholds from which `request_log` logs a call.
 pub struct CallStats {

@@ -5,8 +5,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_wire::grpc::Status;
 
 use super::{CallMetadata, Services, status};
-use crate::bootstrap::ids;
-use crate::config::urls::Url;
+use crate::config::ids;
+use crate::os::urls::Url;
 
 impl Services {
     /// Validates and sorts the peer URLs of a new member, and assigns its ID. The ID includes the current time in

@@ -21,10 +21,10 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::SHORT_BYTES_MAX;
 use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release};
 use super::status::to_grpc;
-use crate::observe::metrics::LargeReadMetrics;
-use crate::runtime::calls::{Calls, Unread};
-use crate::runtime::environment::Limit;
-use crate::runtime::lanes::{Lanes, Turn};
+use crate::driver::calls::{Calls, Unread};
+use crate::driver::lanes::{Lanes, Turn};
+use crate::metrics::LargeReadMetrics;
+use crate::os::environment::Limit;
 
 /// Divides the piece size to give the number of keys that a read may visit on its connection's task: 1,024.
 const BYTES_PER_INLINE_KEY: usize = 256;

@@ -41,11 +41,11 @@ use tokio::sync::watch::Receiver;
 pub use self::large_reads::LargeReads;
 pub use self::routes::Routes;
 
-use crate::observe::load::Load;
-use crate::runtime::calls::Calls;
-use crate::runtime::environment::Interceptor;
-use crate::runtime::fair_queue::{Connection, Origin};
-use crate::runtime::require_leader::Leadership;
+use crate::driver::calls::Calls;
+use crate::driver::fair_queue::{Connection, Origin};
+use crate::driver::require_leader::Leadership;
+use crate::load::Load;
+use crate::os::environment::Interceptor;
 use crate::users::{Credentials, Users};
 
 /// The metadata key with which a client requires that the member has a leader (contract, section 1).

@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::Stream;
 
 use super::status::to_grpc;
-use crate::runtime::calls::Calls;
-use crate::runtime::host::{Host, Task};
+use crate::driver::calls::Calls;
+use crate::os::host::{Host, Task};
 
 /// A stream whose client has not taken a message for this long fails if its revision is compacted. A backup can then
 /// also be evicted.

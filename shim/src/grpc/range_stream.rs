@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::large_reads::Reader;
 use super::producer::{Produced, must_release};
 use super::{CallMetadata, Services, status};
-use crate::users::audit;
+use crate::logging::audit;
 
 /// Rejects the range options that `RangeStream` does not support, with etcd's messages.
 fn check_streamed(request: &pb::RangeRequest) -> Result<(), Status> {

@@ -15,14 +15,14 @@ use prost::Message;
 
 use super::routes::METHODS;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
-use crate::net::socket::origin;
-use crate::observe::load::report::Client;
-use crate::observe::load::{Exchange, Load};
-use crate::observe::log_rate_limit::limited;
+use crate::load::report::Client;
+use crate::load::{Exchange, Load};
+use crate::logging::request_text;
+use crate::metrics::READ_ONLY_TXN;
 use crate::observe::memory::FREE_MEMORY;
-use crate::observe::metrics::READ_ONLY_TXN;
 use crate::observe::node::{FREE_SPACE, REPLACE_MEMBER};
-use crate::observe::request_text;
+use crate::os::log_rate_limit::limited;
+use crate::os::socket::origin;
 
 /// A request of at least this size is logged as large.
 const LARGE_REQUEST_BYTES: usize = 1 << 20;

@@ -20,12 +20,12 @@ use super::status::to_grpc;
 use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
+use crate::driver::calls::Answered;
+use crate::load::{Load, Sources};
+use crate::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
 use crate::net::cors::{Access, AllowedOrigin};
-use crate::observe::load::{Load, Sources};
-use crate::observe::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
+use crate::os::host::Task;
 use crate::peers::Dialer;
-use crate::runtime::calls::Answered;
-use crate::runtime::host::Task;
 
 /// The implementation of a method: unary (`One`), server-streaming (`Stream`) or bidirectional (`Many`).
 enum Implementation {

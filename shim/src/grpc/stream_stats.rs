@@ -15,11 +15,11 @@ use futures_util::{Stream, TryStreamExt};
 use super::request_log::{LARGE_RESPONSE, LARGE_RESPONSE_BYTES};
 use super::routes::{METHODS, Row};
 use super::{CallMetadata, Services};
-use crate::net::socket::origin;
-use crate::observe::load::report::Client;
-use crate::observe::load::{Exchange, Load};
-use crate::observe::log_rate_limit::limited;
-use crate::observe::request_text;
+use crate::load::report::Client;
+use crate::load::{Exchange, Load};
+use crate::logging::request_text;
+use crate::os::log_rate_limit::limited;
+use crate::os::socket::origin;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const KEEPALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";

@@ -23,12 +23,11 @@ use super::abortable::Abortable;
 use super::watch_backlog::Backlog;
 use super::watch_responses::WatchResponses;
 use super::{CallMetadata, Services, status};
-use crate::observe::load::{Exchange, WatchProgress};
-use crate::observe::request_text;
-use crate::runtime::environment::WatchInterceptor;
-use crate::runtime::host::Task;
-use crate::runtime::inbox::Item;
-use crate::users::audit;
+use crate::driver::inbox::Item;
+use crate::load::{Exchange, WatchProgress};
+use crate::logging::{audit, request_text};
+use crate::os::environment::WatchInterceptor;
+use crate::os::host::Task;
 
 /// The limit on watch streams of unauthenticated clients. Such a stream opens, but each create request is rejected.
 pub(super) const UNAUTHENTICATED_STREAMS_MAX: usize = 1_024;

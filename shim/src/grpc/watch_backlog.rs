@@ -17,7 +17,7 @@ use prost::Message;
 use super::producer::{SCARCE_STALL_TIMEOUT, must_release};
 use super::status::to_grpc;
 use super::watch_responses::WatchResponses;
-use crate::runtime::calls::Calls;
+use crate::driver::calls::Calls;
 
 /// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
 const WHOLE_PIECES_MAX: usize = 4;

@@ -16,9 +16,9 @@ use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::watch_credit::{Credit, share_bytes};
-use crate::observe::load::WatchProgress;
-use crate::runtime::calls::Calls;
-use crate::runtime::inbox::{Item, Pushed};
+use crate::driver::calls::Calls;
+use crate::driver::inbox::{Item, Pushed};
+use crate::load::WatchProgress;
 
 /// An open watch stream in the node. Dropping it closes the stream.
 pub struct WatchResponses {

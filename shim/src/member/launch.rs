@@ -9,6 +9,7 @@ use detcd_recording::Recorder;
 use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 
+use super::real_backend::{self, RealBackend};
 use super::{StartError, after_loading};
 use crate::archive::Feed;
 use crate::bootstrap::start::Start;
@@ -16,17 +17,15 @@ use crate::disk::database_copy::Copier;
 use crate::disk::marks_link::MarksLink;
 use crate::disk::own_directories::OwnDirectories;
 use crate::disk::{DataDir, Disk, Done};
+use crate::driver::fair_queue::QueueLimits;
+use crate::driver::inbox::Inbox;
+use crate::driver::{Driver, End, Published, hashing};
 use crate::encryption::Keys;
-use crate::observe::metrics::Metrics;
+use crate::metrics::Metrics;
 use crate::observe::node::NodeObserver;
+use crate::os::environment::Limit;
+use crate::os::host::Task;
 use crate::peers::Outboxes;
-use crate::runtime::driver::{Driver, End, Published};
-use crate::runtime::environment::Limit;
-use crate::runtime::fair_queue::QueueLimits;
-use crate::runtime::hashing;
-use crate::runtime::host::Task;
-use crate::runtime::inbox::Inbox;
-use crate::runtime::real_backend::{self, RealBackend};
 
 const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
                      it. Mount the volumes before the member starts";
@@ -176,7 +175,7 @@ impl Launch {
         let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
         host.dedicated("hashes", hashing::run(host.clone(), hash_queue, published, Arc::clone(&inbox)))?;
         host.clone().dedicated("node", async move {
-            if let Err(error) = crate::observe::log_outputs::queue_on_this_thread(&host) {
+            if let Err(error) = crate::logging::log_outputs::queue_on_this_thread(&host) {
                 tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
             }
             if AssertUnwindSafe(real_backend::run(driver, &end)).catch_unwind().await.is_err() {

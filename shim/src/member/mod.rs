@@ -1,6 +1,7 @@
 //! Starts and stops a complete member: its listeners, data directory, node, peer connections and client services.
 
 mod launch;
+pub(crate) mod real_backend;
 mod scaling;
 
 use std::io;
@@ -26,26 +27,25 @@ use crate::bootstrap::initial_cluster;
 use crate::bootstrap::join::JoinError;
 use crate::bootstrap::start::Start;
 use crate::config::Config;
-use crate::config::urls::Url;
+use crate::config::recording::RecordConfig;
 use crate::disk::{DataDirError, lost};
+use crate::driver::calls::Calls;
+use crate::driver::{End, Published};
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
+use crate::metrics::Metrics;
 use crate::net::client_port::{self, connections};
 use crate::net::port::Port;
 use crate::net::tls::{Tls, TlsConfig, TlsError};
-use crate::observe::http;
 use crate::observe::memory::{fit_to_limit, monitor};
-use crate::observe::metrics::Metrics;
 use crate::observe::node::name_of;
 use crate::observe::probes::Probes;
-use crate::observe::startup;
 use crate::observe::status_changes::log_changes;
+use crate::observe::{http, startup};
+use crate::os::environment::Limit;
+use crate::os::host::{Host, Task};
+use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes};
-use crate::runtime::calls::Calls;
-use crate::runtime::driver::{End, Published};
-use crate::runtime::environment::Limit;
-use crate::runtime::host::{Host, Task};
-use crate::runtime::recording::RecordConfig;
 use crate::users::declared::DeclaredUsers;
 use crate::users::{JwtError, Users};
 

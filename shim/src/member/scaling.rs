@@ -11,10 +11,10 @@ use detcd_core::types::NodeId;
 use detcd_core::{Phase, Role, StoreView};
 use futures_util::future::join_all;
 
+use crate::driver::calls::Calls;
 use crate::net::kubernetes::StatefulSet;
-use crate::observe::log_rate_limit::Repeated;
+use crate::os::log_rate_limit::Repeated;
 use crate::peers::{Dialer, ask_for_members, peer_urls};
-use crate::runtime::calls::Calls;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member lacks a leader before it looks for the cause.

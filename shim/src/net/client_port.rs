@@ -7,11 +7,11 @@ use std::time::Duration;
 use detcd_wire::{Server, Service, Transport};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::config::urls::Url;
 use crate::net::port::{Acceptor, Admitted, PendingHandshakes, Port};
 use crate::net::tls::Http;
-use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::runtime::host::{Host, Stream, Task};
+use crate::os::host::{Host, Stream, Task};
+use crate::os::log_rate_limit::LogRateLimiter;
+use crate::os::urls::Url;
 
 /// The maximum number of concurrent client handshakes, and their timeout. The number is lowered so that at least half
 /// of the connections are left for established clients.
@@ -120,14 +120,14 @@ impl<S: Service> Serving<S> {
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(error),
                 Err(error) => {
                     if let Some(more) = serving.refused.allow(serving.host.now()) {
-                        let from = crate::net::socket::origin(address);
+                        let from = crate::os::socket::origin(address);
                         tracing::warn!(from, %error, more, "rejected connection on client endpoint");
                     }
                     Ok(())
                 }
             };
             if let Err(error) = served {
-                tracing::debug!(from = crate::net::socket::origin(address), %error, "client connection failed");
+                tracing::debug!(from = crate::os::socket::origin(address), %error, "client connection failed");
             }
             drop(permit);
         });

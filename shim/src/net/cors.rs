@@ -10,7 +10,7 @@ use detcd_wire::Transport;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 
 use crate::observe::http::answer;
-use crate::observe::log_rate_limit::LogRateLimiter;
+use crate::os::log_rate_limit::LogRateLimiter;
 
 /// The wildcard that allows every host or origin.
 const ALL: &str = "*";

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 /// Sends `request`, and returns the status and the body, which may have at most `bytes_max`.
 pub(crate) async fn exchange(

@@ -14,8 +14,8 @@ use serde_json::Value;
 use super::http_client::exchange;
 use super::tls::{FlagFile, Http, Tls, TlsConfig};
 use crate::config::stateful_set::{CREDENTIALS_FLAG, StatefulSetConfig};
-use crate::disk::fs::fs;
-use crate::runtime::host::Host;
+use crate::os::fs::fs;
+use crate::os::host::Host;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const OBJECT_BYTES_MAX: usize = 4 << 20;

@@ -5,5 +5,4 @@ pub mod cors;
 pub(crate) mod http_client;
 pub(crate) mod kubernetes;
 pub(crate) mod port;
-pub(crate) mod socket;
 pub mod tls;

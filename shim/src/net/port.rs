@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::config::urls::Url;
-use crate::net::socket::Shared;
 use crate::net::tls::{Http, Tls};
-use crate::runtime::host::{Host, Listener, Stream};
+use crate::os::host::{Host, Listener, Stream};
+use crate::os::socket::Shared;
+use crate::os::urls::Url;
 
 /// The first byte of a TLS handshake. No plaintext protocol served here starts with it.
 const HANDSHAKE: u8 = 0x16;

@@ -18,11 +18,11 @@ use http_body_util::BodyExt;
 use serde_json::json;
 use tower::ServiceExt;
 
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::Metrics;
+use crate::driver::calls::Calls;
+use crate::metrics::Metrics;
 use crate::observe::probes::with_probes;
-use crate::observe::version;
-use crate::runtime::calls::Calls;
+use crate::os::log_rate_limit::limited;
+use crate::version;
 
 /// The key that a health check reads; it need not exist.
 const HEALTH_KEY: &[u8] = b"health";
@@ -147,7 +147,7 @@ pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns a peer that has a different history, with the evidence.
-pub(super) fn split_brain(
+pub(crate) fn split_brain(
     status: &detcd_core::NodeStatus,
     view: &detcd_core::StoreView,
 ) -> Option<(detcd_core::types::NodeId, PeerRejection)> {
@@ -191,7 +191,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::runtime::fake_node::FakeNode;
+    use crate::driver::fake_node::FakeNode;
 
     #[tokio::test]
     async fn a_full_disk_is_reported_unless_nospace_is_excluded() {

@@ -15,10 +15,10 @@ use detcd_core::{Phase, Readiness, Standing};
 use detcd_wire::grpc::Status;
 use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
 
+use crate::driver::calls::Calls;
+use crate::metrics::Metrics;
 use crate::observe::http::{answer, method_not_allowed, parameters, read};
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::Metrics;
-use crate::runtime::calls::Calls;
+use crate::os::log_rate_limit::limited;
 
 /// A named check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! The log lines with which a member starts: its version and its settings.
 
 use crate::config::Config;
-use crate::config::urls::Url;
 use crate::disk::DataDir;
-use crate::observe::version;
+use crate::os::urls::Url;
+use crate::version;
 
 /// Logs the program's version, the data directory and the main settings. Call it before anything can fail.
 pub fn log_start(config: &Config) {

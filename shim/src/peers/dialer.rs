@@ -9,9 +9,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use crate::config::Config;
-use crate::config::urls::Url;
 use crate::net::tls::{self, Tls};
-use crate::runtime::host::{Host, Stream};
+use crate::os::host::{Host, Stream};
+use crate::os::urls::Url;
 
 /// How long a handshake may take, unless the dial timeout is longer.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);

@@ -19,11 +19,11 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 
 use super::Dialer;
-use crate::config::urls::Url;
+use crate::driver::calls::Calls;
 use crate::net::http_client;
 use crate::net::port::Admitted;
 use crate::observe::http::{answer, method_not_allowed, version};
-use crate::runtime::calls::Calls;
+use crate::os::urls::Url;
 
 /// The body of a POST to this path is a comma-separated list of peer URLs.
 const JOIN_PATH: &str = "/detcd/join";

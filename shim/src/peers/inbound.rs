@@ -18,15 +18,15 @@ use super::receive::Receiver;
 use super::return_path::ReturnWriter;
 use super::wire::{HandshakeStatus, Hello, Welcome, read_hello, write_frame, write_welcome};
 use super::{Outboxes, Starting, introduction};
-use crate::config::urls::Url;
+use crate::driver::Published;
+use crate::driver::calls::Calls;
+use crate::driver::inbox::Inbox;
 use crate::net::port::{Admitted, PendingHandshakes, Port};
-use crate::net::socket::origin;
 use crate::net::tls::Http;
-use crate::observe::log_rate_limit::LogRateLimiter;
-use crate::runtime::calls::Calls;
-use crate::runtime::driver::Published;
-use crate::runtime::host::{Host, Task};
-use crate::runtime::inbox::Inbox;
+use crate::os::host::{Host, Task};
+use crate::os::log_rate_limit::LogRateLimiter;
+use crate::os::socket::origin;
+use crate::os::urls::Url;
 
 /// The timeout of the handshake on an incoming connection.
 const HELLO_TIME_MAX: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use super::dialer::{Dialer, Dialled, is_closed};
 use super::member_list::MemberList;
 use super::wire::{HandshakeStatus, Hello, Welcome, read_frame, read_welcome, write_frame, write_hello};
-use crate::config::urls::Url;
+use crate::os::urls::Url;
 
 /// Sends this member's peer URLs in one frame.
 pub(super) async fn write_urls(stream: &mut (impl AsyncWrite + Unpin), urls: &[Url]) -> io::Result<()> {

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 use super::round_trip::probe;
 use super::{Dialer, Identity, Inbound, Outboxes, Starting, dial};
 use crate::config::Config;
-use crate::config::urls::Url;
+use crate::driver::Published;
+use crate::driver::inbox::Inbox;
 use crate::net::port::Port;
-use crate::runtime::driver::Published;
-use crate::runtime::host::Task;
-use crate::runtime::inbox::Inbox;
+use crate::os::host::Task;
+use crate::os::urls::Url;
 
 /// All incoming and outgoing peer connections of a member. Dial only after the node has loaded its data.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Links {
     }
 
     /// Lets whoever may connect as a peer add a member, through `calls`.
-    pub fn accept_joins(&self, calls: &Arc<crate::runtime::calls::Calls>) {
+    pub fn accept_joins(&self, calls: &Arc<crate::driver::calls::Calls>) {
         self.inbound.joins.get_or_init(|| Arc::clone(calls));
     }
 

@@ -11,10 +11,10 @@ use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::wire::{read_frame, write_frame};
-use crate::config::urls::Url;
-use crate::observe::member_status::MemberStatus;
-use crate::runtime::driver::Published;
-use crate::runtime::host::Host;
+use crate::driver::Published;
+use crate::driver::member_status::MemberStatus;
+use crate::os::host::Host;
+use crate::os::urls::Url;
 
 /// A member's list of the members, and its status.
 #[derive(Clone, Debug)]

@@ -14,7 +14,6 @@ mod dialer;
 mod inbound;
 mod introduction;
 mod links;
-mod meetings;
 mod member_list;
 mod outbound;
 mod receive;
@@ -34,7 +33,6 @@ pub use dialer::Dialer;
 pub use inbound::Inbound;
 pub use introduction::{Occupant, ask_for_members, occupant};
 pub use links::Links;
-pub use meetings::Meetings;
 pub use member_list::{MemberList, peer_urls};
 pub use outbound::dial;
 pub use round_trip::{ANSWERED_SINCE, measure};
@@ -43,8 +41,8 @@ pub use wire::FRAME_BYTES_MAX;
 
 use outbound::Outbox;
 
-use crate::config::urls::Url;
-use crate::observe::metrics::{PeerCounters, PeerMetrics};
+use crate::metrics::{PeerCounters, PeerMetrics};
+use crate::os::urls::Url;
 
 /// The identity that this member presents in the peer handshake.
 #[derive(Clone, Debug)]

@@ -20,11 +20,11 @@ use super::receive::{HEARTBEAT_INTERVAL, Receiver};
 use super::return_path::ReturnPath;
 use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_frame, read_welcome, write_hello};
 use super::{Identity, introduction};
-use crate::config::urls::Url;
-use crate::net::socket::Shared;
-use crate::observe::metrics::{PeerCounters, PeerMetrics};
-use crate::runtime::host::{Host, Stream};
-use crate::runtime::inbox::Inbox;
+use crate::driver::inbox::Inbox;
+use crate::metrics::{PeerCounters, PeerMetrics};
+use crate::os::host::{Host, Stream};
+use crate::os::socket::Shared;
+use crate::os::urls::Url;
 
 /// The limits of the queue to one peer. Further frames are dropped.
 pub(super) const FRAMES_MAX: usize = 4_096;

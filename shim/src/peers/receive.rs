@@ -15,9 +15,9 @@ use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
 
 use super::wire::{FRAME_BYTES_MAX, read_frame};
-use crate::observe::metrics::PeerCounters;
-use crate::runtime::host::Host;
-use crate::runtime::inbox::{Inbox, Item};
+use crate::driver::inbox::{Inbox, Item};
+use crate::metrics::PeerCounters;
+use crate::os::host::Host;
 
 /// The time between link heartbeats.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ impl Receiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::metrics::PeerMetrics;
+    use crate::metrics::PeerMetrics;
     use crate::peers::wire::prefix;
 
     #[tokio::test]

@@ -16,8 +16,8 @@ use super::Outboxes;
 use super::outbound::{BYTES_MAX, FRAMES_MAX};
 use super::receive::HEARTBEAT_INTERVAL;
 use super::wire::write_frame;
-use crate::runtime::host::Host;
-use crate::runtime::inbox::Inbox;
+use crate::driver::inbox::Inbox;
+use crate::os::host::Host;
 
 type Queued = (Bytes, OwnedSemaphorePermit);
 

@@ -11,9 +11,9 @@ use super::Dialer;
 use super::member_list::MemberList;
 use super::outbound::Outbox;
 use super::wire::{HandshakeStatus, Hello, read_welcome, write_hello};
-use crate::config::urls::Url;
-use crate::observe::member_status::MemberStatus;
-use crate::runtime::driver::Published;
+use crate::driver::Published;
+use crate::driver::member_status::MemberStatus;
+use crate::os::urls::Url;
 
 /// The time between probes, as in etcd.
 const EVERY: Duration = Duration::from_secs(4);

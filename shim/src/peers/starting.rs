@@ -12,7 +12,7 @@ use detcd_core::{Instant, StoreView};
 use super::member_list::{MemberList, peer_urls};
 use super::wire::{HandshakeStatus, Welcome};
 use crate::config::Config;
-use crate::config::urls::Url;
+use crate::os::urls::Url;
 
 /// How long a member list counts that a peer has sent by itself.
 const FRESH_FOR: Duration = Duration::from_secs(10);

@@ -16,12 +16,11 @@ use super::wire::{
     FRAME_BYTES_MAX, HandshakeStatus, Hello, read_frame, read_hello, read_welcome, write_frame, write_hello,
 };
 use super::*;
-use crate::config::urls::Url;
+use crate::driver::Published;
+use crate::driver::inbox::{Inbox, Item};
 use crate::net::port::{Acceptor, Port};
-use crate::runtime::driver::Published;
-use crate::runtime::host::Listener;
-use crate::runtime::host::{Host, Task};
-use crate::runtime::inbox::{Inbox, Item};
+use crate::os::host::{Host, Listener, Task};
+use crate::os::urls::Url;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const A: NodeId = NodeId(0xa);

@@ -14,11 +14,11 @@ use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::NodeId;
 
-use super::audit;
 use super::passwords::Passwords;
 use crate::config::accounts::{AccountsConfig, read_password};
-use crate::observe::log_rate_limit::Repeated;
-use crate::runtime::calls::Calls;
+use crate::driver::calls::Calls;
+use crate::logging::audit;
+use crate::os::log_rate_limit::Repeated;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

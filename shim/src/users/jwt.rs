@@ -13,13 +13,13 @@ use serde_json::json;
 
 use super::cache::Cache;
 use crate::config::durations;
-use crate::disk::fs::fs;
 use crate::net::tls::PrivateKey;
-use crate::net::tls::pem::Pem;
-use crate::net::tls::x509::Certificate;
-use crate::net::tls::x509::der::{self, Der};
-use crate::net::tls::x509::public_key::{Algorithm, Hash, PublicKey};
-use crate::runtime::host::Host;
+use crate::os::fs::fs;
+use crate::os::host::Host;
+use crate::pki::pem::Pem;
+use crate::pki::x509::Certificate;
+use crate::pki::x509::der::{self, Der};
+use crate::pki::x509::public_key::{Algorithm, Hash, PublicKey};
 
 /// How a token is signed.
 #[derive(Clone, Copy, Debug)]

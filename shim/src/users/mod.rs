@@ -1,7 +1,6 @@
 //! Authenticates clients (contract, section 1.6). Passwords, tokens and signing keys stay in this module; the node
 //! receives only a [`Caller`].
 
-pub(crate) mod audit;
 mod cache;
 pub(crate) mod declared;
 mod jwt;
@@ -23,7 +22,7 @@ pub(crate) use self::passwords::{Password, hash_imported_password};
 use self::cache::Cache;
 use self::passwords::Passwords;
 use crate::net::tls;
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 /// The authentication settings.
 #[derive(Clone, Debug, Default)]

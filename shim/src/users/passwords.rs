@@ -15,7 +15,7 @@ use bytes::Bytes;
 use detcd_core::api::Status;
 use tokio::sync::Semaphore;
 
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 /// bcrypt ignores the bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;

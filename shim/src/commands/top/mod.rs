@@ -13,11 +13,11 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
 use crate::client::{ClientFlags, Endpoints};
-use crate::config::urls::Url;
+use crate::load::report::Report;
 use crate::net::http_client::cause;
 use crate::net::tls::{Http, Tls};
-use crate::observe::load::report::Report;
-use crate::runtime::host::Host;
+use crate::os::host::Host;
+use crate::os::urls::Url;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;

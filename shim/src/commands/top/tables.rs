@@ -1,7 +1,7 @@
 //! The text output of `detcd top`.
 
-use crate::net::socket::origin;
-use crate::observe::load::report::{Client, Report, Traffic};
+use crate::load::report::{Client, Report, Traffic};
+use crate::os::socket::origin;
 
 /// Formats the store once, because all members have the same, and then the clients of each member.
 pub fn all(reports: &[Report]) -> String {

@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::keys::Keys;
 use crate::archive::format_time;
 use crate::client::Client;
-use crate::runtime::host::Host;
+use crate::os::host::Host;
 
 /// A watcher that has not caught up gets no response to a progress request, so it is repeated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);

@@ -20,11 +20,11 @@ use self::changes::Changes;
 use self::keys::Keys;
 pub use self::keys::Matching;
 use self::write_back::WriteBack;
-use super::point_in_time::{Archived, describe_selected, ends_earlier, from_archive};
 use crate::archive::{ArchiveReader, Location};
 use crate::client::{CallError, Client, ClientFlags};
 use crate::encryption::KeyFlags;
-use crate::runtime::blocking::Blocking;
+use crate::os::blocking::Blocking;
+use crate::recovery::point_in_time::{Archived, describe_selected, ends_earlier, from_archive};
 
 /// How long to wait for an archive that is behind, in steps of a second. The default lag is ten.
 const CATCH_UP_SECONDS: u32 = 15;

@@ -12,8 +12,8 @@ use detcd_core::types::Revision;
 
 use super::Undelete;
 use crate::client::{CallError, Client};
-use crate::commands::progress::Progress;
-use crate::runtime::host::Host;
+use crate::logging::progress::Progress;
+use crate::os::host::Host;
 
 /// A transaction stays below the default limits of a server.
 const BATCH_KEYS: usize = 100;

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use super::report::line;
 use super::{Verified, Verify};
 use crate::archive::{ArchiveReader, Location, format_time};
-use crate::commands::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
-use crate::disk::fs::fs;
-use crate::runtime::blocking::Blocking;
+use crate::os::blocking::Blocking;
+use crate::os::fs::fs;
+use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
 
 const RETRIES: u32 = 3;
 

@@ -90,7 +90,7 @@ fn listed(things: impl IntoIterator<Item = String>) -> String {
 
 impl<'a> Report<'a> {
     /// Creates the report on a directory of which no backup was saved.
-    pub(super) fn new(dir: &'a Path, Examined { found, problem, doubt }: &'a Examined) -> Report<'a> {
+    pub(crate) fn new(dir: &'a Path, Examined { found, problem, doubt }: &'a Examined) -> Report<'a> {
         Report { dir, found, problem: problem.clone(), doubt: *doubt, saved: None, is_newest: false, warning: None }
     }
 

@@ -1,7 +1,7 @@
 //! Tests the parsing of the command line and the environment.
 
 use super::*;
-use crate::config::urls::Url;
+use crate::os::urls::Url;
 
 fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(String::from).collect()

@@ -12,11 +12,11 @@ use tokio::sync::Mutex;
 
 use super::Console;
 use super::rights::Rights;
-use crate::config::urls::Url;
-use crate::observe::load::recent;
-use crate::observe::member_status::MemberStatus;
+use crate::driver::calls::Calls;
+use crate::driver::member_status::MemberStatus;
+use crate::load::recent;
+use crate::os::urls::Url;
 use crate::peers::{ANSWERED_SINCE, Dialer, measure};
-use crate::runtime::calls::Calls;
 
 /// A member that takes longer to respond to a probe is shown as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1200);

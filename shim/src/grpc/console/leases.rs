@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::rights::{End, Rights, Span};
 use super::{CallMetadata, Console, invalid};
-use crate::observe::load::report::Client;
+use crate::load::report::Client;
 
 /// The number of leases, or of locks, in a response.
 const ROWS_MAX: usize = 50;

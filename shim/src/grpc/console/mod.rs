@@ -30,8 +30,8 @@ use super::gateway::{self, Gateway, SameOrigin};
 use super::status::to_grpc;
 use super::{CallMetadata, Services};
 use crate::config::Config;
+use crate::load::{Load, recent};
 use crate::observe::http::answer;
-use crate::observe::load::{Load, recent};
 use crate::peers::Dialer;
 
 const INDEX: &str = include_str!("../../../console/dist/index.html");
@@ -179,7 +179,7 @@ impl Console {
             return Ok(rights.map_or(Value::Null, |rights| json!({"user": rights.user(), "root": rights.is_root()})));
         }
         let refuse = |why| {
-            services.audit_refusal(metadata, "console", || crate::users::audit::short(call).into(), why);
+            services.audit_refusal(metadata, "console", || crate::logging::audit::short(call).into(), why);
             to_grpc(why)
         };
         let rights = rights.map_err(refuse)?;

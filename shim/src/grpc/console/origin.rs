@@ -7,7 +7,7 @@ use detcd_wire::{Call, Transport};
 
 use crate::config::Config;
 use crate::net::cors::without_port;
-use crate::observe::log_rate_limit::limited;
+use crate::os::log_rate_limit::limited;
 
 /// The origins and host names that the flags name. A wildcard matches nothing here.
 pub struct Origins {

@@ -6,7 +6,7 @@ use detcd_core::api::{Caller, ReadRequest, Request, Response, Status, read};
 use detcd_core::proto::authpb::permission::Type;
 use detcd_core::proto::etcdserverpb as pb;
 
-use crate::observe::request_text;
+use crate::logging::request_text;
 
 /// The exclusive end of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

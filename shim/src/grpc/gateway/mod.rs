@@ -30,9 +30,9 @@ use super::call_stats::CallStats;
 use super::routes::{METHODS, Row};
 use super::status::to_grpc;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
+use crate::logging::audit::AuditEvent;
 use crate::net::cors::is_websocket;
-use crate::runtime::host::Host;
-use crate::users::audit::AuditEvent;
+use crate::os::host::Host;
 
 /// The path prefixes of the gateway. `/v3beta/` is that of etcd 3.3.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];

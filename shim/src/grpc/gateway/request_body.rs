@@ -15,8 +15,8 @@ use tokio_stream::Stream;
 
 use super::SHORT_BYTES_MAX;
 use super::json::Translation;
+use crate::driver::calls::Calls;
 use crate::grpc::status::to_grpc;
-use crate::runtime::calls::Calls;
 
 /// A simulator's smaller budget still holds the longest text that the default flags allow.
 pub const TEXT_BYTES_MIN: usize = 4 << 20;
@@ -244,8 +244,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::runtime::budgets::CONNECTION_BYTES_MAX as TEXT_BYTES_MAX;
-    use crate::runtime::fake_node::FakeNode;
+    use crate::driver::budgets::CONNECTION_BYTES_MAX as TEXT_BYTES_MAX;
+    use crate::driver::fake_node::FakeNode;
 
     const ANSWER_BYTES: usize = 1 << 20;
 

@@ -4,7 +4,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::state_machine::{Command, StateMachine};
 
 use super::*;
-use crate::runtime::fake_node::FakeNode;
+use crate::driver::fake_node::FakeNode;
 
 const BUDGET: usize = 4 << 20;
 

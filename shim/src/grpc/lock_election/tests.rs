@@ -9,9 +9,9 @@ use detcd_core::proto::v3lockpb::{LockRequest, LockResponse};
 use detcd_core::{Input, StreamOp};
 
 use super::*;
+use crate::driver::fake_node::FakeNode;
+use crate::driver::inbox::{Answer, Item, Pushed, Waiting};
 use crate::grpc::large_reads::tests::large_reads;
-use crate::runtime::fake_node::FakeNode;
-use crate::runtime::inbox::{Answer, Item, Pushed, Waiting};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -10,11 +10,11 @@ use detcd_wire::{IntoPart, Many};
 use futures_util::TryStreamExt;
 
 use super::*;
+use crate::driver::fake_node::FakeNode;
+use crate::driver::inbox::{Answer, Item};
 use crate::grpc::backup::BACKUPS_MAX;
 use crate::grpc::large_reads::tests::large_reads;
 use crate::grpc::{CallMetadata, Services};
-use crate::runtime::fake_node::FakeNode;
-use crate::runtime::inbox::{Answer, Item};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

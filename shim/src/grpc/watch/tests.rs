@@ -4,8 +4,8 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 
 use super::*;
-use crate::runtime::fake_node::FakeNode;
-use crate::runtime::inbox::Pushed;
+use crate::driver::fake_node::FakeNode;
+use crate::driver::inbox::Pushed;
 
 type Responses = Box<dyn Stream<Item = Result<WatchMessage, Status>> + Unpin>;
 

@@ -1,7 +1,7 @@
 //! Tests the flow control and closing of watch streams.
 
 use super::*;
-use crate::runtime::fake_node::FakeNode;
+use crate::driver::fake_node::FakeNode;
 
 /// Opens a stream, and returns it with the node's sender and the initial credit.
 fn open(fake: &FakeNode) -> (WatchResponses, mpsc::UnboundedSender<Pushed>, u64) {

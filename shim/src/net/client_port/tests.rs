@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig, provider};
-use crate::runtime::host::Listener;
+use crate::os::host::Listener;
 
 /// A service that answers probes. The test controls whether it accepts gRPC calls.
 struct Probed(Arc<AtomicBool>);

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use rcgen::{CertificateParams, KeyPair};
 
-use crate::disk::durable;
-use crate::disk::fs::fs;
-use crate::runtime::host::wall_clock;
+use crate::os::durable;
+use crate::os::fs::fs;
+use crate::os::host::wall_clock;
 
 /// The number of days in a year of a certificate's validity.
 const YEAR_DAYS: i64 = 365;

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::IpAddr;
 
-use super::x509::Certificate;
-use crate::runtime::host::Host;
+use crate::os::host::Host;
+use crate::pki::x509::Certificate;
 
 /// Checks that the remote address `from` matches an IP or DNS SAN of the certificate. A certificate without such SANs
 /// is accepted from any address.
@@ -50,7 +50,7 @@ async fn is_one_of(host: &Host, address: IpAddr, names: &[String]) -> bool {
 #[cfg(test)]
 mod origin_tests {
     use super::*;
-    use crate::runtime::dns::mock::Zone;
+    use crate::os::dns::mock::Zone;
 
     #[tokio::test]
     async fn any_name_of_an_address_and_any_address_of_a_name_matches() {

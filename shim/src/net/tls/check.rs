@@ -2,9 +2,9 @@
 
 use super::files::Contents;
 use super::verifier::Verifier;
-use super::x509::der::timestamp;
-use super::x509::{Certificate, Role};
 use super::{FlagFile, TlsConfig, TlsError};
+use crate::pki::x509::der::timestamp;
+use crate::pki::x509::{Certificate, Role};
 
 /// The loaded files of one [`TlsConfig`].
 pub struct Trial(Verifier);

@@ -12,12 +12,12 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 
-use super::pem::{Block, Pem};
 use super::verifier::{TrustedCas, Verifier};
-use super::x509::{self, Certificate};
 use super::{FlagFile, Pair, PrivateKey, TlsConfig, TlsError};
-use crate::disk::fs::{Metadata, fs};
-use crate::runtime::host::wall_clock;
+use crate::os::fs::{Metadata, fs};
+use crate::os::host::wall_clock;
+use crate::pki::pem::{Block, Pem};
+use crate::pki::x509::{self, Certificate};
 
 /// The metadata of each TLS file, used to detect changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +149,7 @@ impl Pair {
             return Err(self.key.error(&format!("private key does not match the first certificate in {file}")));
         }
         if let Err(error) = leaf.check_validity(now().as_secs().cast_signed()) {
-            crate::observe::log_rate_limit::limited!(
+            crate::os::log_rate_limit::limited!(
                 2,
                 warn,
                 %file,

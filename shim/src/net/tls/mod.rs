@@ -7,12 +7,8 @@
 mod auto_tls;
 mod certificate;
 mod check;
-mod cipher_suites;
 mod files;
-pub(crate) mod pem;
-pub(crate) mod private_key;
 mod verifier;
-pub(crate) mod x509;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,15 +23,16 @@ use tokio_util::either::Either;
 
 pub(crate) use self::certificate::common_name;
 pub(crate) use self::check::Trial;
-pub use self::cipher_suites::{Suites, SuitesError, Versions};
 #[cfg(test)]
 pub(crate) use self::files::provider;
-pub(crate) use self::private_key::PrivateKey;
-pub(crate) use self::x509::Role;
+pub use crate::config::cipher_suites::{Suites, SuitesError, Versions};
+pub(crate) use crate::pki::private_key::PrivateKey;
+pub(crate) use crate::pki::x509::Role;
 
 use self::files::{Contents, FileStamps, Loaded};
-use crate::config::urls::Url;
-use crate::runtime::host::{Host, Stream};
+use crate::os::host::{Host, Stream};
+use crate::os::urls::Url;
+use crate::pki::{pem, x509};
 
 /// A file path and the flag that supplied it, for error messages.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,12 +85,12 @@ impl TlsConfig {
     /// Returns whether one of the CAs that `other` trusts is one of these, or was issued by one.
     pub(crate) fn trusts_a_ca_of(&self, other: &TlsConfig) -> bool {
         let load = |config: &TlsConfig| {
-            let file = config.trusted_cas.as_ref().and_then(|file| crate::disk::fs::fs().read(&file.path).ok());
+            let file = config.trusted_cas.as_ref().and_then(|file| crate::os::fs::fs().read(&file.path).ok());
             let blocks = pem::Pem::parse(&file.unwrap_or_default()).blocks;
             blocks.iter().flat_map(|block| x509::Certificate::parse(&block.der)).collect::<Vec<_>>()
         };
         let own = load(self);
-        let now = crate::runtime::host::wall_clock().as_secs().cast_signed();
+        let now = crate::os::host::wall_clock().as_secs().cast_signed();
         load(other).iter().any(|ca| x509::verify_chain(ca, &[], &own, Role::Client, now).is_ok())
     }
 }

@@ -11,10 +11,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::pem::Pem;
-use super::x509::public_key::{Algorithm, RSA_BITS_MAX, SCHEMES};
-use super::x509::{Certificate, Rejection, Role, verify_chain};
-use crate::runtime::environment;
+use crate::os::environment;
+use crate::pki::pem::Pem;
+use crate::pki::x509::public_key::{Algorithm, RSA_BITS_MAX, SCHEMES};
+use crate::pki::x509::{Certificate, Rejection, Role, verify_chain};
 
 /// The system's CAs, which verify peers if no CA file is given.
 static SYSTEM_CAS: LazyLock<Vec<Certificate>> = LazyLock::new(|| {

@@ -1,8 +1,6 @@
 //! Measures the member's memory, reports what takes it, and passes each measurement to the node, which decides on the
 //! NOMEMORY alarm.
 
-mod probe;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,14 +11,14 @@ use detcd_core::{Input, Instant, MemoryUse, NodeConfig};
 use detcd_wire::Memory;
 use rustix::io::Errno;
 
-use self::probe::Probe;
 use crate::config::Config;
-use crate::disk::fs::fs;
-use crate::observe::member_status::MemoryStatus;
-use crate::observe::metrics::MemoryMetrics;
-use crate::runtime::budgets::Budgets;
-use crate::runtime::calls::Calls;
-use crate::runtime::host::Host;
+use crate::driver::budgets::Budgets;
+use crate::driver::calls::Calls;
+use crate::driver::member_status::MemoryStatus;
+use crate::metrics::MemoryMetrics;
+use crate::os::fs::fs;
+use crate::os::host::Host;
+use crate::os::memory::Probe;
 
 /// What to do when memory is low.
 pub const FREE_MEMORY: &str = "delete keys and run `etcdctl compact`, or give the member more memory";

@@ -6,8 +6,8 @@ use detcd_core::log::EntryKind;
 use detcd_core::proto::etcdserverpb::AuthChange;
 use detcd_core::state_machine::Command;
 
-use crate::observe::log_rate_limit::limited;
-use crate::users::audit::short;
+use crate::logging::audit::short;
+use crate::os::log_rate_limit::limited;
 
 /// Logs the auth change in an accepted entry, if it has one.
 pub(super) fn log_change(entry: &Bytes) {

@@ -9,10 +9,10 @@ use detcd_core::voters::Binding;
 use detcd_core::{Mark, Note, Readiness, Role};
 
 use super::name_of;
-use crate::observe::log_rate_limit::limited;
+use crate::driver::Step;
+use crate::metrics::NodeMetrics;
 use crate::observe::memory::FREE_MEMORY;
-use crate::observe::metrics::NodeMetrics;
-use crate::runtime::driver::Step;
+use crate::os::log_rate_limit::limited;
 
 /// What to do about a NOSPACE alarm.
 pub const FREE_SPACE: &str =

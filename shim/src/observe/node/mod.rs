@@ -18,10 +18,10 @@ use self::snapshots::SnapshotObserver;
 use self::store::StoreObserver;
 use crate::config::Config;
 use crate::disk::DataDir;
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::NodeMetrics;
-use crate::runtime::driver::Step;
-use crate::runtime::host::Host;
+use crate::driver::Step;
+use crate::metrics::NodeMetrics;
+use crate::os::host::Host;
+use crate::os::log_rate_limit::limited;
 
 /// How often the values are sampled that are too costly for every step.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);

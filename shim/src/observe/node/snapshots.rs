@@ -8,9 +8,9 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Instant, Mark, Note};
 
 use super::name_of;
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::{NodeMetrics, TransferMetrics};
-use crate::runtime::driver::Step;
+use crate::driver::Step;
+use crate::metrics::{NodeMetrics, TransferMetrics};
+use crate::os::log_rate_limit::limited;
 
 /// The checkpoint and the snapshot transfers that are in progress, each with its start time and index.
 pub(super) struct SnapshotObserver {

@@ -8,11 +8,11 @@ use detcd_core::{Instant, Note};
 use prometheus::local::LocalHistogram;
 
 use super::name_of;
-use crate::observe::log_rate_limit::limited;
-use crate::observe::metrics::NodeMetrics;
-use crate::observe::request_text;
-use crate::runtime::driver::Step;
-use crate::runtime::host::Host;
+use crate::driver::Step;
+use crate::logging::request_text;
+use crate::metrics::NodeMetrics;
+use crate::os::host::Host;
+use crate::os::log_rate_limit::limited;
 
 /// The observer of the store.
 pub(super) struct StoreObserver {

@@ -1,0 +1,58 @@
+//! The shares of the memory limit. The store has whatever these leave unused, up to the NOMEMORY alarm.
+
+use crate::os::environment::Limit;
+use crate::os::host::Host;
+
+/// The largest budget of the client connections, and of the gateway's JSON.
+pub const CONNECTION_BYTES_MAX: usize = 512 << 20;
+/// The largest budget of waiting requests, and of the credit of watch streams.
+const QUEUE_BYTES_MAX: usize = 128 << 20;
+/// About twice the memory of an idle watch stream.
+const BYTES_PER_WATCH_STREAM: usize = 8 << 10;
+/// The limit that is assumed if there is none.
+const UNLIMITED_BYTES: u64 = 128 << 30;
+
+/// What a member may hold for its clients and followers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budgets {
+    /// The in-memory Raft log, unless its own limit is lower.
+    pub log_bytes: u64,
+    /// Incomplete requests, large reads and unread responses. The gateway has as much again for JSON.
+    pub connection_bytes: usize,
+    /// The writes that wait for their turn. Linearizable reads have as much again.
+    pub queue_bytes: usize,
+    /// The events that watch streams may produce ahead of their clients.
+    pub watch_credit_bytes: u64,
+    /// There may be as many keepalive streams again.
+    pub watch_streams: usize,
+}
+
+impl Budgets {
+    /// Divides the limit. Each budget holds a few messages of the largest size, however small the limit is.
+    pub fn of(host: &Host, limit_bytes: Option<u64>, message_bytes_max: usize) -> Budgets {
+        let limit_bytes = limit_bytes.unwrap_or(UNLIMITED_BYTES);
+        let share = |parts: usize| usize::try_from(limit_bytes / parts as u64).unwrap_or(usize::MAX);
+        let bounded = |parts, bytes_max: usize| share(parts).max(4 * message_bytes_max).min(bytes_max);
+        Budgets {
+            log_bytes: share(16).max(1 << 20) as u64,
+            connection_bytes: host.limit(Limit::ConnectionMemory, bounded(8, CONNECTION_BYTES_MAX)),
+            queue_bytes: bounded(16, QUEUE_BYTES_MAX),
+            watch_credit_bytes: bounded(32, QUEUE_BYTES_MAX) as u64,
+            watch_streams: host.limit(Limit::WatchStreams, share(BYTES_PER_WATCH_STREAM).clamp(1 << 10, 1 << 28)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budgets_together_stay_below_half_of_the_limit() {
+        for limit_bytes in [128 << 20, 256 << 20, 4 << 30, 1 << 40] {
+            let it = Budgets::of(&Host::start(), Some(limit_bytes), 2 << 20);
+            let bytes = it.log_bytes + 2 * (it.connection_bytes + it.queue_bytes) as u64 + it.watch_credit_bytes;
+            assert!(bytes <= limit_bytes / 2, "{it:?}");
+        }
+    }
+}

@@ -1,0 +1,434 @@
+//! Submits client requests from async tasks to the node's thread, executes reads, and limits how many are in flight.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use detcd_core::api::planner::Planner;
+use detcd_core::api::read_stream::{self, RangeChunks};
+use detcd_core::api::{self, Caller, ReadRequest, Request, Response, Status};
+use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_core::proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use detcd_core::types::{CallId, StreamId};
+use detcd_core::{Input, NodeStatus, Phase, Readiness, StoreView};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::Published;
+use super::budgets::Budgets;
+use super::fair_queue::{Demand, Origin};
+use super::inbox::{Answer, Inbox, Item, Waiting};
+use crate::os::environment::Limit;
+use crate::os::host::Host;
+
+/// How often a call that [waits for a place](Calls::wait_for_place) looks for one.
+const PLACE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The maximum number of concurrent reads that may touch many keys. They run on blocking threads, because on the async
+/// workers they could delay peer messages.
+const LONG_READS_MAX: usize = 4;
+
+/// The maximum number of concurrent `RangeStream` calls. Each pins the view of the store from which it started.
+pub const CHUNKED_RANGES_MAX: usize = 256;
+
+/// The maximum number of those that are sorted, and so hold all their keys in memory. Each takes many permits.
+const SORTED_RANGES_MAX: usize = 4;
+
+/// The handle through which the gRPC and HTTP services call the node.
+pub struct Calls {
+    host: Host,
+    inbox: Arc<Inbox>,
+    published: Arc<Published>,
+    /// The request timeout (contract, section 1).
+    timeout: Duration,
+    next_call: AtomicU64,
+    next_stream: AtomicU64,
+    calls_max: usize,
+    calls_free: Arc<Semaphore>,
+    long_reads_free: Arc<Semaphore>,
+    chunked_ranges_free: Arc<Semaphore>,
+    chunked_ranges_max: usize,
+    /// One permit for each watch stream that may still be opened.
+    pub streams_free: Arc<Semaphore>,
+    pub budgets: Budgets,
+    /// Whether clients are served only while authentication is enabled.
+    pub requires_auth: bool,
+}
+
+/// A read that the node has authorized and that is not executed yet.
+pub struct Unread {
+    /// What to read.
+    pub request: ReadRequest,
+    /// The state to read from.
+    pub view: StoreView,
+    /// The header of the response, without its revision.
+    pub header: ResponseHeader,
+}
+
+/// The result type of a call: [`Response`] to have every read executed here, or [`Answered`] to get large reads back
+/// unexecuted.
+pub trait Outcome: From<Response> + Send {
+    /// The constructor for an unexecuted large read, or `None` if this type can only hold a response.
+    const UNREAD: Option<fn(Box<Unread>) -> Self>;
+}
+
+impl Outcome for Response {
+    const UNREAD: Option<fn(Box<Unread>) -> Response> = None;
+}
+
+/// The outcome of a call whose response may be too large to build.
+#[allow(clippy::large_enum_variant, reason = "a box would cost every call an allocation")]
+pub enum Answered {
+    /// The response.
+    Whole(Response),
+    /// A read that the caller must execute to get the response.
+    Unread(Box<Unread>),
+}
+
+impl From<Response> for Answered {
+    fn from(response: Response) -> Answered {
+        Answered::Whole(response)
+    }
+}
+
+impl Outcome for Answered {
+    const UNREAD: Option<fn(Box<Unread>) -> Answered> = Some(Answered::Unread);
+}
+
+/// A request that is queued for the node. Dropping it before the response arrives cancels the request.
+struct PendingCall<'a> {
+    inbox: &'a Inbox,
+    call: Option<CallId>,
+    answered: oneshot::Receiver<(Answer, OwnedSemaphorePermit)>,
+}
+
+impl Future for PendingCall<'_> {
+    type Output = Result<(Answer, OwnedSemaphorePermit), Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.answered).poll(cx));
+        self.call = None;
+        // The reply channel closes without an answer when the node exits.
+        Poll::Ready(answer.map_err(|oneshot::error::RecvError { .. }| Status::Stopped))
+    }
+}
+
+impl Drop for PendingCall<'_> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call {
+            self.inbox.enqueue(Input::Cancel { call }.into());
+        }
+    }
+}
+
+impl Calls {
+    /// Creates the handle. At most `calls_max` requests may be pending, each with a deadline of `timeout`.
+    pub fn new(host: Host, inbox: Arc<Inbox>, published: Arc<Published>, timeout: Duration, calls_max: usize) -> Calls {
+        let chunked_ranges_max = host.limit(Limit::RangeStreams, CHUNKED_RANGES_MAX);
+        let budgets = Budgets::of(&host, None, 0);
+        Calls {
+            host,
+            inbox,
+            published,
+            timeout,
+            next_call: AtomicU64::new(1),
+            next_stream: AtomicU64::new(1),
+            calls_max,
+            calls_free: Arc::new(Semaphore::new(calls_max)),
+            long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
+            chunked_ranges_max,
+            streams_free: Arc::new(Semaphore::new(budgets.watch_streams)),
+            budgets,
+            requires_auth: false,
+        }
+    }
+
+    /// Returns whether no client may be served, because authentication is required and not enabled.
+    pub fn awaits_auth(&self) -> bool {
+        self.requires_auth && !self.published.auth_enabled()
+    }
+
+    /// Replaces the budgets, which are otherwise those without a memory limit.
+    pub fn with_budgets(self, budgets: Budgets) -> Calls {
+        Calls { streams_free: Arc::new(Semaphore::new(budgets.watch_streams)), budgets, ..self }
+    }
+
+    /// Waits while nearly all requests that may be pending are, for at most the request timeout. It is for the calls of
+    /// a stream, which one client can send by the thousand.
+    pub async fn wait_for_place(&self) {
+        let mut waited = Duration::ZERO;
+        while self.calls_free.available_permits() < self.calls_max / 16 && waited < self.timeout {
+            self.host.sleep(PLACE_INTERVAL).await;
+            waited += PLACE_INTERVAL;
+        }
+    }
+
+    /// Like [`Calls::call_for`], for the whole response to a request that takes no turn.
+    pub fn call(&self, caller: Caller, request: Request) -> impl Future<Output = Result<Response, Status>> {
+        self.call_for(caller, None, request)
+    }
+
+    /// Queues a request for the node immediately, and returns a future for the response. Dropping the future cancels
+    /// the request. Under overload, a request with an `origin` waits for its client's turn.
+    ///
+    /// This is not an `async fn`, because then its future, and that of each caller, would have to store the request.
+    pub fn call_for<T: Outcome>(
+        &self,
+        caller: Caller,
+        origin: Option<Origin>,
+        request: Request,
+    ) -> impl Future<Output = Result<T, Status>> {
+        let pending = self.submit(caller, origin, request);
+        async move {
+            let long_read = match pending?.await? {
+                (Answer::Reply(result), _) => return result.map(T::from),
+                (Answer::Read { request, view, header }, slot) => match T::UNREAD {
+                    Some(wrap) if Planner::takes(&request) => {
+                        return Ok(wrap(Box::new(Unread { request, view, header })));
+                    }
+                    _ if is_short(&request) => return api::read::execute(&view, &request, header).map(T::from),
+                    _ => Box::pin(self.spawn_blocking(move || api::read::execute(&view, &request, header), slot)),
+                },
+            };
+            long_read.await.map(T::from)
+        }
+    }
+
+    /// Starts a range request that is answered in chunks of about `chunk_bytes`. Also returns a permit that limits
+    /// concurrent range streams; hold it until the last chunk is sent.
+    pub async fn range_in_chunks(
+        &self,
+        caller: Caller,
+        request: RangeRequest,
+        chunk_bytes: usize,
+    ) -> Result<(RangeChunks, OwnedSemaphorePermit), Status> {
+        let permits = if read_stream::is_sorted(&request) { self.chunked_ranges_max / SORTED_RANGES_MAX } else { 1 };
+        let permits = u32::try_from(permits).expect("a small number");
+        let slot = Arc::clone(&self.chunked_ranges_free).try_acquire_many_owned(permits);
+        let slot = slot.map_err(|_| Status::TooManyRequests)?;
+        match self.submit(caller, None, Request::Range(request))?.await? {
+            (Answer::Read { request: ReadRequest::Range(request), view, header }, _) => {
+                Ok((RangeChunks::new(view, request, header, chunk_bytes), slot))
+            }
+            (Answer::Reply(Err(status)), _) => Err(status),
+            (other, _) => unreachable!("a range is read, or refused, not {other:?}"),
+        }
+    }
+
+    /// Runs slow `work` on a blocking thread, under the limit on concurrent long reads. Once started, the work finishes
+    /// even if the future is dropped, and `slot` is held until then.
+    pub async fn spawn_blocking<T: Send + 'static, P: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+        slot: P,
+    ) -> T {
+        let permit = Arc::clone(&self.long_reads_free).acquire_owned().await.expect("this semaphore is never closed");
+        let kept = move || {
+            let result = work();
+            drop((permit, slot));
+            result
+        };
+        self.host.spawn_blocking(kept).await
+    }
+
+    fn submit(&self, caller: Caller, origin: Option<Origin>, request: Request) -> Result<PendingCall<'_>, Status> {
+        let slot = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
+        let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
+        let deadline = self.host.now() + self.timeout;
+        let (mut waiting, answered) = Waiting::new(slot);
+        waiting.demand = origin.and_then(|origin| Demand::of(&request, origin));
+        self.inbox.enqueue(Item::Call { call, caller, deadline, request, waiting });
+        Ok(PendingCall { inbox: &self.inbox, call: Some(call), answered })
+    }
+
+    /// Returns the request timeout (contract, section 1).
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Allocates an ID for a new watch stream.
+    pub fn new_stream(&self) -> StreamId {
+        StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Returns the number of pending requests.
+    pub fn waiting(&self) -> usize {
+        self.calls_max.saturating_sub(self.calls_free.available_permits())
+    }
+
+    /// Returns the number of open watch streams.
+    pub fn streams_open(&self) -> usize {
+        self.budgets.watch_streams.saturating_sub(self.streams_free.available_permits())
+    }
+
+    /// Adds an item to the node's input queue.
+    pub fn enqueue(&self, item: impl Into<Item>) {
+        self.inbox.enqueue(item.into());
+    }
+
+    /// Returns the node's current status.
+    pub fn status(&self) -> NodeStatus {
+        *self.published.status().borrow()
+    }
+
+    /// Returns the node's published state.
+    pub fn published(&self) -> &Published {
+        &self.published
+    }
+
+    /// Returns whether this member is a learner.
+    pub fn is_learner(&self) -> bool {
+        let own = self.status().member;
+        self.view().members().any(|member| member.id == own.0 && member.is_learner)
+    }
+
+    /// Returns an immutable view of the store at this member's applied index.
+    pub fn view(&self) -> StoreView {
+        self.published.view()
+    }
+
+    /// Waits until the node has caught up enough after its start to serve reads. Never returns if it exits first.
+    pub async fn caught_up(&self) {
+        let mut status = self.published.status();
+        if status.wait_for(|status| status.readiness >= Readiness::CaughtUp).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until the node has halted or exited.
+    pub async fn gone(&self) {
+        // An error means that the status channel is closed, so the node has exited.
+        let _ = self.published.status().wait_for(|status| status.phase == Phase::Halted).await;
+    }
+
+    /// Returns the host, which provides the clock and spawns tasks.
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+}
+
+/// Returns whether a read is known to touch few keys, so that it can run on the calling task.
+fn is_short(request: &ReadRequest) -> bool {
+    match request {
+        ReadRequest::Range(range) => range.range_end.is_empty(),
+        ReadRequest::Txn(txn) if txn.compare.iter().any(|compare| !compare.range_end.is_empty()) => false,
+        ReadRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+            Some(Op::RequestRange(range)) => range.range_end.is_empty(),
+            // Nested transactions are rare, so treat them as long instead of inspecting them.
+            _ => false,
+        }),
+        ReadRequest::DeleteRange(_) | ReadRequest::LeaseLeases { .. } => false,
+        ReadRequest::LeaseTimeToLive { request, .. } => !request.keys,
+        ReadRequest::MemberList | ReadRequest::Alarm(_) | ReadRequest::Hash | ReadRequest::Downgrade => true,
+        ReadRequest::AuthStatus | ReadRequest::UserGet(_) | ReadRequest::RoleGet(_) => true,
+        ReadRequest::HashKv(_) | ReadRequest::UserList | ReadRequest::RoleList => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::fake_node::FakeNode;
+    use detcd_core::StoreView;
+    use detcd_core::proto::etcdserverpb::{RequestOp, TxnRequest};
+
+    #[tokio::test]
+    async fn a_call_that_is_dropped_is_cancelled_and_one_too_many_is_refused() {
+        let fake = FakeNode::new(1);
+        let request = || Request::Status(Default::default());
+        let mut first = Box::pin(fake.calls.call(Caller::Nobody, request()));
+        assert!(tokio::time::timeout(Duration::ZERO, &mut first).await.is_err());
+        assert_eq!(fake.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        drop(first);
+        let items = fake.take();
+        let [Item::Call { call, .. }, Item::Input { input: Input::Cancel { call: cancelled }, .. }] = &items[..] else {
+            panic!("{items:?}");
+        };
+        assert_eq!(call, cancelled);
+    }
+
+    #[tokio::test]
+    async fn cancelled_calls_keep_their_permits_until_the_node_has_seen_the_cancellation() {
+        let fake = FakeNode::new(3);
+        let request = || Request::Status(Default::default());
+        for _ in 0..10 {
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, request()));
+            // The call is queued, or rejected for lack of a permit. Either way, the client then cancels it.
+            let _ = tokio::time::timeout(Duration::ZERO, &mut call).await;
+        }
+        let items = fake.take();
+        assert_eq!(items.len(), 6, "three calls and their ends, whatever clients do: {items:?}");
+        assert_eq!(fake.calls.call(Caller::Nobody, request()).await, Err(Status::TooManyRequests));
+        drop(items);
+        assert_eq!(fake.calls.calls_free.available_permits(), 3);
+    }
+
+    #[test]
+    fn a_long_read_counts_until_it_has_ended_even_if_its_client_went_away() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
+        runtime.expect("a runtime").block_on(async {
+            let fake = FakeNode::new(1);
+            // Occupy the only blocking thread, so that the read stays queued.
+            let (finish, finished) = std::sync::mpsc::channel::<()>();
+            let busy = tokio::task::spawn_blocking(move || finished.recv());
+            let range = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Range(range.clone())));
+            assert!(poll_once(&mut call).is_none());
+            let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
+            let (request, view) = (ReadRequest::Range(range), StoreView::default());
+            waiting.answer(Answer::Read { request, view, header: Default::default() });
+            assert!(poll_once(&mut call).is_none(), "it waits for a thread");
+            drop(call);
+            let free = || (fake.calls.long_reads_free.available_permits(), fake.calls.calls_free.available_permits());
+            assert_eq!(free(), (LONG_READS_MAX - 1, 0), "the read still has to run");
+            finish.send(()).expect("it waits for this");
+            busy.await.expect("no panic").expect("it was released");
+            // The only blocking thread runs jobs in order, so the read has finished when this has.
+            tokio::task::spawn_blocking(|| {}).await.expect("no panic");
+            assert_eq!(free(), (LONG_READS_MAX, 1));
+        });
+    }
+
+    /// Polls a future once, and returns its output if it is ready.
+    fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        match std::pin::Pin::new(future).poll(&mut context) {
+            std::task::Poll::Ready(output) => Some(output),
+            std::task::Poll::Pending => None,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_future_of_a_pending_call_does_not_store_its_request() {
+        let fake = FakeNode::new(1);
+        let call = fake.calls.call(Caller::Nobody, Request::Status(Default::default()));
+        assert!(matches!(fake.take()[..], [Item::Call { .. }]), "the node has it already");
+        assert!(size_of_val(&call) < size_of::<Request>(), "{} bytes", size_of_val(&call));
+    }
+
+    #[tokio::test]
+    async fn an_answered_call_is_not_cancelled_and_releases_its_permit() {
+        let fake = FakeNode::new(1);
+        for _ in 0..3 {
+            let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Status(Default::default())));
+            assert!(tokio::time::timeout(Duration::ZERO, &mut call).await.is_err());
+            let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
+            waiting.answer(Answer::Reply(Err(Status::NoLeader)));
+            assert_eq!(call.await, Err(Status::NoLeader));
+            assert!(fake.take().is_empty());
+        }
+    }
+
+    #[test]
+    fn reads_of_single_keys_are_short_and_those_of_ranges_are_not() {
+        for (end, expected) in [("", true), ("z", false)] {
+            let request = RangeRequest { range_end: end.into(), limit: 1, ..Default::default() };
+            let op = RequestOp { request: Some(Op::RequestRange(request.clone())) };
+            let txn = TxnRequest { success: vec![op], ..Default::default() };
+            assert_eq!(is_short(&ReadRequest::Range(request)), expected, "{end:?}");
+            assert_eq!(is_short(&ReadRequest::Txn(txn)), expected, "{end:?}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! What `restore`, `verify` and `migrate` share: choosing a revision, and saving a state as a backup.
+
+use std::io;
+use std::path::Path;
+
+use detcd_core::archive::{Archive, ReadError, Selected, Target};
+use detcd_core::backup::{BackupWriter, Inspected, Revisions};
+use detcd_core::encryption::Keyring;
+use detcd_core::types::{NodeId, Revision, Term};
+use detcd_core::{Member, NodeConfig, StoreView};
+use sha2::{Digest as _, Sha256};
+
+use crate::archive::{ArchiveReader, format_time};
+use crate::logging::progress::Progress;
+use crate::os::durable;
+use crate::os::fs::{OpenMode, fs};
+use crate::os::host::Host;
+
+/// The size of the chunks in which a backup is written.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// The default bump of a restore from an archive, which etcd recommends for Kubernetes.
+const ARCHIVE_BUMP: Revision = 1_000_000_000;
+
+/// The flags that say which state to restore, and which revision it gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PointInTime {
+    /// `--revision` or `--time`.
+    pub target: Target,
+    /// `--bump-revision`, if it is given.
+    pub bump: Option<Revision>,
+    /// `--mark-compacted`, if it is given.
+    pub mark_compacted: Option<bool>,
+    /// Whether no other member is restored, so that the bump may depend on the archive's other histories.
+    pub is_only_restore: bool,
+}
+
+impl PointInTime {
+    /// Returns the adjustment for a backup or a data directory, which is none by default.
+    pub(crate) fn revisions(&self) -> Revisions {
+        Revisions { bump: self.bump.unwrap_or(0), mark_compacted: self.mark_compacted.unwrap_or(false) }
+    }
+
+    /// Returns the adjustment for an archive. Clients have seen later revisions, so they are made to list again.
+    fn revisions_of_archive(&self) -> Revisions {
+        let bump = self.bump.unwrap_or(ARCHIVE_BUMP);
+        Revisions { bump, mark_compacted: self.mark_compacted.unwrap_or(bump > 0) }
+    }
+
+    /// Returns `--revision`, for a source that has no times.
+    pub(crate) fn revision(&self) -> Result<Option<Revision>, String> {
+        match self.target {
+            Target::Newest => Ok(None),
+            Target::Revision(revision) => Ok(Some(revision)),
+            Target::Time(_) => Err("--time: only an archive has times; use --revision".into()),
+        }
+    }
+}
+
+/// Describes an adjustment that has led to the revision `new`, if there is one.
+pub(crate) fn describe_bump(revisions: Revisions, new: Revision) -> String {
+    let bumped = if revisions.bump > 0 { format!(", bumped to {new}") } else { String::new() };
+    bumped + if revisions.mark_compacted { ", marked compacted" } else { "" }
+}
+
+pub(crate) fn unavailable(revision: Revision, oldest: Revision, newest: Revision) -> String {
+    format!("revision {revision} is not available; revisions {oldest} to {newest} are")
+}
+
+/// Returns the state of a data directory from which `revision` can be restored.
+pub(crate) fn wanted(found: &Inspected, revision: Revision) -> Result<StoreView, String> {
+    let newest = found.newest.as_ref().ok_or("no state can be recovered from this directory")?;
+    found.wanted.clone().ok_or_else(|| unavailable(revision, found.oldest_revision, newest.view.revision()))
+}
+
+/// Describes a revision with its times.
+pub(crate) fn describe_selected(selected: &Selected) -> String {
+    let next =
+        selected.next_ms.map_or("no later change is known".into(), |it| format!("next change at {}", format_time(it)));
+    format!("revision {} (written by {}, {next})", selected.revision, format_time(selected.unix_ms))
+}
+
+/// A state from an archive.
+pub(crate) struct Archived {
+    pub view: StoreView,
+    pub selected: Selected,
+    pub warnings: Vec<String>,
+}
+
+/// Restores a state from an archive, with a warning for each unusable object that it could do without.
+pub(crate) fn from_archive(archive: &mut Archive<'_>, target: Target) -> Result<Archived, String> {
+    let (view, selected) = archive.select(target).map_err(|error| match &error {
+        ReadError::Ambiguous { candidates, .. } => {
+            let candidates: Vec<String> = candidates.iter().map(describe_selected).collect();
+            format!("{error}; give --revision; candidates: {}", candidates.join(", "))
+        }
+        ReadError::Unavailable { last: Some(_), .. } => format!("{error}; give that or an earlier --revision"),
+        _ => error.to_string(),
+    })?;
+    let problems = archive.problems();
+    let warnings = problems.iter().map(ToString::to_string).chain(archive.caveat().map(String::from)).collect();
+    Ok(Archived { view, selected, warnings })
+}
+
+/// Returns a warning if the target is a time after the archive's end.
+pub(crate) fn ends_earlier(archive: &Archive<'_>, target: Target) -> Option<String> {
+    let end_ms = archive.newest().unwrap_or_default().unix_ms;
+    matches!(target, Target::Time(unix_ms) if unix_ms > end_ms)
+        .then(|| format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)))
+}
+
+/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision.
+pub(crate) fn for_new_cluster(
+    reader: &ArchiveReader<'_>,
+    keyring: &Keyring,
+    point: PointInTime,
+) -> Result<(Archived, Revisions), String> {
+    let mut archive = reader.open_only(keyring)?;
+    let Archived { view, selected, mut warnings } = from_archive(&mut archive, point.target)?;
+    warnings.extend(ends_earlier(&archive, point.target));
+    let mut revisions = point.revisions_of_archive();
+    let highest = reader.highest_revision()?;
+    let is_reused = view.revision().saturating_add(revisions.bump) < highest;
+    if is_reused && point.is_only_restore {
+        revisions.bump = highest.saturating_add(ARCHIVE_BUMP);
+    } else if is_reused {
+        warnings.push(format!(
+            "clients may have seen revisions up to {highest}; restart them, or give all members --bump-revision {}",
+            highest.saturating_add(ARCHIVE_BUMP)
+        ));
+    }
+    Ok((Archived { view, selected, warnings }, revisions))
+}
+
+/// Returns the settings of a cluster with the members of `view`, for a state that is only saved.
+pub(crate) fn same_cluster(view: &StoreView) -> NodeConfig {
+    NodeConfig::with_etcd_defaults(view.cluster_id(), NodeId(0), view.members().map(Member::from).collect(), 0)
+}
+
+/// Writes the same file as `etcdctl snapshot save`: a database and its checksum. The file must not exist.
+pub(crate) fn save(file: &Path, view: &StoreView, term: Term) -> io::Result<()> {
+    let written = fs().open(file, OpenMode::CreateNew)?;
+    let write = || {
+        let mut backup = BackupWriter::new(view.clone(), term);
+        let mut progress = Progress::new(&Host::start(), "writing the backup", backup.file_bytes());
+        let (mut checksum, mut offset) = (Sha256::new(), 0);
+        while let Some(piece) = backup.next_piece(PIECE_BYTES) {
+            checksum.update(&piece);
+            written.write_all_at(&piece, offset)?;
+            offset += piece.len() as u64;
+            progress.advance(piece.len() as u64);
+        }
+        written.write_all_at(&checksum.finalize(), offset)?;
+        written.sync_all()
+    };
+    // Remove a partial file, so that it cannot be mistaken for a backup.
+    write().inspect_err(|_| drop(fs().remove_file(file)))?;
+    durable::sync_ancestors(file)
+}
