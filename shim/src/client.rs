@@ -19,9 +19,11 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 
+use crate::config::arguments::ClientFlags;
+use crate::config::tls::{FlagFile, Pair, TlsConfig};
+use crate::net::http::HISTORY_PATH;
 use crate::net::http_client::cause;
-use crate::net::tls::{FlagFile, Http, Pair, Tls, TlsConfig};
-use crate::observe::http::HISTORY_PATH;
+use crate::net::tls::{Http, Tls};
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 
@@ -31,33 +33,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const WINDOW_BYTES: u32 = 8 << 20;
 /// A message follows a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
-
-/// etcdctl's flags for endpoints, TLS and users. It does not print its password with `Debug`.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct ClientFlags {
-    /// Comma-separated client URLs or addresses.
-    pub endpoints: String,
-    /// The user, as `name` or `name:password`.
-    pub user: Option<String>,
-    /// The password, if `user` is only a name.
-    pub password: Option<String>,
-    /// The CA certificates that verify the members.
-    pub cacert: Option<PathBuf>,
-    /// The client certificate.
-    pub cert: Option<PathBuf>,
-    /// The private key of the client certificate.
-    pub key: Option<PathBuf>,
-    /// Whether endpoints without a scheme use TLS even without any of these files.
-    pub requires_tls: bool,
-    /// Whether any server certificate is accepted.
-    pub skips_verification: bool,
-}
-
-impl std::fmt::Debug for ClientFlags {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClientFlags").field("endpoints", &self.endpoints).finish_non_exhaustive()
-    }
-}
 
 /// Validated [`ClientFlags`].
 pub(crate) struct Endpoints {

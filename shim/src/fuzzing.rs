@@ -30,7 +30,7 @@ pub fn key_file(data: &[u8]) -> bool {
 /// Parses `data` as a shared credentials file of AWS, and as the URL of an archive.
 pub fn archive_settings(data: &[u8]) -> bool {
     let text = String::from_utf8_lossy(data);
-    drop(crate::archive::Location::parse(&text));
+    drop(crate::config::location::Location::parse(&text));
     !crate::archive::parse_profile(&text, "default").is_empty()
 }
 

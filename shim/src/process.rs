@@ -62,7 +62,7 @@ pub async fn run(
     mut next_signal: impl AsyncFnMut() -> Signal,
 ) -> Result<Option<Signal>, Failure> {
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
-    let advice = crate::restore::advice_for_damage(&config);
+    let advice = crate::recovery::restore::advice_for_damage(&config);
     // A join can wait long for its peers.
     let member = tokio::select! {
         biased;
@@ -87,7 +87,7 @@ pub async fn run(
         tokio::select! {
             biased;
             end = member.ended() => Err(end),
-            () = systemd::watchdog(&host, &member) => unreachable!("the watchdog never returns"),
+            () = systemd::watchdog(&host, || member.is_responsive()) => unreachable!("the watchdog never returns"),
         }
     };
     let mut received = None;

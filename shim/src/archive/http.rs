@@ -22,8 +22,9 @@ use super::failure::{Failure, Kind, element};
 use super::listing::Listing;
 use super::profile::Settings;
 use super::proxy;
+use crate::config::tls::{FlagFile, TlsConfig};
 use crate::net::http_client::cause;
-use crate::net::tls::{FlagFile, Http, Tls, TlsConfig};
+use crate::net::tls::{Http, Tls};
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 

@@ -27,19 +27,21 @@ use detcd_core::types::LogIndex;
 use tokio::sync::{oneshot, watch};
 
 use self::demands::Demands;
-pub(crate) use self::demands::{DemandQueue, Progress};
-pub(crate) use self::profile::parse_profile;
-pub(crate) use self::reading::{ArchiveReader, format_time};
-pub use self::store::Location;
 use self::store::Store;
 use self::task::{Executor, Task};
 use crate::config::Config;
-use crate::driver::Step;
+use crate::config::backups::ArchiveSettings;
 use crate::driver::calls::Calls;
 use crate::metrics::ArchiveMetrics;
-use crate::observe::memory::limit_bytes;
+use crate::os::environment::Step;
 use crate::os::host::{Host, wall_clock};
+use crate::os::memory::limit_bytes;
 use crate::peers::Dialer;
+
+pub(crate) use self::demands::{DemandQueue, Progress};
+pub(crate) use self::profile::parse_profile;
+pub(crate) use self::reading::{ArchiveReader, format_time};
+pub use crate::config::location::Location;
 
 /// The size of an object before compression.
 const OBJECT_BYTES: usize = 4 << 20;
@@ -56,19 +58,6 @@ const READ_INTERVAL: Duration = Duration::from_hours(19);
 const IDLE_STEP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stopping member may take to upload its backlog.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The settings of continuous backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ArchiveSettings {
-    /// Where the archive is.
-    pub location: Location,
-    /// How far it may be behind.
-    pub lag_max: Duration,
-    /// How long a revision stays restorable.
-    pub retention: Duration,
-    /// The size of the backlog, or 0 for a default that fits the memory limit.
-    pub buffer_bytes: u64,
-}
 
 /// The end of the backlog that the node's thread fills.
 pub struct Feed {

@@ -9,7 +9,8 @@ use detcd_core::types::Revision;
 use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
-use super::store::{Location, Store};
+use super::store::Store;
+use crate::config::location::Location;
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 

@@ -59,7 +59,7 @@ impl Executor {
             Request::Get { name } => self.store.get(&name).await.map(Reply::Object),
             Request::Delete { name } => self.store.delete(&name).await.map(|()| Reply::Done),
             Request::CatchUp => {
-                let read = crate::observe::http::read(&self.calls, false).await;
+                let read = crate::driver::health::read(&self.calls, false).await;
                 read.map(|()| Reply::Done).map_err(|status| status.to_string())
             }
             Request::ReadPeerClock => {

@@ -6,10 +6,10 @@ use detcd_core::start::{Directory, Remains};
 use detcd_core::wal::{MARKS_FILE, WAL_DIR, directory_ids, recorded_incarnation_id, recorded_last_index};
 use detcd_core::{HaltReason, StoreView};
 
+use super::error::StartError;
 use super::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, Marker, lost, wal_dir};
-use crate::member::StartError;
 use crate::os::fs::fs;
 use crate::os::host::Host;
 

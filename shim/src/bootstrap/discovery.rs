@@ -7,23 +7,13 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 
 use super::initial_cluster::list;
-use crate::client::{CallError, Client, ClientFlags, Endpoints};
+use crate::client::{CallError, Client, Endpoints};
 use crate::config::ids::member_id;
+use crate::config::peering::TokenDiscovery;
 use crate::config::{Config, parse_members};
 use crate::os::host::Host;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The settings of discovery through another cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TokenDiscovery {
-    /// `--discovery-token`, which is also the token of the new cluster.
-    pub token: String,
-    /// How to reach the discovery cluster.
-    pub client: ClientFlags,
-    /// How long a connection, and then a round of requests, may take.
-    pub timeouts: (Duration, Duration),
-}
 
 enum Failure {
     Retry(String),

@@ -3,6 +3,7 @@
 
 pub(crate) mod directory;
 pub mod discovery;
+pub(crate) mod error;
 pub(crate) mod etcdutl;
 pub(crate) mod force_new_cluster;
 pub(crate) mod initial_cluster;

@@ -2,12 +2,13 @@
 
 use std::io;
 
-use crate::archive::Location;
 use crate::config::Config;
+use crate::config::arguments::Restore;
+use crate::config::location::Location;
 use crate::os::durable;
 use crate::os::fs::fs;
 use crate::os::host::Host;
-use crate::recovery::restore::{Restore, restore_with};
+use crate::recovery::restore::restore_with;
 
 /// The directory within the data directory that is restored first. It becomes the member's with one rename, so that an
 /// interrupted restore never looks like an empty cluster.

@@ -9,6 +9,7 @@ use detcd_core::start::{Action, Answer, Decision, Directory, Evidence, Flags, JO
 use detcd_core::types::{LogIndex, NodeId};
 use tokio::sync::Notify;
 
+use super::error::StartError;
 use super::initial_cluster::list;
 use super::join::{JoinError, Joining};
 use super::survey::Survey;
@@ -17,9 +18,8 @@ use crate::config::{Config, ids};
 use crate::disk::{DataDir, Marker, database_copy, wal_dir};
 use crate::driver::Published;
 use crate::encryption::Keys;
-use crate::member::StartError;
+use crate::logging::Repeated;
 use crate::net::kubernetes::StatefulSet;
-use crate::os::log_rate_limit::Repeated;
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Starting, request_addition};
 

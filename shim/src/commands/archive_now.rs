@@ -1,21 +1,10 @@
 //! `detcd archive-now`: has a member store a base, and waits until it is restorable.
 
-use std::time::Duration;
-
 use futures_util::stream::{self, StreamExt as _};
 
-use crate::client::ClientFlags;
+pub use crate::config::arguments::ArchiveNow;
 use crate::grpc::archive::{STORE_BASE, StoreBaseResponse};
 use crate::os::blocking::Blocking;
-
-/// The arguments of `detcd archive-now`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ArchiveNow {
-    /// How to reach the cluster.
-    pub client: ClientFlags,
-    /// How long to wait for the base.
-    pub timeout: Duration,
-}
 
 /// Runs the command. Returns its output, or a one-line error.
 pub fn archive_now(args: &ArchiveNow) -> Result<String, String> {

@@ -4,20 +4,11 @@
 
 use std::path::PathBuf;
 
-use crate::config::flags::FlagValues;
+pub use crate::config::arguments::CheckCerts;
+use crate::config::tls::{FlagFile, TlsConfig};
 use crate::config::{Config, config_file};
-use crate::net::tls::{FlagFile, Role, TlsConfig, Trial};
-
-/// The arguments of `detcd check-certs`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CheckCerts {
-    /// The member's flags.
-    pub given: FlagValues,
-    /// Certificate chains that clients present to this member.
-    pub clients: Vec<PathBuf>,
-    /// Certificate chains that other members present when they connect to this one.
-    pub peers: Vec<PathBuf>,
-}
+use crate::net::tls::Trial;
+use crate::pki::x509::Role;
 
 /// The result of `detcd check-certs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

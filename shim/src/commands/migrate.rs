@@ -7,7 +7,7 @@
 //! not stop is compared again after the fetch.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
 use detcd_core::backup::{Restored, Revisions, Source, restore_with_warnings};
@@ -18,36 +18,21 @@ use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
 use prost::Message as _;
 
-use super::verify::Examined;
-use crate::client::{CallError, Client, ClientFlags, Endpoints};
+use crate::client::{CallError, Client, Endpoints};
+pub use crate::config::arguments::Migrate;
 use crate::disk::{ReadOnlyDir, etcd_files};
-use crate::encryption::KeyFlags;
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
 use crate::os::urls::Url;
+use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selection, names};
 use crate::recovery::point_in_time::save;
 use crate::recovery::restore::check_checksum;
 
 /// The member ID of the alarm: "migrate" in ASCII.
 const FENCE_ID: u64 = 0x6d_6967_7261_7465;
-
-/// The arguments of `detcd migrate`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Migrate {
-    /// How to reach the old cluster.
-    pub client: ClientFlags,
-    /// The backup to write.
-    pub save: Option<PathBuf>,
-    /// Whether to lift the fence instead.
-    pub undoes: bool,
-    /// For an undo, the data directories of the stopped new members.
-    pub new_dirs: Vec<PathBuf>,
-    /// Their keys.
-    pub keys: KeyFlags,
-}
 
 /// What must not change while the data is fetched.
 #[derive(Debug, PartialEq)]

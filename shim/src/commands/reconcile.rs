@@ -2,38 +2,20 @@
 //! repeated, so that a Job can run it.
 
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use detcd_core::accounts::{Account, Found, NewPassword, ROOT};
 use detcd_core::api::{Request, Status};
-use detcd_core::proto::authpb::permission;
 use detcd_core::proto::etcdserverpb as pb;
 use prost::Message;
 
-use crate::client::{CallError, Client, ClientFlags, Endpoints};
+use crate::client::{CallError, Client, Endpoints};
 use crate::config::accounts::read_password;
+pub use crate::config::arguments::Reconcile;
 use crate::os::blocking::Blocking;
 use crate::recovery::newest::names;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The arguments of `detcd reconcile`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reconcile {
-    /// How to reach the cluster.
-    pub client: ClientFlags,
-    /// The peer URLs of the members that stay. If there are none, all do.
-    pub peer_urls: Vec<String>,
-    /// Whether to create the user root with the client's password, and to enable authentication.
-    pub enables_auth: bool,
-    /// Users, each with the file that has its password.
-    pub users: Vec<(String, PathBuf)>,
-    /// What those users may do: each name with a kind of access and a prefix.
-    pub grants: Vec<(String, permission::Type, String)>,
-    /// How long to retry.
-    pub timeout: Duration,
-}
 
 fn say(what: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{what}");

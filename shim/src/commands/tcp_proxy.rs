@@ -9,47 +9,13 @@ use std::time::Duration;
 use detcd_core::Instant;
 use tokio::io::copy_bidirectional;
 
+pub use crate::config::arguments::Gateway;
 use crate::net::client_port;
 use crate::os::host::{Host, Stream};
 use crate::os::log_rate_limit::LogRateLimiter;
-use crate::os::urls::Url;
 
 /// How long to wait after the operating system refuses a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The arguments of `detcd gateway start`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gateway {
-    /// The members' client endpoints.
-    pub endpoints: Vec<Url>,
-    /// The address to listen on.
-    pub listen: Url,
-    /// How long an unreachable endpoint is avoided. It is tried earlier only if no other endpoint is reachable.
-    pub retry_delay: Duration,
-    /// The DNS domain whose SRV records replace `endpoints`.
-    pub discovery_domain: Option<String>,
-    /// The suffix of the service name in those records.
-    pub discovery_suffix: Option<String>,
-    /// Whether records of endpoints without TLS are used, too.
-    pub insecure_discovery: bool,
-    /// Whether `--trusted-ca-file` was given. etcd verifies nothing with it either.
-    pub has_ca_file: bool,
-}
-
-impl Default for Gateway {
-    fn default() -> Gateway {
-        let local = |port| Url::parse(&format!("http://127.0.0.1:{port}")).expect("a URL");
-        Gateway {
-            endpoints: vec![local(2379)],
-            listen: local(23790),
-            retry_delay: Duration::from_secs(60),
-            discovery_domain: None,
-            discovery_suffix: None,
-            insecure_discovery: false,
-            has_ca_file: false,
-        }
-    }
-}
 
 /// The proxy's endpoints and their recent connection failures.
 struct Members {

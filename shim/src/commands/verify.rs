@@ -6,39 +6,18 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use detcd_core::backup::{Inspected, Newest, Restored, Source, inspect_revision, restore_revision};
-use detcd_core::encryption::{KeyError, Keyring};
-use detcd_core::types::{ClusterId, NodeId, Revision, Term};
-use detcd_core::{HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
+use detcd_core::backup::{Inspected, Newest, Restored, Source, restore_revision};
+use detcd_core::types::{Revision, Term};
+use report::{Report, line};
 
-use crate::archive::Location;
+use crate::config::backups::PointInTime;
+use crate::config::location::Location;
 use crate::disk::ReadOnlyDir;
-use crate::encryption::KeyFlags;
-use crate::logging::progress::reading;
+use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selected, Selection, position};
-use crate::recovery::point_in_time::{PointInTime, same_cluster, save, wanted};
-use report::{Problem, Report, line};
+use crate::recovery::point_in_time::{same_cluster, save, wanted};
 
-/// The arguments of `detcd verify`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verify {
-    /// The data directory or the archive to check.
-    pub dir: PathBuf,
-    /// The data directories of other members of its cluster.
-    pub other_dirs: Vec<PathBuf>,
-    /// The directory from which to read the WAL, instead of `member/wal`.
-    pub wal_dir: Option<PathBuf>,
-    /// The file in which to save a backup of the newest recoverable state.
-    pub save: Option<PathBuf>,
-    /// Which state to save.
-    pub point: PointInTime,
-    /// Whether to list an archive without reading its objects.
-    pub lists_only: bool,
-    /// The keys of encrypted data.
-    pub keys: KeyFlags,
-    /// Whether to report in JSON.
-    pub as_json: bool,
-}
+pub use crate::config::arguments::Verify;
 
 /// The result of `detcd verify`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,47 +26,6 @@ pub struct Verified {
     pub text: String,
     /// Whether a member started on each of the directories would recover all its data.
     pub is_undamaged: bool,
-}
-
-/// The contents of a detcd data directory, and what is wrong with it.
-pub(crate) struct Examined {
-    pub(crate) found: Inspected,
-    pub(crate) problem: Option<Problem>,
-    /// Why it may lack acknowledged writes even without damage.
-    doubt: Option<&'static str>,
-}
-
-impl Examined {
-    /// Reads a directory, and tries a member's recovery on it. Keeps the state of `revision`, if it has one. Fails if a
-    /// key is missing.
-    pub(crate) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
-        let found = inspect_revision(&dir.listing, keyring, &reading(dir), revision);
-        // Without the key, a backup would silently lack data.
-        if let Some(missing) = missing_key(&found) {
-            return Err(missing.clone());
-        }
-        let problem = match (recovery_outcome(dir, keyring, &found), &found.damage) {
-            (RecoveryOutcome::Halts(reason), _) => Some(Problem::Refused(reason)),
-            (RecoveryOutcome::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
-            (RecoveryOutcome::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
-            (RecoveryOutcome::GoesOn, None) => {
-                found.newest.as_ref().and_then(|newest| newest.unknown).map(Problem::Unknown)
-            }
-        };
-        let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
-        Ok(Examined { found, problem, doubt })
-    }
-
-    /// Returns why the recoverable state may lack writes that the member has acknowledged, if it may.
-    pub(crate) fn loss(&self) -> Option<String> {
-        let Some(problem) = &self.problem else { return self.doubt.map(String::from) };
-        let applied = self.found.newest.as_ref().map(|newest| newest.view.applied()).unwrap_or_default();
-        let last = self.found.log.parts.iter().filter_map(|part| part.entries.last()).map(|entry| entry.index).max();
-        let gap = last
-            .filter(|last| *last > applied)
-            .map(|last| format!("; its WAL reaches entry {last}, but nothing after entry {applied} can be recovered"));
-        Some(format!("it is damaged: {}{}", problem.describe(), gap.unwrap_or_default()))
-    }
 }
 
 /// Checks data directories without modifying them, and saves a backup of the newest one if `args.save` is set.
@@ -159,27 +97,6 @@ fn open(path: &Path, args: &Verify) -> Result<ReadOnlyDir, String> {
         return Err(format!("--save: {} must be outside the data directory", file.display()));
     }
     Ok(dir)
-}
-
-/// Returns the error for a master key that the WAL or the newest checkpoint needs, if it was not given.
-fn missing_key(found: &Inspected) -> Option<&KeyError> {
-    let mut reasons = found.damage.iter().chain(found.checkpoints.first().and_then(|file| file.damage.as_ref()));
-    found.log.missing_key.as_ref().or(reasons.find_map(|reason| match reason {
-        HaltReason::Encryption { error: missing @ KeyError::Missing { .. }, .. } => Some(missing),
-        _ => None,
-    }))
-}
-
-/// Runs the member's startup recovery read-only and returns its outcome.
-fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> RecoveryOutcome {
-    let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
-    let mut members: Vec<Member> =
-        found.newest.iter().flat_map(|newest| newest.view.members()).map(Member::from).collect();
-    if members.iter().all(|member| member.id != id) {
-        members.push(Member { id, name: String::new(), peer_urls: Vec::new() });
-    }
-    let config = NodeConfig { may_found: false, ..NodeConfig::with_etcd_defaults(cluster_id, id, members, 0) };
-    Node::try_open(config, keyring, dir.listing.clone(), &|file, offset, len| dir.read(file, offset, len))
 }
 
 /// Saves the state that `point` selects. Returns its revision before any bump, and warnings.

@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use detcd_core::archive::Target;
+use detcd_core::types::Revision;
+
 use super::flags::FlagValues;
+use super::location::Location;
 use super::subcommands::{parse_revision, parse_time};
 use super::{ConfigError, duration, invalid, number};
-use crate::archive::{ArchiveSettings, Location};
-use crate::recovery::point_in_time::PointInTime;
 
 /// The settings of a member's backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,4 +77,30 @@ fn database_copy_interval(given: &FlagValues) -> Result<Option<Duration>, Config
         return Err(invalid(FLAG, "cannot be combined with encryption at rest, because the copy is plaintext"));
     }
     Ok(interval)
+}
+
+/// The settings of continuous backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveSettings {
+    /// Where the archive is.
+    pub location: Location,
+    /// How far it may be behind.
+    pub lag_max: Duration,
+    /// How long a revision stays restorable.
+    pub retention: Duration,
+    /// The size of the backlog, or 0 for a default that fits the memory limit.
+    pub buffer_bytes: u64,
+}
+
+/// The flags that say which state to restore, and which revision it gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PointInTime {
+    /// `--revision` or `--time`.
+    pub target: Target,
+    /// `--bump-revision`, if it is given.
+    pub bump: Option<Revision>,
+    /// `--mark-compacted`, if it is given.
+    pub mark_compacted: Option<bool>,
+    /// Whether no other member is restored, so that the bump may depend on the archive's other histories.
+    pub is_only_restore: bool,
 }

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
+use super::existing_data;
 use crate::config::flags::{self, FLAGS, FlagValues};
 use crate::config::yaml;
-use crate::disk::DataDir;
 use crate::os::fs::fs;
 
 /// The nested sections, each with the prefix that turns its keys into flag names.
@@ -164,7 +164,7 @@ fn converted(name: &str, text: &str) -> Option<String> {
 fn check_renamed(given: &FlagValues, folder: &Path) -> Result<(), FileError> {
     let (field, suffix) = if given.get("data-dir").is_some() { ("data-dir", "") } else { ("name", ".etcd") };
     let Some(text) = given.get(field) else { return Ok(()) };
-    let holds_member = |dir: &String| DataDir::holds_member(&folder.join(dir));
+    let holds_member = |dir: &String| existing_data::holds_member(&folder.join(dir));
     let integer = flags::integer(text).map(|number| number.to_string());
     let float = text.parse::<f64>().ok().map(|number| Value::from(number).to_string());
     let mut readings = float.into_iter().chain(integer).chain(boolean(text)).map(|former| former + suffix);

@@ -6,18 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::commands::archive_now::ArchiveNow;
-use crate::commands::check_certs::CheckCerts;
-use crate::commands::migrate::Migrate;
-use crate::commands::reconcile::Reconcile;
-use crate::commands::tcp_proxy::Gateway;
-use crate::commands::top::Top;
-use crate::commands::undelete::Undelete;
-use crate::commands::verify::Verify;
+use super::arguments::{ArchiveNow, CheckCerts, Gateway, Migrate, Reconcile, Restore, Top, Undelete, Verify};
 use crate::config::durations;
 use crate::config::etcd_flags::{self, EtcdFlag};
 use crate::config::subcommands::{self, SUBCOMMANDS, USAGE};
-use crate::recovery::restore::Restore;
 
 /// The definition of a server flag.
 #[derive(Clone, Copy, Debug)]

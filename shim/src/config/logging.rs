@@ -1,13 +1,11 @@
 //! Validates `--log-outputs` and the flags of log rotation.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
 use super::flags::FlagValues;
 use super::{Adjustment, ConfigError, invalid, names, switch, text};
-use crate::logging::log_outputs::{LogConfig, LogOutput};
-use crate::logging::log_rotation::Rotation;
 
 const SETTINGS: &str = "log-rotation-config-json";
 
@@ -55,4 +53,45 @@ fn rotation(given: &FlagValues, adjustments: &mut Vec<Adjustment>) -> Result<Rot
         }
     }
     Ok(rotation)
+}
+
+/// The settings of `--log-rotation-config-json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rotation {
+    /// A file is rotated before it exceeds this size.
+    pub bytes_max: u64,
+    /// Rotated files older than this many days are deleted. 0 keeps all.
+    pub days_max: u64,
+    /// The number of rotated files to keep. 0 keeps all.
+    pub backups_max: u64,
+    /// Whether rotated files are compressed with gzip.
+    pub compresses: bool,
+}
+
+impl Default for Rotation {
+    fn default() -> Rotation {
+        Rotation { bytes_max: 100 << 20, days_max: 0, backups_max: 0, compresses: false }
+    }
+}
+
+/// A log destination.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogOutput {
+    /// Standard error.
+    Stderr,
+    /// Standard output.
+    Stdout,
+    /// The systemd journal, with each line's level as its priority.
+    Journal,
+    /// A file, which is appended to.
+    File(PathBuf),
+}
+
+/// The validated values of `--log-outputs` and of the rotation flags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogConfig {
+    /// The destinations, without duplicates. If there are none, the log goes to stderr.
+    pub outputs: Vec<LogOutput>,
+    /// How files are rotated, or `None` if they are not.
+    pub rotation: Option<Rotation>,
 }

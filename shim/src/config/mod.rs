@@ -1,22 +1,28 @@
 //! A member's configuration: turns flag values into a [`Config`], validating them as etcd does (contract, section 4).
 
 pub(crate) mod accounts;
-mod backups;
+pub(crate) mod arguments;
+pub(crate) mod backups;
 pub(crate) mod cipher_suites;
 pub mod config_file;
 pub(crate) mod durations;
+pub(crate) mod encryption;
 pub mod etcd_flags;
+pub(crate) mod existing_data;
 pub mod flags;
 #[doc(hidden)]
 pub mod ids;
 mod implied;
-mod logging;
+pub(crate) mod jwt;
+pub(crate) mod location;
+pub(crate) mod logging;
 pub mod peering;
 #[doc(hidden)]
 pub mod recording;
-mod security;
+pub(crate) mod security;
 pub(crate) mod stateful_set;
 mod subcommands;
+pub(crate) mod tls;
 mod yaml;
 
 use std::path::PathBuf;
@@ -30,26 +36,22 @@ use detcd_core::{Member, NodeConfig};
 use detcd_wire::Manners;
 
 pub use self::backups::Backups;
+use self::encryption::EncryptionConfig;
+use self::logging::LogConfig;
+use self::peering::TokenDiscovery;
 use self::recording::RecordConfig;
-use crate::bootstrap::discovery::TokenDiscovery;
+use self::security::{Access, UsersConfig};
+use self::tls::TlsConfig;
 use crate::config::flags::{FLAGS, FlagValues};
 use crate::config::peering::Peering;
-use crate::disk::{DataDir, wal_dir};
-use crate::encryption::EncryptionConfig;
-use crate::logging::log_outputs::LogConfig;
-use crate::net::cors::Access;
-use crate::net::tls::TlsConfig;
 pub use crate::os::urls;
 use crate::os::urls::Url;
-use crate::peers::FRAME_BYTES_MAX;
-use crate::users::UsersConfig;
 
 pub use implied::Adjustment;
 
 /// The upper limit of `--max-request-bytes`. A request must fit into one peer frame, with the overhead of the log and
 /// Raft.
-const REQUEST_BYTES_MAX: u64 = 32 << 20;
-const _: () = assert!(REQUEST_BYTES_MAX as usize <= FRAME_BYTES_MAX / 2, "a request and what is added fit in a frame");
+pub(crate) const REQUEST_BYTES_MAX: u64 = 32 << 20;
 /// The shortest period of automatic compaction, which samples the revision ten times per period.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// What etcd adds to the request limit for gRPC's own bytes (contract, section 1).
@@ -198,7 +200,8 @@ impl Config {
         let name = text(given, "name").to_string();
         let wal_dir = given.get("wal-dir").map(PathBuf::from);
         let data_dir = given.get("data-dir").map_or_else(|| PathBuf::from(format!("{name}.etcd")), PathBuf::from);
-        let has_data = DataDir::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(wal_dir::holds_wal);
+        let has_data =
+            existing_data::holds_member(&data_dir) || wal_dir.as_deref().is_some_and(existing_data::holds_wal);
         check_unsupported(given, has_data)?;
         let (heartbeat_interval, election_timeout) = timing(given)?;
         let peering = Peering::new(given)?;

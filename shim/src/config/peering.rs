@@ -1,10 +1,10 @@
 //! The flags that say where a member is and how it finds the others, beyond a literal `--initial-cluster`.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
+use super::arguments::ClientFlags;
 use super::{ConfigError, duration, gate, implied, invalid, switch, text, urls};
-use crate::bootstrap::discovery::TokenDiscovery;
-use crate::client::ClientFlags;
 use crate::config::flags::FlagValues;
 use crate::os::urls::Url;
 
@@ -109,6 +109,17 @@ pub(super) fn is_joining(given: &FlagValues) -> bool {
     text(given, "initial-cluster-state") == "existing"
         || position.is_none() && switch(given, "auto-join") == Ok(true)
         || position > Some(0) && given.get("restore-from").is_some()
+}
+
+/// The settings of discovery through another cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenDiscovery {
+    /// `--discovery-token`, which is also the token of the new cluster.
+    pub token: String,
+    /// How to reach the discovery cluster.
+    pub client: ClientFlags,
+    /// How long a connection, and then a round of requests, may take.
+    pub timeouts: (Duration, Duration),
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::cipher_suites::{Suites, Versions};
+use super::encryption::{EncryptionConfig, KeySource};
+use super::jwt::JwtConfig;
+use super::tls::{FlagFile, Pair, TlsConfig};
 use super::{Config, ConfigError, duration, invalid, names, number, switch, text, u32_of};
 use crate::config::flags::FlagValues;
-use crate::encryption::{EncryptionConfig, KeySource};
-use crate::net::tls::{FlagFile, Pair, Suites, TlsConfig, Versions};
 use crate::os::urls::Url;
-use crate::users::{JwtConfig, UsersConfig};
 
 /// The flags for one kind of port.
 struct Side {
@@ -191,5 +192,34 @@ impl Config {
                 "ignoring insecure cipher suites; remove them from --cipher-suites"
             );
         }
+    }
+}
+
+/// The authentication settings.
+#[derive(Clone, Debug, Default)]
+pub struct UsersConfig {
+    /// The JWT settings, or `None` to use simple tokens.
+    pub jwt: Option<JwtConfig>,
+    /// The bcrypt cost for new password hashes.
+    pub bcrypt_cost: u32,
+    /// Whether a client certificate's Common Name identifies the user (`--client-cert-auth`).
+    pub by_certificate: bool,
+}
+
+/// The wildcard that allows every host or origin.
+pub(crate) const ALL: &str = "*";
+
+/// The hosts and origins allowed in plain HTTP requests. `*` in a list allows all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    /// The accepted values of the `Host` header, without a port.
+    pub hosts: Vec<String>,
+    /// The origins (scheme, host and port) that CORS allows to read responses.
+    pub origins: Vec<String>,
+}
+
+impl Default for Access {
+    fn default() -> Access {
+        Access { hosts: vec![ALL.into()], origins: vec![ALL.into()] }
     }
 }

@@ -6,20 +6,14 @@ use std::time::Duration;
 use detcd_core::archive::Target;
 use detcd_core::proto::authpb::permission;
 
+use super::arguments::{
+    ArchiveNow, ClientFlags, Gateway, Matching, Migrate, Reconcile, Restore, Top, Undelete, Verify,
+};
+use super::backups::PointInTime;
 use super::durations;
+use super::encryption::KeyFlags;
 use super::flags::{Command, FlagsError, boolean, flag};
-use crate::client::ClientFlags;
-use crate::commands::archive_now::ArchiveNow;
-use crate::commands::migrate::Migrate;
-use crate::commands::reconcile::Reconcile;
-use crate::commands::tcp_proxy::Gateway;
-use crate::commands::top::Top;
-use crate::commands::undelete::{Matching, Undelete};
-use crate::commands::verify::Verify;
-use crate::encryption::KeyFlags;
 use crate::os::urls::{Url, UrlError};
-use crate::recovery::point_in_time::PointInTime;
-use crate::recovery::restore::Restore;
 
 /// The subcommands that take no flags of a member.
 pub(super) const WITH_OWN_FLAGS: [&str; 7] =

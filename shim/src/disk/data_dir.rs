@@ -45,7 +45,7 @@ impl Marker {
 
     /// Returns whether a data directory has nothing else.
     pub(crate) fn is_alone(self, data_dir: &Path) -> bool {
-        let count = |dir: &Path| super::wal_dir::names_in(dir).filter(|name| name != "lost+found").count();
+        let count = |dir: &Path| crate::os::fs::names_in(dir).filter(|name| name != "lost+found").count();
         self.is_set(data_dir) && count(data_dir) == 1 && count(&data_dir.join("member")) == 1
     }
 

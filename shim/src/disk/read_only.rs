@@ -10,7 +10,8 @@ use detcd_core::{DiskError, Listing};
 
 use super::data_dir::{DataDirError, files_with_wal};
 use super::etcd_files::has_stray_database;
-use super::wal_dir::{check_id, holds_checkpoint, holds_wal, path_of};
+use super::wal_dir::{check_id, holds_checkpoint, path_of};
+use crate::config::existing_data::holds_wal;
 use crate::os::fs::{File, LockMode, OpenMode, fs};
 
 /// A detcd or etcd data directory under a shared lock. No member can run on it, but other readers can open it.

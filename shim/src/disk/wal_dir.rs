@@ -16,8 +16,9 @@ use detcd_core::snapshot::CHECKPOINT_DIR;
 use detcd_core::wal::WAL_DIR;
 
 use super::data_dir::{DataDirError, Marker, create, lock, refused, sync_with_ancestors};
+pub use crate::config::existing_data::holds_wal;
 use crate::os::durable;
-use crate::os::fs::fs;
+use crate::os::fs::{fs, names_in};
 use crate::os::host::Host;
 
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
@@ -27,11 +28,6 @@ const NEW_ID_FILE: &str = "wal.id.tmp";
 /// Returns the path of `file`, which is relative to `data_dir`, if the files of `member/wal` are in `wal_dir`.
 pub(crate) fn path_of(data_dir: &Path, wal_dir: &Path, file: &str) -> PathBuf {
     Path::new(file).strip_prefix(WAL_DIR).map_or_else(|_| data_dir.join(file), |name| wal_dir.join(name))
-}
-
-/// Returns whether a directory contains a WAL segment.
-pub fn holds_wal(wal_dir: &Path) -> bool {
-    names_in(wal_dir).any(|name| name.ends_with(".wal"))
 }
 
 /// Returns whether a data directory contains a checkpoint.
@@ -252,10 +248,6 @@ fn is_same(one: &Path, other: &Path) -> bool {
         (Ok(one), Ok(other)) => (one.device, one.inode) == (other.device, other.inode),
         _ => std::path::absolute(one).ok() == std::path::absolute(other).ok(),
     }
-}
-
-pub(super) fn names_in(dir: &Path) -> impl Iterator<Item = String> {
-    fs().read_dir(dir).into_iter().flatten().flatten().map(|name| name.to_string_lossy().into_owned())
 }
 
 /// Attributes an error to `--wal-dir`.

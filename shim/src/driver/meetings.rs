@@ -6,7 +6,7 @@ use detcd_core::start::{Meeting, Report, meet};
 use detcd_core::{HaltReason, Instant};
 use tokio::sync::watch;
 
-use crate::os::log_rate_limit::limited;
+use crate::logging::limited;
 
 /// How long a meeting is reported. Probes repeat it every 4 seconds.
 const REPORTED_FOR: Duration = Duration::from_secs(15);

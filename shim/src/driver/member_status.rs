@@ -116,6 +116,18 @@ impl MemberStatus {
     }
 }
 
+/// Returns a peer that has a different history, with the evidence.
+pub(crate) fn split_brain(
+    status: &detcd_core::NodeStatus,
+    view: &detcd_core::StoreView,
+) -> Option<(detcd_core::types::NodeId, PeerRejection)> {
+    status.unheard.filter(|(_, why)| match why {
+        // A cluster that was restored or forced is meant to differ from its former members.
+        PeerRejection::OtherFounding | PeerRejection::OtherHistory => view.is_from_flags(),
+        other => *other == PeerRejection::LostHistory,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

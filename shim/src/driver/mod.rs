@@ -11,6 +11,7 @@ pub(crate) mod fair_queue;
 #[cfg(test)]
 pub(crate) mod fake_node;
 pub(crate) mod hashing;
+pub(crate) mod health;
 #[doc(hidden)]
 pub mod inbox;
 pub(crate) mod lanes;
@@ -42,6 +43,7 @@ use self::inbox::{Answer, Item, Pushed};
 use self::member_status::{MemoryStatus, Usage};
 use self::pending::{Call, Pending};
 use self::slowed::Slowed;
+pub use crate::os::environment::Step;
 
 /// The longest that the loop waits for an input, even if the node has requested no wake-up.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -90,21 +92,6 @@ pub trait IoBackend {
 
     /// Closes the input queue after the node has exited. Queued and future items are dropped.
     fn close(&mut self);
-}
-
-/// A step that the node has just taken, or its opening.
-#[non_exhaustive]
-pub struct Step<'a> {
-    /// The time at which the step began.
-    pub began: Instant,
-    /// Its effects, notes and activity.
-    pub outputs: &'a Outputs,
-    /// The node after the step.
-    pub node: &'a Node,
-    /// The node's status after the step.
-    pub status: &'a NodeStatus,
-    /// The store after the step.
-    pub view: &'a StoreView,
 }
 
 /// The former name of [`IoBackend`].

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use detcd_core::Instant;
+use serde::{Deserialize, Serialize};
 
 use super::fair_queue::{Client, Connection};
-use crate::load::report::SlowedClient;
 
 /// The number of clients that are tracked. A new one replaces the one that has waited least.
 const CLIENTS_MAX: usize = 32;
@@ -84,6 +84,16 @@ impl Slowed {
         };
         clients.into_iter().take(rows_max).map(row).collect()
     }
+}
+
+/// A client whose requests had to wait for their turn. The counts start over after a minute without any.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct SlowedClient {
+    /// The user, or without authentication the address.
+    pub name: String,
+    pub requests: u64,
+    pub refused: u64,
+    pub waited_s: f64,
 }
 
 #[cfg(test)]

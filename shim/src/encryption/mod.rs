@@ -16,35 +16,17 @@ use prometheus::IntCounter;
 use tokio::sync::watch;
 
 use self::format::Appearance;
-pub use self::source::KeySource;
 use crate::config::Config;
-use crate::disk::wal_dir::{holds_checkpoint, holds_wal, path_of};
+pub use crate::config::encryption::KeySource;
+pub use crate::config::encryption::{EncryptionConfig, KeyFlags};
+use crate::config::existing_data::holds_wal;
+use crate::disk::wal_dir::{holds_checkpoint, path_of};
 use crate::driver::calls::Calls;
 use crate::os::fs::fs;
 use crate::os::host::Host;
 
 /// How long reloaded keys must stay the same before they are used.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
-
-/// The settings of encryption at rest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EncryptionConfig {
-    /// Where the keys come from.
-    pub source: KeySource,
-    /// How often they are read again; zero for never.
-    pub reload_interval: Duration,
-    /// Whether plaintext is rejected.
-    pub is_required: bool,
-}
-
-/// The key flags of a subcommand that only reads.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyFlags {
-    /// The value of `--encryption-key-file`.
-    pub file: Option<String>,
-    /// The value of `--encryption-key-command`.
-    pub command: Option<String>,
-}
 
 impl KeyFlags {
     /// Reads the keys. There are none without a flag.

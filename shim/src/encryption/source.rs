@@ -1,7 +1,7 @@
 //! Reads master keys from a file or from a command.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 
 use super::format::Appearance;
+use crate::config::encryption::KeySource;
 use crate::os::durable::sync_ancestors;
 use crate::os::environment;
 use crate::os::fs::{FileKind, OpenMode, fs};
@@ -19,25 +20,7 @@ const BYTES_MAX: u64 = 64 << 10;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const SHELL: &str = "/bin/sh";
 
-/// Where master keys come from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeySource {
-    /// `--encryption-key-file`.
-    File(PathBuf),
-    /// `--encryption-key-command`.
-    Command(String),
-}
-
 impl KeySource {
-    /// Returns the source that the two flags name, if any. Fails if both are set.
-    pub(crate) fn of_flags(file: Option<&str>, command: Option<&str>) -> Result<Option<KeySource>, &'static str> {
-        match (file, command) {
-            (Some(_), Some(_)) => Err("cannot be combined with --encryption-key-command"),
-            (Some(file), None) => Ok(Some(KeySource::File(file.into()))),
-            (None, command) => Ok(command.map(|command| KeySource::Command(command.into()))),
-        }
-    }
-
     /// Prefixes an error with the flag. The command is left out, because it may contain credentials.
     pub(super) fn error(&self, why: &str) -> String {
         match self {

@@ -43,7 +43,7 @@ impl Services {
         let queue = self.archive.get().cloned();
         let queue =
             queue.ok_or_else(|| Status::new(Code::FailedPrecondition, "the member runs without --archive-url"))?;
-        crate::observe::http::read(&self.calls, false).await.map_err(status::to_grpc)?;
+        crate::driver::health::read(&self.calls, false).await.map_err(status::to_grpc)?;
         let services = Arc::clone(&self);
         Ok(Produced::spawn(self.calls.host(), move |responses| async move {
             tokio::select! {

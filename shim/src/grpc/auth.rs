@@ -14,7 +14,7 @@ use super::status::to_grpc;
 use super::{CallMetadata, Services};
 use crate::driver::calls::Outcome;
 use crate::logging::audit::{self, AuditEvent};
-use crate::os::log_rate_limit::limited;
+use crate::logging::limited;
 use crate::users::Password;
 
 /// The maximum number of attempts of a request that fails because of concurrent auth changes.

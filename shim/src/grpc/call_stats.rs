@@ -5,9 +5,9 @@ use std::time::Duration;
 use detcd_wire::{Call, Report};
 
 use super::routes::METHODS;
+use crate::logging::limited;
 use crate::metrics::{CallMetrics, RequestMetrics};
 use crate::os::host::Host;
-use crate::os::log_rate_limit::limited;
 use crate::os::socket::origin;
 
 /// The metrics of calls, and the thresholds from which `request_log` logs a call.

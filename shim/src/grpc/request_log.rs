@@ -17,11 +17,9 @@ use super::routes::METHODS;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
 use crate::load::report::Client;
 use crate::load::{Exchange, Load};
-use crate::logging::request_text;
+use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, REPLACE_MEMBER};
+use crate::logging::{limited, request_text};
 use crate::metrics::READ_ONLY_TXN;
-use crate::observe::memory::FREE_MEMORY;
-use crate::observe::node::{FREE_SPACE, REPLACE_MEMBER};
-use crate::os::log_rate_limit::limited;
 use crate::os::socket::origin;
 
 /// A request of at least this size is logged as large.

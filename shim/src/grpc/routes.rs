@@ -20,10 +20,11 @@ use super::status::to_grpc;
 use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
 use crate::config::Config;
+use crate::config::security::Access;
 use crate::driver::calls::Answered;
 use crate::load::{Load, Sources};
 use crate::metrics::{MethodInfo, Metrics, READ_ONLY_TXN};
-use crate::net::cors::{Access, AllowedOrigin};
+use crate::net::cors::AllowedOrigin;
 use crate::os::host::Task;
 use crate::peers::Dialer;
 
@@ -337,9 +338,9 @@ impl Routes {
                 true => Either::Right(Arc::clone(&self.gateway).answer(request)),
             })
         } else {
-            return Either::Right(crate::observe::http::plain(&self.plain, request));
+            return Either::Right(crate::net::http::plain(&self.plain, request));
         };
-        Either::Left(answer.map(crate::observe::http::boxed))
+        Either::Left(answer.map(crate::net::http::boxed))
     }
 }
 
@@ -366,7 +367,7 @@ impl Service for Routes {
         let is_shared = self.console.is_none() || !console::serves(request.uri().path());
         let (answer, allowed) = match self.admit(&request) {
             Ok(allowed) => (Either::Left(self.answer(request)), Some(allowed).filter(|_| is_shared)),
-            Err(refusal) => (Either::Right(std::future::ready(crate::observe::http::boxed(*refusal))), None),
+            Err(refusal) => (Either::Right(std::future::ready(crate::net::http::boxed(*refusal))), None),
         };
         async move {
             let mut answer = answer.await;

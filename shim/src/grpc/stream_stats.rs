@@ -17,8 +17,7 @@ use super::routes::{METHODS, Row};
 use super::{CallMetadata, Services};
 use crate::load::report::Client;
 use crate::load::{Exchange, Load};
-use crate::logging::request_text;
-use crate::os::log_rate_limit::limited;
+use crate::logging::{limited, request_text};
 use crate::os::socket::origin;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";

@@ -31,7 +31,7 @@ use self::report::{Client, PrefixSpace, PrefixWrites, Report, Space};
 use self::sample::Sample;
 use self::watchers::Watchers;
 use crate::driver::calls::Calls;
-use crate::observe::node::name_of;
+use crate::logging::name_of;
 
 /// In samples and rankings, an operation weighs as much as this many bytes.
 const OPERATION_WEIGHT: u64 = 1024;

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::driver::slowed::SlowedClient;
+
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Report {
     pub member: String,
@@ -16,16 +18,6 @@ pub struct Report {
     /// Older members do not report it.
     #[serde(default)]
     pub slowed: Vec<SlowedClient>,
-}
-
-/// A client whose requests had to wait for their turn. The counts start over after a minute without any.
-#[derive(Debug, Deserialize, Serialize)]
-pub struct SlowedClient {
-    /// The user, or without authentication the address.
-    pub name: String,
-    pub requests: u64,
-    pub refused: u64,
-    pub waited_s: f64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -7,7 +7,7 @@ use detcd_core::api::{Caller, Code, Request, Status};
 use detcd_core::proto::etcdserverpb::TxnRequest;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 
-use crate::os::log_rate_limit::limited;
+use super::limited;
 use crate::os::socket::origin;
 
 /// The maximum length of a name or key, and number of a transaction's keys, in a line. They bound its size whatever

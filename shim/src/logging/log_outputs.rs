@@ -16,7 +16,8 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::log_rotation::LogFile;
-pub use super::log_rotation::Rotation;
+pub use crate::config::logging::Rotation;
+pub use crate::config::logging::{LogConfig, LogOutput};
 use crate::os::host::Host;
 
 /// The socket of journald's native protocol.
@@ -79,28 +80,6 @@ fn write_to_sinks(level: Level, line: &[u8]) -> io::Result<()> {
         io::stderr().write_all(line)?;
     }
     Ok(())
-}
-
-/// A log destination.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LogOutput {
-    /// Standard error.
-    Stderr,
-    /// Standard output.
-    Stdout,
-    /// The systemd journal, with each line's level as its priority.
-    Journal,
-    /// A file, which is appended to.
-    File(PathBuf),
-}
-
-/// The validated values of `--log-outputs` and of the rotation flags.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogConfig {
-    /// The destinations, without duplicates. If there are none, the log goes to stderr.
-    pub outputs: Vec<LogOutput>,
-    /// How files are rotated, or `None` if they are not.
-    pub rotation: Option<Rotation>,
 }
 
 /// Opens the destinations of the global logger. Only the first call in a process takes effect.

@@ -17,6 +17,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use time::OffsetDateTime;
 
+use crate::config::logging::Rotation;
 use crate::os::durable;
 use crate::os::host::Host;
 
@@ -24,25 +25,6 @@ use crate::os::host::Host;
 const STAMP: &str = "0000-00-00T00-00-00.000";
 /// How often files are deleted without a rotation: they age, and what failed may work later.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The settings of `--log-rotation-config-json`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
-    /// A file is rotated before it exceeds this size.
-    pub bytes_max: u64,
-    /// Rotated files older than this many days are deleted. 0 keeps all.
-    pub days_max: u64,
-    /// The number of rotated files to keep. 0 keeps all.
-    pub backups_max: u64,
-    /// Whether rotated files are compressed with gzip.
-    pub compresses: bool,
-}
-
-impl Default for Rotation {
-    fn default() -> Rotation {
-        Rotation { bytes_max: 100 << 20, days_max: 0, backups_max: 0, compresses: false }
-    }
-}
 
 /// A log file.
 pub(super) struct LogFile {

@@ -1,13 +1,10 @@
 //! Reports the progress of long work on stderr.
 
-use std::cell::RefCell;
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::Duration;
 
-use bytes::Bytes;
-use detcd_core::{DiskError, Instant};
+use detcd_core::Instant;
 
-use crate::disk::ReadOnlyDir;
 use crate::os::host::Host;
 
 /// The time before the first report and between two: on a terminal, where each replaces the last, and in a script.
@@ -48,14 +45,5 @@ impl Drop for Progress {
         if self.is_terminal && self.is_shown {
             let _ = write!(stderr(), "\x1b[K");
         }
-    }
-}
-
-/// Returns a function that reads the files of `dir`, and reports how much of them it has read.
-pub(crate) fn reading(dir: &ReadOnlyDir) -> impl Fn(&str, u64, u64) -> Result<Bytes, DiskError> {
-    let total = dir.listing.files.iter().filter(|(name, _)| !name.ends_with(".tmp")).map(|(_, bytes)| bytes).sum();
-    let progress = RefCell::new(Progress::new(&Host::start(), "reading the data directory", total));
-    move |file, offset, len| {
-        dir.read(file, offset, len).inspect(|read| progress.borrow_mut().advance(read.len() as u64))
     }
 }

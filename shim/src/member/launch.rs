@@ -9,9 +9,10 @@ use detcd_recording::Recorder;
 use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 
+use super::after_loading;
 use super::real_backend::{self, RealBackend};
-use super::{StartError, after_loading};
 use crate::archive::Feed;
+use crate::bootstrap::error::StartError;
 use crate::bootstrap::start::Start;
 use crate::disk::database_copy::Copier;
 use crate::disk::marks_link::MarksLink;

@@ -21,24 +21,23 @@ use tokio::sync::{Semaphore, watch};
 use self::launch::{Handles, Launch, Launched};
 use self::scaling::Scaling;
 use crate::archive::{self, Archiving};
-use crate::bootstrap::etcdutl::RestoredDirError;
-use crate::bootstrap::force_new_cluster::ForceError;
+pub use crate::bootstrap::error::StartError;
 use crate::bootstrap::initial_cluster;
-use crate::bootstrap::join::JoinError;
 use crate::bootstrap::start::Start;
 use crate::config::Config;
 use crate::config::recording::RecordConfig;
-use crate::disk::{DataDirError, lost};
+use crate::config::tls::TlsConfig;
+use crate::disk::lost;
 use crate::driver::calls::Calls;
 use crate::driver::{End, Published};
 use crate::encryption::{self, Keys};
 use crate::grpc::{LargeReads, Routes, Services};
+use crate::logging::name_of;
 use crate::metrics::Metrics;
 use crate::net::client_port::{self, connections};
 use crate::net::port::Port;
-use crate::net::tls::{Tls, TlsConfig, TlsError};
+use crate::net::tls::Tls;
 use crate::observe::memory::{fit_to_limit, monitor};
-use crate::observe::node::name_of;
 use crate::observe::probes::Probes;
 use crate::observe::status_changes::log_changes;
 use crate::observe::{http, startup};
@@ -46,8 +45,8 @@ use crate::os::environment::Limit;
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes};
+use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
-use crate::users::{JwtError, Users};
 
 /// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
 /// disk. A second signal ends the process at once.
@@ -58,52 +57,6 @@ const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a starting member waits after a failed round trip through the leader.
 const READY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The reason why a member could not start, as one line for the operator.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// A listen address cannot be bound.
-    #[error("--{flag}: cannot listen on {url}: {error}")]
-    Listen {
-        /// The flag that gave the address.
-        flag: &'static str,
-        /// The listen URL.
-        url: Url,
-        /// The I/O error.
-        error: io::Error,
-    },
-    /// A TLS certificate, key or CRL file cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The JWT keys cannot be used.
-    #[error(transparent)]
-    Jwt(#[from] JwtError),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The member cannot join or bootstrap the cluster.
-    #[error(transparent)]
-    Joining(#[from] JoinError),
-    /// The data directory has etcd's files, and cannot be converted.
-    #[error(transparent)]
-    Restored(#[from] RestoredDirError),
-    /// `--force-new-cluster` was rejected or failed.
-    #[error(transparent)]
-    ForceNewCluster(#[from] ForceError),
-    /// The encryption keys cannot be loaded.
-    #[error("{0}")]
-    Keys(String),
-    /// The settings of continuous backup cannot be used.
-    #[error("{0}")]
-    Archive(String),
-    /// The flight recorder cannot be started.
-    #[error("{0}")]
-    Recording(String),
-    /// The operating system could not provide entropy or a thread.
-    #[error("operating system error: {0}")]
-    System(#[from] io::Error),
-}
 
 /// A running member. Dropping it leaves the node's thread running; [`Member::stop`] ends it.
 pub struct Member {

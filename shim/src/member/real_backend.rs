@@ -11,8 +11,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::disk::Disk;
 use crate::driver::inbox::{Inbox, Item};
-use crate::driver::{Driver, End, IoBackend, Step};
+use crate::driver::{Driver, End, IoBackend};
 use crate::observe::node::NodeObserver;
+use crate::os::environment::Step;
 use crate::os::host::Host;
 use crate::peers::Outboxes;
 

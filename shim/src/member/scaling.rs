@@ -12,8 +12,8 @@ use detcd_core::{Phase, Role, StoreView};
 use futures_util::future::join_all;
 
 use crate::driver::calls::Calls;
+use crate::logging::Repeated;
 use crate::net::kubernetes::StatefulSet;
-use crate::os::log_rate_limit::Repeated;
 use crate::peers::{Dialer, ask_for_members, peer_urls};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use prometheus::{Histogram, IntGauge, Registry};
 
 use super::{gauge, histogram};
 use crate::disk::Synced;
-use crate::os::log_rate_limit::limited;
+use crate::logging::limited;
 
 /// An fsync that takes longer is logged, as in etcd.
 const FSYNC_TIME_MAX: Duration = Duration::from_secs(1);

@@ -271,7 +271,7 @@ impl Metrics {
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
             (
                 &gauges.has_two_histories,
-                i64::from(has_met || crate::observe::http::split_brain(&status, &view).is_some()),
+                i64::from(has_met || crate::driver::member_status::split_brain(&status, &view).is_some()),
             ),
             (&gauges.files_used, fs().read_dir("/proc/self/fd".as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),

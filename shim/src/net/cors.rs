@@ -9,26 +9,10 @@ use detcd_core::Instant;
 use detcd_wire::Transport;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 
-use crate::observe::http::answer;
+use super::http::answer;
+use crate::config::security::ALL;
+pub use crate::config::security::Access;
 use crate::os::log_rate_limit::LogRateLimiter;
-
-/// The wildcard that allows every host or origin.
-const ALL: &str = "*";
-
-/// The hosts and origins allowed in plain HTTP requests. `*` in a list allows all.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
-    /// The accepted values of the `Host` header, without a port.
-    pub hosts: Vec<String>,
-    /// The origins (scheme, host and port) that CORS allows to read responses.
-    pub origins: Vec<String>,
-}
-
-impl Default for Access {
-    fn default() -> Access {
-        Access { hosts: vec![ALL.into()], origins: vec![ALL.into()] }
-    }
-}
 
 /// The `Access-Control-Allow-Origin` value for a response, if the request's origin is allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]

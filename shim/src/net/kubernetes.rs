@@ -12,8 +12,9 @@ use http::{Request, StatusCode};
 use serde_json::Value;
 
 use super::http_client::exchange;
-use super::tls::{FlagFile, Http, Tls, TlsConfig};
+use super::tls::{Http, Tls};
 use crate::config::stateful_set::{CREDENTIALS_FLAG, StatefulSetConfig};
+use crate::config::tls::{FlagFile, TlsConfig};
 use crate::os::fs::fs;
 use crate::os::host::Host;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod client_port;
 pub mod cors;
+pub(crate) mod http;
 pub(crate) mod http_client;
 pub(crate) mod kubernetes;
 pub(crate) mod port;

@@ -5,30 +5,23 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{RawQuery, State};
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
-use bytes::Bytes;
-use detcd_core::api::{Caller, Request, Status};
-use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
+use detcd_core::Phase;
+use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_core::types::NodeId;
-use detcd_core::{PeerRejection, Phase};
-use detcd_wire::Body;
 use http_body_util::BodyExt;
 use serde_json::json;
 use tower::ServiceExt;
 
 use crate::driver::calls::Calls;
+use crate::driver::health::read;
+use crate::driver::member_status::split_brain;
+use crate::logging::limited;
 use crate::metrics::Metrics;
+use crate::net::http::{HISTORY_PATH, answer, method_not_allowed, version};
 use crate::observe::probes::with_probes;
-use crate::os::log_rate_limit::limited;
-use crate::version;
-
-/// The key that a health check reads; it need not exist.
-const HEALTH_KEY: &[u8] = b"health";
-
-/// The response is the name of this cluster's history in an archive.
-pub(crate) const HISTORY_PATH: &str = "/detcd/history";
 
 /// Builds the router for the HTTP endpoints that both client and metrics ports serve.
 pub fn router(calls: Arc<Calls>, metrics: Metrics) -> Router {
@@ -58,23 +51,6 @@ pub fn with_variables(router: Router, calls: Arc<Calls>) -> Router {
         ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], all.to_string())
     };
     router.route("/debug/vars", get(variables))
-}
-
-/// Dispatches a plain HTTP request to `router`.
-pub fn plain(router: &Router, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + use<> {
-    let answer = router.clone().oneshot(request.map(axum::body::Body::new));
-    async move { boxed(answer.await.unwrap_or_else(|never| match never {})) }
-}
-
-/// Converts an axum response to the response type of `detcd-wire`.
-pub fn boxed(response: Response) -> http::Response<Body> {
-    response.map(|body| Body::new(body.map_err(axum::Error::into_inner)))
-}
-
-/// Builds a plain-text response with the headers that Go's `http.Error` sets.
-pub fn answer(status: StatusCode, words: impl Into<String>) -> Response {
-    let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    (status, headers, words.into()).into_response()
 }
 
 async fn health(
@@ -133,29 +109,9 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     read(calls, serializable).await.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Performs a health-check read, which is linearizable unless `serializable` is set. It needs no user and returns no
-/// data.
-pub async fn read(calls: &Calls, serializable: bool) -> Result<(), Status> {
-    let key = Bytes::from_static(HEALTH_KEY);
-    let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..RangeRequest::default() };
-    calls.call(Caller::Member, Request::Range(request)).await.map(drop)
-}
-
 /// Splits a URL query string into name-value pairs. A name without `=` has an empty value.
 pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")))
-}
-
-/// Returns a peer that has a different history, with the evidence.
-pub(crate) fn split_brain(
-    status: &detcd_core::NodeStatus,
-    view: &detcd_core::StoreView,
-) -> Option<(detcd_core::types::NodeId, PeerRejection)> {
-    status.unheard.filter(|(_, why)| match why {
-        // A cluster that was restored or forced is meant to differ from its former members.
-        PeerRejection::OtherFounding | PeerRejection::OtherHistory => view.is_from_flags(),
-        other => *other == PeerRejection::LostHistory,
-    })
 }
 
 async fn history(State(calls): State<Arc<Calls>>) -> Response {
@@ -163,27 +119,6 @@ async fn history(State(calls): State<Arc<Calls>>) -> Response {
         Some(history) => answer(StatusCode::OK, format!("{history}\n")),
         None => answer(StatusCode::SERVICE_UNAVAILABLE, "the cluster has no incarnation ID yet\n"),
     }
-}
-
-/// Serves `/version`.
-pub async fn version(method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    let body = format!(
-        r#"{{"etcdserver":"{}","etcdcluster":"{}","storage":"{}"}}"#,
-        version::SERVER,
-        version::CLUSTER,
-        version::STORAGE
-    );
-    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-/// Builds the 405 response for an endpoint that only supports GET.
-pub fn method_not_allowed() -> Response {
-    let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
-    response
 }
 
 #[cfg(test)]

@@ -16,9 +16,11 @@ use detcd_wire::grpc::Status;
 use detcd_wire::{Answers, Body, Call, Messages, Method, Service};
 
 use crate::driver::calls::Calls;
+use crate::driver::health::read;
+use crate::logging::limited;
 use crate::metrics::Metrics;
-use crate::observe::http::{answer, method_not_allowed, parameters, read};
-use crate::os::log_rate_limit::limited;
+use crate::net::http::{answer, method_not_allowed};
+use crate::observe::http::parameters;
 
 /// A named check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +161,6 @@ impl Service for Probes {
     }
 
     fn plain(&self, request: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
-        crate::observe::http::plain(&self.0, request)
+        crate::net::http::plain(&self.0, request)
     }
 }

@@ -7,12 +7,11 @@ use detcd_core::encryption::EncryptionStatus;
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, PeerRejection, Phase};
 
-use super::node::name_of;
 use crate::driver::Published;
 use crate::driver::calls::Calls;
 use crate::encryption;
+use crate::logging::{limited, name_of};
 use crate::metrics::Metrics;
-use crate::os::log_rate_limit::limited;
 
 /// Counts leader changes, and logs the cluster version, the encryption status and rejected peers.
 pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: bool) {

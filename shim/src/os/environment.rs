@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use detcd_core::{Input, Instant, NodeConfig};
+use detcd_core::{Input, Instant, Node, NodeConfig, NodeStatus, Outputs, StoreView};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -22,7 +22,6 @@ pub use super::fs::{File, FileKind, FileSystem, LockMode, Metadata, OpenFile, Op
 pub use super::interceptor::{Interceptor, Reply, WatchInterceptor};
 #[doc(hidden)]
 pub use super::log_rate_limit::LogRateLimits;
-use crate::driver::Step;
 
 /// What a simulator supplies to one process in place of the operating system.
 pub trait Environment: FileSystem + NameService + Debug {
@@ -166,4 +165,19 @@ pub fn enter<T>(environment: Arc<dyn Environment>, work: impl FnOnce() -> T) -> 
 /// Returns the simulated environment of this thread, or `None` if it is the operating system.
 pub(crate) fn current() -> Option<Arc<dyn Environment>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// A step that the node has just taken, or its opening.
+#[non_exhaustive]
+pub struct Step<'a> {
+    /// The time at which the step began.
+    pub began: Instant,
+    /// Its effects, notes and activity.
+    pub outputs: &'a Outputs,
+    /// The node after the step.
+    pub node: &'a Node,
+    /// The node's status after the step.
+    pub status: &'a NodeStatus,
+    /// The store after the step.
+    pub view: &'a StoreView,
 }

@@ -130,3 +130,7 @@ pub trait OpenFile: Debug + Send + Sync {
     fn try_lock(&self, mode: LockMode) -> io::Result<()>;
     fn unlock(&self) -> io::Result<()>;
 }
+
+pub(crate) fn names_in(dir: &Path) -> impl Iterator<Item = String> {
+    fs().read_dir(dir).into_iter().flatten().flatten().map(|name| name.to_string_lossy().into_owned())
+}

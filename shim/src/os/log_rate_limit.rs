@@ -11,23 +11,6 @@ use super::host::Host;
 /// The window of the rate limit.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Logs a line at most `$lines` times per second from this place in the code. The next line that is logged has the
-/// number of suppressed ones in its field `more`. The fields of a suppressed line are not evaluated.
-///
-/// The arguments are a level and those of its `tracing` macro, or a closure that logs the line and takes `more`.
-macro_rules! limited {
-    ($lines:literal, $level:ident, $($line:tt)+) => {
-        $crate::os::log_rate_limit::limited!($lines, |more: Option<u64>| tracing::$level!(more, $($line)+))
-    };
-    ($lines:literal, $log:expr) => {{
-        static LIMITER: $crate::os::log_rate_limit::LogRateLimiter =
-            $crate::os::log_rate_limit::LogRateLimiter::new($lines);
-        LIMITER.log($log)
-    }};
-}
-
-pub(crate) use limited;
-
 /// Allows a number of log lines per second, by default one, and counts the suppressed ones.
 #[derive(Debug)]
 pub struct LogRateLimiter {
@@ -91,21 +74,6 @@ impl LogRateLimiter {
         if let Some(suppressed) = allowed {
             log(Some(suppressed).filter(|lines| *lines > 0));
         }
-    }
-}
-
-/// A lasting condition, which is logged when it changes and every 30 seconds.
-#[derive(Default)]
-pub(crate) struct Repeated(Option<(String, Instant)>);
-
-impl Repeated {
-    /// Returns `text` if it should be logged now. `None` means that the condition has ended.
-    pub fn due(&mut self, text: Option<String>, now: Instant) -> Option<String> {
-        if self.0.as_ref().is_some_and(|(last, at)| Some(last) == text.as_ref() && now.since(*at) < 30 * EVERY) {
-            return None;
-        }
-        self.0 = text.clone().map(|text| (text, now));
-        text
     }
 }
 

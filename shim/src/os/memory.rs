@@ -1,8 +1,11 @@
 //! Reads the memory limit and the memory in use from Linux's `/proc` and cgroup files.
 
+use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use detcd_core::MemoryUse;
+
+use super::fs::fs;
 
 /// Returns the contents of a file, or `None` if it cannot be read.
 pub(crate) type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
@@ -110,6 +113,16 @@ impl Mount<'_> {
         let (kind, options) = (source.split(' ').next()?, source.rsplit(' ').next()?);
         Some(Mount { root: paths.next()?, point: paths.next()?, kind, options })
     }
+}
+
+/// Returns the member's memory limit, if it is known. `flag` is `--memory-limit-bytes`.
+pub fn limit_bytes(flag: i64) -> Option<u64> {
+    let measured = Probe::default().measure(&|path: &Path| read_text(path).ok(), flag);
+    measured.map(|memory| memory.limit_bytes).filter(|bytes| *bytes > 0)
+}
+
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs().read(path)?).into_owned())
 }
 
 #[cfg(test)]

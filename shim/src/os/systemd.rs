@@ -9,7 +9,6 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use sd_notify::NotifyState;
 
 use super::host::Host;
-use crate::member::Member;
 
 /// How often per watchdog period a member that did not respond is probed again.
 const PROBES_PER_PERIOD_MAX: u32 = 100;
@@ -24,13 +23,13 @@ pub fn stopping() {
     notify(NotifyState::Stopping);
 }
 
-/// Pings systemd's watchdog twice per watchdog period while the member is responsive. Never returns, and does nothing
+/// Pings systemd's watchdog twice per watchdog period while `probe` succeeds. Never returns, and does nothing
 /// if the watchdog is disabled.
-pub async fn watchdog(host: &Host, member: &Member) {
+pub async fn watchdog(host: &Host, probe: impl AsyncFn() -> bool) {
     let enabled = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero());
     let Some(timeout) = enabled else { return std::future::pending().await };
     loop {
-        let is_responsive = member.is_responsive().await;
+        let is_responsive = probe().await;
         if is_responsive {
             notify(NotifyState::Watchdog);
         }

@@ -20,9 +20,9 @@ use tokio::io::AsyncReadExt as _;
 
 use super::Dialer;
 use crate::driver::calls::Calls;
+use crate::net::http::{answer, method_not_allowed, version};
 use crate::net::http_client;
 use crate::net::port::Admitted;
-use crate::observe::http::{answer, method_not_allowed, version};
 use crate::os::urls::Url;
 
 /// The body of a POST to this path is a comma-separated list of peer URLs.

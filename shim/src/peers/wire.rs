@@ -14,6 +14,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// The maximum size of a frame in bytes.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(crate::config::REQUEST_BYTES_MAX as usize <= FRAME_BYTES_MAX / 2, "a request fits in a frame");
 
 /// The handshake request, sent by the dialling member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use detcd_core::{Member, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
 use crate::archive::{ArchiveReader, format_time};
+use crate::config::backups::PointInTime;
 use crate::logging::progress::Progress;
 use crate::os::durable;
 use crate::os::fs::{OpenMode, fs};
@@ -21,19 +22,6 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// The default bump of a restore from an archive, which etcd recommends for Kubernetes.
 const ARCHIVE_BUMP: Revision = 1_000_000_000;
-
-/// The flags that say which state to restore, and which revision it gets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PointInTime {
-    /// `--revision` or `--time`.
-    pub target: Target,
-    /// `--bump-revision`, if it is given.
-    pub bump: Option<Revision>,
-    /// `--mark-compacted`, if it is given.
-    pub mark_compacted: Option<bool>,
-    /// Whether no other member is restored, so that the bump may depend on the archive's other histories.
-    pub is_only_restore: bool,
-}
 
 impl PointInTime {
     /// Returns the adjustment for a backup or a data directory, which is none by default.

@@ -14,16 +14,17 @@ use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
+use super::examined::Examined;
 use super::newest::{Selected, Selection, names, position};
-use super::point_in_time::{
-    Archived, PointInTime, describe_bump, describe_selected, for_new_cluster, unavailable, wanted,
-};
-use crate::archive::{ArchiveReader, Location};
-use crate::commands::verify::Examined;
+use super::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, unavailable, wanted};
+use crate::archive::ArchiveReader;
 use crate::config::Config;
-use crate::config::flags::FlagValues;
+pub use crate::config::arguments::Restore;
+use crate::config::backups::PointInTime;
+use crate::config::encryption::KeySource;
+use crate::config::location::Location;
 use crate::disk::{DataDir, Marker, ReadOnlyDir, etcd_files, performer, wal_dir};
-use crate::encryption::{self, KeySource, Keys};
+use crate::encryption::{self, Keys};
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 use crate::os::fs::{File, OpenMode, fs};
@@ -34,25 +35,6 @@ use crate::users::hash_imported_password;
 const CHECKSUM_BYTES: u64 = 32;
 const PAGE_MULTIPLE: u64 = 512;
 const READ_BYTES: usize = 64 << 10;
-
-/// The arguments of `detcd restore`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restore {
-    /// The backup file, the archive, or the data directory of a stopped member.
-    pub file: PathBuf,
-    /// The dedicated WAL directory of that member, if it had one.
-    pub source_wal_dir: Option<PathBuf>,
-    /// The data directories of other members of its cluster.
-    pub other_dirs: Vec<PathBuf>,
-    /// Their dedicated WAL directories, in the same order.
-    pub other_wal_dirs: Vec<PathBuf>,
-    /// Whether to skip the checksum check. A database file copied from etcd's data directory has no checksum.
-    pub skip_hash_check: bool,
-    /// Which state to restore, and with which revision.
-    pub point: PointInTime,
-    /// The server flags, which give the data directory and the new cluster's members.
-    pub given: FlagValues,
-}
 
 /// The state that was read from the source of a restore.
 struct Loaded {

@@ -17,8 +17,7 @@ use detcd_core::types::NodeId;
 use super::passwords::Passwords;
 use crate::config::accounts::{AccountsConfig, read_password};
 use crate::driver::calls::Calls;
-use crate::logging::audit;
-use crate::os::log_rate_limit::Repeated;
+use crate::logging::{Repeated, audit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

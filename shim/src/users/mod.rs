@@ -16,24 +16,15 @@ use detcd_core::types::LogIndex;
 use detcd_wire::Peer;
 use sha2::{Digest, Sha256};
 
-pub use self::jwt::{Jwt, JwtConfig, JwtError};
+pub use self::jwt::{Jwt, JwtError};
 pub(crate) use self::passwords::{Password, hash_imported_password};
+pub use crate::config::jwt::JwtConfig;
 
 use self::cache::Cache;
 use self::passwords::Passwords;
+pub use crate::config::security::UsersConfig;
 use crate::net::tls;
 use crate::os::host::Host;
-
-/// The authentication settings.
-#[derive(Clone, Debug, Default)]
-pub struct UsersConfig {
-    /// The JWT settings, or `None` to use simple tokens.
-    pub jwt: Option<JwtConfig>,
-    /// The bcrypt cost for new password hashes.
-    pub bcrypt_cost: u32,
-    /// Whether a client certificate's Common Name identifies the user (`--client-cert-auth`).
-    pub by_certificate: bool,
-}
 
 /// The token and TLS identity that come with a request. It does not implement `Debug`, so it cannot be logged.
 #[derive(Clone, Default)]

@@ -15,12 +15,13 @@ use detcd_sim::prng::{Domain, below, nth, permille};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event::Event;
-use crate::flags::{self, ORIGINAL};
+use crate::flags;
 use crate::host::executor::{spawn, spawn_in};
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
+use crate::host::world::{MS, Machine, SECOND, World, host_name, sleep, within};
 use crate::pki::{Authority, Defect, Subject};
-use crate::world::{MS, Machine, SECOND, World, host_name, sleep, within};
+use crate::settings::ORIGINAL;
 
 /// How long a shutdown may take, in addition to two election timeouts. It drains connections twice, for a second each.
 const SHUTDOWN_TIME_MAX: Nanos = 6 * SECOND;

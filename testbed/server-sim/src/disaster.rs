@@ -21,12 +21,13 @@ use crate::clients::Clients;
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
 use crate::ending::{self, voters};
 use crate::event::Event;
-use crate::flags::{self, ORIGINAL};
+use crate::flags;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::volume::Volume;
-use crate::world::{World, host_name, machine_of, within};
+use crate::host::world::{World, host_name, machine_of, within};
+use crate::settings::ORIGINAL;
 
 pub(crate) const RESTORED: &str = "restored";
 pub(crate) const BACKUP: &str = "backup.db";

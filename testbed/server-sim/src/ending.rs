@@ -16,7 +16,7 @@ use detcd_sim::workload;
 
 use crate::clients::{Clients, all_keys, probes};
 use crate::host::tcp::{Connection, EndState};
-use crate::world::{MS, SECOND, State, World, machine_of, sleep};
+use crate::host::world::{MS, SECOND, State, World, machine_of, sleep};
 
 /// How long after convergence and the last slow lookup a member may take to replace a dead peer connection. It should
 /// notice one in 5 s, and a dial of a dead address may still be under way.

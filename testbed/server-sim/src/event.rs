@@ -1,5 +1,6 @@
 //! The events of a run, which hosts, clients and the nemesis report to the checkers and the trace.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,8 +12,6 @@ use detcd_sim::check::ViolationKind;
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, WatcherId};
 use detcd_sim::machine::MachineId;
-
-use crate::check::promises::Seen;
 
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -67,4 +66,28 @@ pub(crate) enum Event {
     Mark(&'static str),
     /// A violation that was detected where it happened, and needs no checker.
     Violation(ViolationKind, &'static str, String),
+}
+
+/// The clusters of a run are numbered in the order of their [`Seen::Founded`].
+pub(crate) type ClusterNumber = usize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The members bootstrapped from their flags.
+    Flags,
+    /// The operator forced or restored it, with the writes that the cluster `from` had acknowledged `before` this time.
+    Recovery { from: ClusterNumber, before: Nanos },
+}
+
+/// What the operator or a client saw.
+#[derive(Debug)]
+pub(crate) enum Seen {
+    /// A cluster is about to start.
+    Founded(Origin),
+    /// A put of a new key was acknowledged.
+    Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos },
+    /// A member has these keys. By its `claim`, they include all that were acknowledged before `asked_at`.
+    Read { cluster: ClusterNumber, machine: MachineId, keys: BTreeSet<u64>, asked_at: Nanos, claim: &'static str },
+    /// A member that was ready answered `/health?serializable=true`. An error has the body of the response.
+    Probed { cluster: ClusterNumber, machine: MachineId, health: Result<(), String> },
 }

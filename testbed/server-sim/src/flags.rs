@@ -6,13 +6,12 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use rcgen::PublicKeyData as _;
 
+use crate::host::dns::srv_name;
 use crate::host::memory::MemoryLimit;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
-use crate::pki::{self, CLIENT_HOST, Key, KeyKind};
-use crate::world::{World, host_name};
-
-/// The name of the first cluster of a run: its token, and the name of its directories.
-pub(crate) const ORIGINAL: &str = "original";
+use crate::host::world::{World, host_name};
+use crate::pki::{self, CLIENT_HOST, Key};
+use crate::settings::{KeyKind, ORIGINAL};
 
 pub(crate) const KEEPALIVE_S: u64 = 5;
 
@@ -46,11 +45,6 @@ pub(crate) fn identity(world: &World, machine: MachineId, cluster: &str, members
     let srv_name = srv_name(world).filter(|_| is_founder && world.settings.has_discovery);
     flags.extend(srv_name.map(|name| format!("--discovery-srv-name={name}")));
     flags
-}
-
-/// Returns the suffix of the service name in the SRV records of the initial members, if it has one.
-pub(crate) fn srv_name(world: &World) -> Option<&'static str> {
-    world.settings.has(MachineId::at(0), 60, 400).then_some("blue")
 }
 
 /// Returns the remaining flags of a server.
@@ -229,4 +223,9 @@ fn yaml<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
 /// Returns the knob `request_bytes_max`, if the scenario sets it.
 pub(crate) fn planned_request_limit(world: &World) -> Option<u64> {
     world.plan.knobs().get("request_bytes_max").map(|span| span.min)
+}
+
+/// Returns the ID of an initial member.
+pub(crate) fn founder_id(world: &World, machine: MachineId) -> u64 {
+    detcd::ids::member_id([peer_url(world, machine).as_str()], ORIGINAL).0
 }

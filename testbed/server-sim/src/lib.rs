@@ -19,20 +19,17 @@ mod ending;
 mod event;
 mod flags;
 mod host;
-mod logs;
-mod master_keys;
 mod nemesis;
+mod operations;
 mod overload;
 mod pki;
 mod procedures;
 mod program;
 mod run;
-mod scratch;
 #[doc(hidden)]
 pub mod serve;
 mod settings;
 mod testing;
-mod world;
 
 use detcd_scenarios::extension::Extension;
 

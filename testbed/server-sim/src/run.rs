@@ -19,11 +19,11 @@ use crate::clients::{self, Clients};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::{Executor, spawn};
+use crate::host::logs::Logs;
 use crate::host::socket;
-use crate::logs::Logs;
+use crate::host::world::World;
 use crate::nemesis::Nemesis;
 use crate::settings::Settings;
-use crate::world::World;
 use crate::{disaster, drills, ending, overload, procedures};
 
 /// More polls than this without the clock advancing are a busy loop.

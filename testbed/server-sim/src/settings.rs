@@ -1,16 +1,12 @@
 //! The parameters of the server level, which the seed draws before the run.
 
 use std::net::SocketAddr;
+use std::str::FromStr;
 
 use detcd_sim::Scenario;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Choice, Prng, below, nth, permille};
 use detcd_sim::scenario::{Load, ServerSpec, Span};
-
-use crate::host::memory::LIMIT_BYTES;
-use crate::overload;
-use crate::pki::KeyKind;
-use crate::program::users::User;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -95,7 +91,7 @@ impl Settings {
             draw: nth(draw, 9),
             spec,
         };
-        if settings.load.is_some() { overload::scale_down(settings) } else { settings }
+        if settings.load.is_some() { scale_down(settings) } else { settings }
     }
 
     pub fn has_wal_dir(&self, machine: MachineId) -> bool {
@@ -121,3 +117,65 @@ impl Settings {
         if self.has_tls { "https" } else { "http" }
     }
 }
+
+pub(crate) const LIMIT_BYTES: u64 = 100 << 30;
+
+const OVERLOAD_LIMIT_BYTES: u64 = 2 << 20;
+
+/// The quota of [`Load::FullQuota`].
+pub(crate) const SMALL_QUOTA_BYTES: i64 = 20_000;
+
+/// Shrinks the server's limits to the size of the loads.
+pub(crate) fn scale_down(settings: Settings) -> Settings {
+    // Each waiting call holds as much as in a real member.
+    let has_many_calls = matches!(settings.load, Some(Load::QueueWorkers | Load::PutFlood));
+    let memory_budget_bytes = if has_many_calls { 8 << 20 } else { 1 << 20 };
+    Settings {
+        memory_limit_bytes: OVERLOAD_LIMIT_BYTES,
+        memory_budget_bytes,
+        response_piece_bytes: 1 << 10,
+        admission_window: 28,
+        has_firewall: false,
+        has_discovery: false,
+        ..settings
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct User {
+    pub name: String,
+    pub password: String,
+    /// The prefix of the keys that the user may read and write.
+    pub prefix: String,
+}
+
+impl FromStr for User {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<User, Self::Err> {
+        let mut parts = text.splitn(3, ':').map(String::from);
+        let [name, password, prefix] = [(); 3].map(|()| parts.next().unwrap_or_default());
+        match name.as_str() {
+            _ if name.is_empty() || password.is_empty() => Err("expected NAME:PASSWORD or NAME:PASSWORD:PREFIX"),
+            "root" if !prefix.is_empty() => Err("root has access to all keys, so it takes no prefix"),
+            _ => Ok(User { name, password, prefix }),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyKind {
+    Ed25519,
+    Rsa,
+    P256,
+    P384,
+}
+
+impl KeyKind {
+    pub fn draw(draw: u64) -> KeyKind {
+        [KeyKind::Ed25519, KeyKind::Rsa, KeyKind::P256, KeyKind::P384][below(draw, 4) as usize]
+    }
+}
+
+/// The name of the first cluster of a run: its token, and the name of its directories.
+pub(crate) const ORIGINAL: &str = "original";

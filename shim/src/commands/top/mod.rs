@@ -12,7 +12,8 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
-use crate::client::{ClientFlags, Endpoints};
+use crate::client::Endpoints;
+pub use crate::config::arguments::Top;
 use crate::load::report::Report;
 use crate::net::http_client::cause;
 use crate::net::tls::{Http, Tls};
@@ -23,15 +24,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// How often, and how many times, to ask again while the member scans its store.
 const SCAN_POLLS: (Duration, usize) = (Duration::from_millis(250), 240);
-
-/// The arguments of `detcd top`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Top {
-    /// How to reach the members.
-    pub client: ClientFlags,
-    /// Whether to print JSON.
-    pub as_json: bool,
-}
 
 impl Top {
     /// Asks each endpoint. Returns the output, and a one-line error for each endpoint that failed.

@@ -4,20 +4,10 @@ use bytes::Bytes;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 
+use crate::config::arguments::Matching;
+
 /// The number of keys in one page of a range.
 const PAGE_KEYS: i64 = 500;
-
-/// How an argument selects keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Matching {
-    /// It is the key.
-    #[default]
-    Exact,
-    /// It is a prefix.
-    Prefix,
-    /// Each `*` in it stands for any bytes, slashes included.
-    Glob,
-}
 
 /// A set of keys. Each pattern is a list of literals, with any bytes between them.
 pub(super) struct Keys(Vec<Vec<Bytes>>);

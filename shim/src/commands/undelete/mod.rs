@@ -18,39 +18,17 @@ use detcd_core::types::Revision;
 
 use self::changes::Changes;
 use self::keys::Keys;
-pub use self::keys::Matching;
 use self::write_back::WriteBack;
-use crate::archive::{ArchiveReader, Location};
-use crate::client::{CallError, Client, ClientFlags};
-use crate::encryption::KeyFlags;
+use crate::archive::ArchiveReader;
+use crate::client::{CallError, Client};
+pub use crate::config::arguments::Matching;
+pub use crate::config::arguments::Undelete;
+use crate::config::location::Location;
 use crate::os::blocking::Blocking;
 use crate::recovery::point_in_time::{Archived, describe_selected, ends_earlier, from_archive};
 
 /// How long to wait for an archive that is behind, in steps of a second. The default lag is ten.
 const CATCH_UP_SECONDS: u32 = 15;
-
-/// The arguments of `detcd undelete`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Undelete {
-    /// The keys, prefixes or patterns.
-    pub patterns: Vec<String>,
-    /// Which of these they are.
-    pub matching: Matching,
-    /// The state to take the values from. The default is the one before the last deletion.
-    pub target: Target,
-    /// The value of `--archive-url`.
-    pub archive: Option<String>,
-    /// The keys of an encrypted archive.
-    pub keys: KeyFlags,
-    /// Whether to write nothing.
-    pub is_dry_run: bool,
-    /// Whether to replace newer values.
-    pub overwrites: bool,
-    /// Whether to restore keys whose leases are gone, without a lease.
-    pub drops_leases: bool,
-    /// How to reach the cluster.
-    pub client: ClientFlags,
-}
 
 /// The cluster and the archive.
 struct Sources<'a> {

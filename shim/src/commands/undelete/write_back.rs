@@ -10,8 +10,8 @@ use detcd_core::proto::etcdserverpb::{self as pb, request_op};
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 
-use super::Undelete;
 use crate::client::{CallError, Client};
+use crate::config::arguments::Undelete;
 use crate::logging::progress::Progress;
 use crate::os::host::Host;
 

@@ -8,9 +8,11 @@ use detcd_core::encryption::Keyring;
 use detcd_core::types::Term;
 use serde_json::{Value, json};
 
+use super::Verified;
 use super::report::line;
-use super::{Verified, Verify};
-use crate::archive::{ArchiveReader, Location, format_time};
+use crate::archive::{ArchiveReader, format_time};
+use crate::config::arguments::Verify;
+use crate::config::location::Location;
 use crate::os::blocking::Blocking;
 use crate::os::fs::fs;
 use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};

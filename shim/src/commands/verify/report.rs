@@ -3,25 +3,14 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use detcd_core::StoreView;
 use detcd_core::api::{ReadRequest, Response, read};
 use detcd_core::backup::{Inspected, Newest};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{LogIndex, NodeId, Revision};
-use detcd_core::{HaltReason, StoreView};
+use detcd_core::types::{NodeId, Revision};
 use serde_json::{Value, json};
 
-use super::Examined;
-
-/// A problem found in a data directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem {
-    /// The member would refuse to start.
-    Refused(HaltReason),
-    /// The member would start and fetch the lost data from its peers.
-    Repairable(HaltReason),
-    /// The member would start, but halt at this entry, which a newer detcd version wrote.
-    Unknown(LogIndex),
-}
+use crate::recovery::examined::{Examined, Problem};
 
 /// The findings of `detcd verify`.
 #[derive(Debug)]
@@ -45,26 +34,6 @@ pub struct Report<'a> {
 /// Formats a line of the text report.
 pub fn line(subject: &str, what: impl Display) -> String {
     format!("{subject:<12}{what}\n")
-}
-
-impl Problem {
-    /// Describes the problem, with its file and offset.
-    pub fn describe(&self) -> String {
-        match self.location() {
-            (Some((file, offset)), what) => format!("{file} at offset {offset}: {what}"),
-            (None, what) => what,
-        }
-    }
-
-    /// Returns the file and offset of the problem, if it has them, and its description.
-    fn location(&self) -> (Option<(&str, u64)>, String) {
-        match self {
-            Problem::Refused(HaltReason::Damaged { file, offset, what })
-            | Problem::Repairable(HaltReason::Damaged { file, offset, what }) => (Some((file, *offset)), what.clone()),
-            Problem::Refused(reason) | Problem::Repairable(reason) => (None, reason.to_string()),
-            Problem::Unknown(index) => (None, HaltReason::Unknown { index: *index }.to_string()),
-        }
-    }
 }
 
 /// Returns the number of keys and the `HashKV` hash.

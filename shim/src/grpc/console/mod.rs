@@ -31,7 +31,7 @@ use super::status::to_grpc;
 use super::{CallMetadata, Services};
 use crate::config::Config;
 use crate::load::{Load, recent};
-use crate::observe::http::answer;
+use crate::net::http::answer;
 use crate::peers::Dialer;
 
 const INDEX: &str = include_str!("../../../console/dist/index.html");

@@ -6,8 +6,8 @@ use detcd_wire::grpc::{Code, Status};
 use detcd_wire::{Call, Transport};
 
 use crate::config::Config;
+use crate::logging::limited;
 use crate::net::cors::without_port;
-use crate::os::log_rate_limit::limited;
 
 /// The origins and host names that the flags name. A wildcard matches nothing here.
 pub struct Origins {

@@ -244,7 +244,7 @@ impl Gateway {
         {
             let event = AuditEvent { caller, from: peer.address, call: "gateway", what: head.uri.path() };
             event.refused(api::Status::UserEmpty);
-            return crate::observe::http::answer(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
+            return crate::net::http::answer(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
         }
         if is_websocket(&head.headers) {
             return websocket::accept(self, head);

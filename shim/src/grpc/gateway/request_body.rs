@@ -268,7 +268,7 @@ mod tests {
         fn plain(&self, _: http::Request<Body>) -> impl Future<Output = http::Response<Body>> + Send + 'static {
             let mut text = vec![b'a'; ANSWER_BYTES];
             text.truncate(ANSWER_BYTES / 2);
-            std::future::ready(crate::observe::http::boxed(self.0.hold(text).expect("it fits").into_response()))
+            std::future::ready(crate::net::http::boxed(self.0.hold(text).expect("it fits").into_response()))
         }
 
         fn waits_for_slow_readers(&self) -> bool {

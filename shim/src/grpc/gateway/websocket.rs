@@ -63,7 +63,7 @@ pub fn accept(gateway: Arc<Gateway>, mut head: Parts) -> Response {
 
 fn refuse(status: StatusCode) -> Response {
     let text = format!("{}\n", status.canonical_reason().unwrap_or_default());
-    ([(header::SEC_WEBSOCKET_VERSION, VERSION)], crate::observe::http::answer(status, text)).into_response()
+    ([(header::SEC_WEBSOCKET_VERSION, VERSION)], crate::net::http::answer(status, text)).into_response()
 }
 
 /// Returns the token of a client that cannot set `Authorization`: the cookie `token`, or the subprotocols

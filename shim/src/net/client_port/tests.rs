@@ -12,7 +12,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::net::tls::{FlagFile, Pair, Tls, TlsConfig, provider};
+use crate::config::tls::{FlagFile, Pair, TlsConfig};
+use crate::net::tls::{Tls, provider};
 use crate::os::host::Listener;
 
 /// A service that answers probes. The test controls whether it accepts gRPC calls.

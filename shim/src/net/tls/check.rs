@@ -1,8 +1,9 @@
 //! Tries certificate files offline, with the code that verifies connections. `detcd check-certs` prints the results.
 
+use super::TlsError;
 use super::files::Contents;
 use super::verifier::Verifier;
-use super::{FlagFile, TlsConfig, TlsError};
+use crate::config::tls::{FlagFile, TlsConfig};
 use crate::pki::x509::der::timestamp;
 use crate::pki::x509::{Certificate, Role};
 

@@ -12,11 +12,13 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 
+use super::TlsError;
 use super::verifier::{TrustedCas, Verifier};
-use super::{FlagFile, Pair, PrivateKey, TlsConfig, TlsError};
+use crate::config::tls::{FlagFile, Pair, TlsConfig};
 use crate::os::fs::{Metadata, fs};
 use crate::os::host::wall_clock;
 use crate::pki::pem::{Block, Pem};
+use crate::pki::private_key::PrivateKey;
 use crate::pki::x509::{self, Certificate};
 
 /// The metadata of each TLS file, used to detect changes.
@@ -149,7 +151,7 @@ impl Pair {
             return Err(self.key.error(&format!("private key does not match the first certificate in {file}")));
         }
         if let Err(error) = leaf.check_validity(now().as_secs().cast_signed()) {
-            crate::os::log_rate_limit::limited!(
+            crate::logging::limited!(
                 2,
                 warn,
                 %file,

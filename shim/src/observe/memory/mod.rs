@@ -1,10 +1,10 @@
 //! Measures the member's memory, reports what takes it, and passes each measurement to the node, which decides on the
 //! NOMEMORY alarm.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use detcd_core::{Input, Instant, MemoryUse, NodeConfig};
@@ -15,13 +15,10 @@ use crate::config::Config;
 use crate::driver::budgets::Budgets;
 use crate::driver::calls::Calls;
 use crate::driver::member_status::MemoryStatus;
+use crate::logging::advice::FREE_MEMORY;
 use crate::metrics::MemoryMetrics;
-use crate::os::fs::fs;
 use crate::os::host::Host;
-use crate::os::memory::Probe;
-
-/// What to do when memory is low.
-pub const FREE_MEMORY: &str = "delete keys and run `etcdctl compact`, or give the member more memory";
+use crate::os::memory::{Probe, limit_bytes, read_text};
 
 /// The next measurement comes before growth at this rate could cross the alarm's threshold.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
@@ -49,16 +46,6 @@ pub fn fit_to_limit(node: &mut NodeConfig, config: &Config, host: &Host) -> Budg
         tracing::warn!(%error, "failed to disable transparent huge pages");
     }
     budgets
-}
-
-/// Returns the member's memory limit, if it is known. `flag` is `--memory-limit-bytes`.
-pub fn limit_bytes(flag: i64) -> Option<u64> {
-    let measured = Probe::default().measure(&|path: &Path| read_text(path).ok(), flag);
-    measured.map(|memory| memory.limit_bytes).filter(|bytes| *bytes > 0)
-}
-
-fn read_text(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs().read(path)?).into_owned())
 }
 
 /// Measures the memory for as long as the node runs. `flag` is `--memory-limit-bytes`. This needs a dedicated thread,

@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::AuthChange;
 use detcd_core::state_machine::Command;
 
 use crate::logging::audit::short;
-use crate::os::log_rate_limit::limited;
+use crate::logging::limited;
 
 /// Logs the auth change in an accepted entry, if it has one.
 pub(super) fn log_change(entry: &Bytes) {

@@ -8,17 +8,10 @@ use detcd_core::types::{NodeId, Term};
 use detcd_core::voters::Binding;
 use detcd_core::{Mark, Note, Readiness, Role};
 
-use super::name_of;
-use crate::driver::Step;
+use crate::logging::advice::{FREE_MEMORY, FREE_SPACE, REPLACE_MEMBER};
+use crate::logging::{limited, name_of};
 use crate::metrics::NodeMetrics;
-use crate::observe::memory::FREE_MEMORY;
-use crate::os::log_rate_limit::limited;
-
-/// What to do about a NOSPACE alarm.
-pub const FREE_SPACE: &str =
-    "delete keys and run `etcdctl compact`, or raise --quota-backend-bytes; then run `etcdctl alarm disarm`";
-/// What to do about a CORRUPT alarm.
-pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names, then run `etcdctl alarm disarm`";
+use crate::os::environment::Step;
 
 /// The state of the cluster as it was last logged.
 pub(super) struct ClusterObserver {

@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Effect, Instant, Mark, NodeStatus, Note, Phase, Role, StoreView};
+use detcd_core::{Effect, Instant, Mark, NodeStatus, Note, Phase, Role};
 
 use self::cluster::ClusterObserver;
-pub use self::cluster::{FREE_SPACE, REPLACE_MEMBER};
 use self::snapshots::SnapshotObserver;
 use self::store::StoreObserver;
 use crate::config::Config;
 use crate::disk::DataDir;
-use crate::driver::Step;
+use crate::logging::{limited, name_of};
 use crate::metrics::NodeMetrics;
+use crate::os::environment::Step;
 use crate::os::host::Host;
-use crate::os::log_rate_limit::limited;
 
 /// How often the values are sampled that are too costly for every step.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -235,11 +234,6 @@ impl NodeObserver {
             );
         }
     }
-}
-
-/// Returns the name of a member, or `None` if it has not published one or is not in the cluster.
-pub fn name_of(view: &StoreView, id: NodeId) -> Option<&str> {
-    view.members().find(|member| member.id == id.0).map(|member| member.name.as_str()).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

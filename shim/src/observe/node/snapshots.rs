@@ -7,10 +7,9 @@ use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Instant, Mark, Note};
 
-use super::name_of;
-use crate::driver::Step;
+use crate::logging::{limited, name_of};
 use crate::metrics::{NodeMetrics, TransferMetrics};
-use crate::os::log_rate_limit::limited;
+use crate::os::environment::Step;
 
 /// The checkpoint and the snapshot transfers that are in progress, each with its start time and index.
 pub(super) struct SnapshotObserver {

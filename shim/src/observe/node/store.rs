@@ -7,12 +7,10 @@ use detcd_core::state_machine::Command;
 use detcd_core::{Instant, Note};
 use prometheus::local::LocalHistogram;
 
-use super::name_of;
-use crate::driver::Step;
-use crate::logging::request_text;
+use crate::logging::{limited, name_of, request_text};
 use crate::metrics::NodeMetrics;
+use crate::os::environment::Step;
 use crate::os::host::Host;
-use crate::os::log_rate_limit::limited;
 
 /// The observer of the store.
 pub(super) struct StoreObserver {

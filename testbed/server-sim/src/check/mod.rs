@@ -35,16 +35,17 @@ use detcd_sim::scenario::FaultKind;
 use detcd_sim::{RunOptions, RunReport, Scenario, Verdict, describe, tag};
 
 use self::encounters::Encounters;
-pub(crate) use self::encounters::{Account, seconds};
 use self::mistakes::Mistakes;
-pub(crate) use self::mistakes::WARNINGS;
 use self::promises::Promises;
 use self::store::Store;
-pub(crate) use self::store::{apply_events, restored_view};
 use crate::event::Event;
-use crate::flags::{ORIGINAL, peer_url};
-use crate::program::tap::FaultKey;
-use crate::world::{MS, World};
+use crate::flags::founder_id;
+use crate::host::tap::FaultKey;
+use crate::host::world::{MS, World};
+
+pub(crate) use self::encounters::{Account, seconds};
+pub(crate) use self::mistakes::WARNINGS;
+pub(crate) use self::store::{apply_events, restored_view};
 
 /// The first operation and client ID for the requests that the Lock and Election services make on behalf of clients.
 const FIRST_DELEGATED: u32 = 1 << 31;
@@ -90,11 +91,6 @@ struct Member {
     heard_at: Option<Nanos>,
     /// The last time at which the member was the only voter, or `Nanos::MAX` while it is.
     alone_until: Option<Nanos>,
-}
-
-/// Returns the ID of an initial member.
-pub(crate) fn founder_id(world: &World, machine: MachineId) -> u64 {
-    detcd::ids::member_id([peer_url(world, machine).as_str()], ORIGINAL).0
 }
 
 impl<'a> Checkers<'a> {

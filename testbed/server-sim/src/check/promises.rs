@@ -17,35 +17,12 @@ use detcd_sim::check::Violation;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
-use crate::world::{MS, SECOND};
+use crate::event::{ClusterNumber, Origin, Seen};
+use crate::host::world::{MS, SECOND};
 
 const SPLIT_TIME_MAX: Nanos = 10 * SECOND;
 /// How many liveness probes in a row may fail, because a member may stop between two requests.
 const FAILED_PROBES_MAX: u32 = 2;
-
-/// The clusters of a run are numbered in the order of their [`Seen::Founded`].
-pub(crate) type ClusterNumber = usize;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The members bootstrapped from their flags.
-    Flags,
-    /// The operator forced or restored it, with the writes that the cluster `from` had acknowledged `before` this time.
-    Recovery { from: ClusterNumber, before: Nanos },
-}
-
-/// What the operator or a client saw.
-#[derive(Debug)]
-pub(crate) enum Seen {
-    /// A cluster is about to start.
-    Founded(Origin),
-    /// A put of a new key was acknowledged.
-    Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos },
-    /// A member has these keys. By its `claim`, they include all that were acknowledged before `asked_at`.
-    Read { cluster: ClusterNumber, machine: MachineId, keys: BTreeSet<u64>, asked_at: Nanos, claim: &'static str },
-    /// A member that was ready answered `/health?serializable=true`. An error has the body of the response.
-    Probed { cluster: ClusterNumber, machine: MachineId, health: Result<(), String> },
-}
 
 #[derive(Default)]
 pub(super) struct Promises {

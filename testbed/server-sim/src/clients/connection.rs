@@ -25,7 +25,7 @@ use super::{Clients, errors, users};
 use crate::host::executor::spawn;
 use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
-use crate::world::{MS, host_name, within};
+use crate::host::world::{MS, host_name, within};
 
 pub(crate) type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 

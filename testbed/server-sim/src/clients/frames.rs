@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
 use super::connection::Transport;
-use crate::world::{Machine, SECOND, host_name, within};
+use crate::host::world::{Machine, SECOND, host_name, within};
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::raw::{End, KEEP_ALIVE, Protocol, Received, from_gateway, to_gateway};
 use super::{Clients, Connection};
-use crate::world::within;
+use crate::host::world::within;
 
 /// The workload grants no lease with an ID from here on, except by a chance of about 2^-60.
 const UNUSED_LEASE: u64 = 0x7654_3210_0000_0000;

@@ -12,7 +12,7 @@ use super::connection::over_http1;
 use super::frames::GRPC;
 use super::raw::Protocol;
 use super::raw::websocket::HANDSHAKE;
-use crate::world::{host_name, within};
+use crate::host::world::{host_name, within};
 
 type Fields = &'static [(&'static str, &'static str)];
 

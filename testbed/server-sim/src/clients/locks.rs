@@ -13,7 +13,7 @@ use etcd_client::{Client, GetOptions, LockOptions, ProclaimOptions, ResignOption
 
 use super::Clients;
 use crate::event::Event;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 /// How long a member without faults may take to delete the key of a client that has given up.
 const CLEANUP_TIME_MAX: Nanos = 5 * SECOND;

@@ -21,8 +21,9 @@ use tonic::body::Body;
 
 use super::{Clients, peer_port};
 use crate::host::tcp::PEER_PORT;
-use crate::pki::{Defect, Key, KeyKind, Subject};
-use crate::world::{SECOND, sleep, within};
+use crate::host::world::{SECOND, sleep, within};
+use crate::pki::{Defect, Key, Subject};
+use crate::settings::KeyKind;
 
 /// A client's first bytes, of which it sends only a part, or which make no sense.
 const OPENINGS: [&[u8]; 6] = [

@@ -34,8 +34,8 @@ pub(crate) use self::errors::status_of;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::spawn;
+use crate::host::world::{SECOND, World, within};
 use crate::pki::Subject;
-use crate::world::{SECOND, World, within};
 
 /// Operations that are not in the plan are numbered from here on.
 const FIRST_UNPLANNED: u64 = 1 << 45;

@@ -10,7 +10,7 @@ use etcd_client::MemberAddOptions;
 
 use super::Clients;
 use crate::flags::peer_url;
-use crate::world::within;
+use crate::host::world::within;
 
 /// Makes the planned membership changes, one after the other. A member is started once the cluster lists it.
 pub(super) async fn change_members(clients: Rc<Clients>) {

@@ -5,7 +5,7 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
-use crate::world::within;
+use crate::host::world::within;
 
 /// The IDs of the cluster, the dialler and the member that it wants to reach.
 pub(crate) type Hello = [u64; 3];

@@ -11,9 +11,9 @@ use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::workload::{self, OpKind, PlannedOp};
 
 use super::{Clients, Connection, gateway, is_call, messages, streams};
-use crate::check::founder_id;
 use crate::event::Event;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::flags::founder_id;
+use crate::host::world::{MS, SECOND, sleep, within};
 
 /// A watch that is silent for this long requests progress, and after as long again gives up the connection.
 const SILENCE_MAX: Nanos = 4 * SECOND;

@@ -13,7 +13,7 @@ use super::Clients;
 use super::connection::{over_http1, text_of};
 use crate::event::Event;
 use crate::host::tcp::METRICS_PORT;
-use crate::world::{host_name, within};
+use crate::host::world::{host_name, within};
 
 /// More than the size of `/metrics`.
 const METRICS_BYTES_MAX: usize = 1 << 20;

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Clients, all_keys, messages};
 use crate::event::Event;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 impl Clients {
     /// Waits as long as a reader pauses before message number `n`. The long pauses exceed the server's timeouts.

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 
 use super::{Clients, errors};
 use crate::flags::token_ttl_s;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 /// The user who may read the keys with this prefix, and nothing else.
 pub(crate) const GUEST: &str = "guest";

@@ -13,10 +13,11 @@ use detcd_sim::prng::nth;
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::users::root;
 use crate::cluster::run_beside;
-use crate::flags::{self, ORIGINAL};
+use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
-use crate::pki::{Defect, KeyKind, Subject};
-use crate::world::{SECOND, host_name, within};
+use crate::host::world::{SECOND, host_name, within};
+use crate::pki::{Defect, Subject};
+use crate::settings::{KeyKind, ORIGINAL};
 
 /// The flags for which `?` is a valid value, or does not matter to a member that has data.
 const FREE_FORM: [&str; 15] = [

@@ -22,7 +22,7 @@ use crate::clients::frames::{self, GOAWAY, HEADERS, PING, PREFACE, SETTINGS, enc
 use crate::clients::raw::{End, Protocol, RANGE};
 use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
-use crate::world::{MS, SECOND, within};
+use crate::host::world::{MS, SECOND, within};
 
 pub(super) const STALL_TIMEOUT: Nanos = 30 * SECOND;
 pub(super) const METADATA_BYTES_MAX: usize = 64 << 10;

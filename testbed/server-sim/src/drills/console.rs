@@ -15,7 +15,7 @@ use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::raw::{GRANT, PUT, Protocol, Session};
 use crate::clients::text_of;
 use crate::clients::users::GUEST;
-use crate::world::{SECOND, within};
+use crate::host::world::{SECOND, within};
 
 const OWN_HEADER: (&str, &str) = ("detcd-console", "1");
 

@@ -20,7 +20,7 @@ use tonic::body::Body;
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::raw::{End, Protocol, RANGE_STREAM, Received, Session};
 use crate::clients::{probes, text_of};
-use crate::world::{SECOND, within};
+use crate::host::world::{SECOND, within};
 
 /// The services of etcd 3.7, and their methods.
 const SERVICES: [(&str, &str); 9] = [

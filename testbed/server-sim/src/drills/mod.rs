@@ -59,7 +59,7 @@ use crate::clients::Clients;
 use crate::clients::raw::{ALARM, End, PUT, Protocol, Session};
 use crate::ending::voters;
 use crate::event::Event;
-use crate::world::{MS, SECOND, World, sleep};
+use crate::host::world::{MS, SECOND, World, sleep};
 
 const ATTEMPTS_MAX: u64 = 4;
 const PUT_RETRIES_MAX: u64 = 20;

@@ -17,7 +17,7 @@ use super::{Drill, DrillResult, skip_unless};
 use crate::clients::raw::{AUTH_STATUS, Call, End, KEEP_ALIVE, PUT, Protocol, RANGE, Session, WATCH};
 use crate::ending::voters;
 use crate::host::process::{Death, Process};
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 const DEADLINE_MS: u64 = 300;
 

@@ -16,14 +16,13 @@ use futures_util::future::join_all;
 
 use super::messages::noise;
 use super::{Drill, DrillResult, RETRY_INTERVAL, or_retry, skip_unless};
-use crate::check::founder_id;
 use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, OTHER_CLUSTER, OTHER_MEMBER, REMOVED, handshake};
 use crate::ending::check_links;
-use crate::flags::peer_url;
+use crate::flags::{founder_id, peer_url};
 use crate::host::process::Death;
 use crate::host::tcp::MOVED_PEER_PORT;
+use crate::host::world::{SECOND, host_name, machine_of, sleep};
 use crate::pki::Defect;
-use crate::world::{SECOND, host_name, machine_of, sleep};
 
 impl Drill {
     pub(super) fn member_id(&self) -> DrillResult<u64> {

@@ -14,7 +14,7 @@ use super::connections::DELAY_MAX;
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::probes;
 use crate::clients::raw::PUT;
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 /// A member measures its memory once a second, and an alarm has to be committed.
 const MEMORY_ALARM_TIME_MAX: u64 = 4 * SECOND;

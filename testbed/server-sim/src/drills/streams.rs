@@ -20,7 +20,7 @@ use super::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::check::restored_view;
 use crate::clients::raw::{Call, DELETE, GRANT, KEEP_ALIVE, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, WATCH, encode};
 use crate::clients::{all_keys, streams};
-use crate::world::{MS, sleep};
+use crate::host::world::{MS, sleep};
 
 const WATCHED_PUTS: usize = 8;
 /// Twice the credit of a watch stream, and a little more than the flow control window of a request stream.

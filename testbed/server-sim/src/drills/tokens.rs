@@ -19,8 +19,8 @@ use super::{Drill, DrillError, DrillResult, skip_unless};
 use crate::clients::raw::{DELETE, End, Method, PUT, Protocol, RANGE, RANGE_STREAM, SNAPSHOT, Session, WATCH};
 use crate::clients::users::GUEST;
 use crate::flags::token_ttl_s;
+use crate::host::world::{SECOND, sleep};
 use crate::pki::Subject;
-use crate::world::{SECOND, sleep};
 
 /// bcrypt's limit.
 const PASSWORD_BYTES_MAX: usize = 72;

@@ -10,8 +10,7 @@ use detcd_sim::prng::{nth, permille};
 
 use super::process::Process;
 use super::tcp::PEER_PORT;
-use crate::flags::srv_name;
-use crate::world::host_name;
+use super::world::{World, host_name};
 
 /// An address at which nothing answers.
 const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 9, 9);
@@ -71,4 +70,9 @@ impl NameService for Process {
         let count = if name == format!("_etcd-server{ssl}{suffix}._tcp.sim") { self.world.plan.founders } else { 0 };
         Ok(MachineId::first(count).map(record).collect())
     }
+}
+
+/// Returns the suffix of the service name in the SRV records of the initial members, if it has one.
+pub(crate) fn srv_name(world: &World) -> Option<&'static str> {
+    world.settings.has(MachineId::at(0), 60, 400).then_some("blue")
 }

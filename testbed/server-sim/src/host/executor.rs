@@ -15,7 +15,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::task::AtomicWaker;
 
 use super::process::Process;
-use crate::world::{Stream, World};
+use super::world::{Stream, World};
 
 /// Identifies one process on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,11 +13,11 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 
 use super::process::Process;
-use crate::world::{MS, World};
+use super::world::{MS, World};
+use crate::settings::LIMIT_BYTES;
 
 /// One percent of the memory limit, in KiB. It is far more than any simulated store uses.
-const PERCENT_KIB: u64 = 1 << 20;
-pub(crate) const LIMIT_BYTES: u64 = (100 * PERCENT_KIB) << 10;
+const PERCENT_KIB: u64 = (LIMIT_BYTES / 100) >> 10;
 
 /// What a record takes beside its own allocation.
 const RECORD_OVERHEAD_BYTES: usize = 48;

@@ -22,10 +22,9 @@ use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use super::audit::DiskAudit;
 use super::executor::{self, Owner};
 use super::socket::{self, Listener};
-use super::{cpu, kubernetes};
+use super::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
+use super::{cpu, kubernetes, scratch};
 use crate::event::Event;
-use crate::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
-use crate::{overload, scratch};
 
 /// The file with the system's CAs.
 pub(crate) const SYSTEM_CAS: &str = "system.crt";
@@ -258,7 +257,7 @@ impl Environment for Process {
         copy!(apply_slice_keys index_width apply_step_bytes checkpoint_read_bytes leases_per_step released_per_step);
         copy!(watch_window_bytes);
         if self.world.settings.load == Some(Load::FullQuota) {
-            config.quota_bytes = overload::SMALL_QUOTA_BYTES;
+            config.quota_bytes = crate::settings::SMALL_QUOTA_BYTES;
         }
         config.version = self.world.lock().machines[self.owner.machine].version;
     }
@@ -279,7 +278,7 @@ impl Environment for Process {
     }
 
     fn interceptor(&self, client: SocketAddr) -> Option<Box<dyn Interceptor>> {
-        crate::program::tap::interceptor(&self.world, self.owner.machine, client.port())
+        crate::host::tap::interceptor(&self.world, self.owner.machine, client.port())
     }
 
     fn observe_input(&self, input: &Input) {

@@ -17,8 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::executor::{Lineage, Owner};
 use super::process::Process;
 use super::tcp::{Backlog, CLIENT_PORT, EndId, EndState, METRICS_PORT};
+use super::world::{SECOND, State, Stream, World, sleep};
 use crate::event::Event;
-use crate::world::{SECOND, State, Stream, World, sleep};
 
 /// Runs the timers of all connections, for ever.
 pub(crate) async fn pump(world: Arc<World>) {

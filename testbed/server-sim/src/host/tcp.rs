@@ -18,8 +18,8 @@ use detcd_sim::prng::{Domain, Prng, below, nth, permille};
 use detcd_sim::scenario::FaultKind;
 
 use super::process::Death;
+use super::world::{SECOND, address};
 use crate::settings::Settings;
-use crate::world::{SECOND, address};
 
 pub(crate) const CLIENT_PORT: u16 = 2379;
 pub(crate) const PEER_PORT: u16 = 2380;

@@ -8,7 +8,7 @@ use etcd_client::{Client, Error};
 use super::Nemesis;
 use super::strike::StrikeTask;
 use crate::event::Event;
-use crate::world::{SECOND, World, within};
+use crate::host::world::{SECOND, World, within};
 
 /// A key that another client writes and deletes, so that a compaction passes the program's last write.
 const SCRATCH_KEY: &str = "detcd-sim/watch-compact";

@@ -21,7 +21,7 @@ use self::strike::StrikeTask;
 use crate::clients::Clients;
 use crate::event::Event;
 use crate::host::executor::spawn;
-use crate::world::{MS, SECOND, World, sleep, within};
+use crate::host::world::{MS, SECOND, World, sleep, within};
 
 /// The IDs of faults on demand start here, above those of the first template and below those of the second.
 const FIRST_DEMANDED: u64 = 1_000_000_000;

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::Nemesis;
 use crate::host::process::{Death, Process};
 use crate::host::volume::Interrupt;
+use crate::host::world::{MS, SECOND, State, World};
 use crate::pki::Defect;
-use crate::world::{MS, SECOND, State, World};
 
 pub(super) struct StrikeTask {
     pub nemesis: Rc<Nemesis>,

@@ -15,7 +15,7 @@ use detcd_sim::scenario::Load;
 
 use super::{Kept, Overload, call, connect, ensure, put};
 use crate::clients::Connection;
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 /// The longest latency, in the time of a real CPU. An idle cluster takes about a twentieth of it.
 const LATENCY_MAX: Nanos = 7_500_000;

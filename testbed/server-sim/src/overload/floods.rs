@@ -11,7 +11,7 @@ use detcd_sim::history::Nanos;
 use futures_util::future::join_all;
 
 use super::{COMPACTION_INTERVAL, Kept, Overload, call, describe, ensure, put, txn};
-use crate::world::{MS, SECOND};
+use crate::host::world::{MS, SECOND};
 
 const KEYS: usize = 200;
 /// The logical size of a record of these keys.

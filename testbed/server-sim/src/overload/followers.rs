@@ -10,7 +10,7 @@ use detcd_sim::machine::MachineId;
 
 use super::{Kept, Overload, call, ensure, under};
 use crate::host::process::{Death, Process};
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 const HANG_TIME: Nanos = 50 * SECOND;
 

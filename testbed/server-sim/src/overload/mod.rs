@@ -37,12 +37,8 @@ use crate::clients::{Clients, Connection, messages, status_of};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::host::executor::spawn;
-use crate::settings::Settings;
-use crate::world::{SECOND, World, sleep, within};
+use crate::host::world::{SECOND, World, sleep, within};
 
-const MEMORY_LIMIT_BYTES: u64 = 2 << 20;
-/// The quota of [`Load::FullQuota`].
-pub(crate) const SMALL_QUOTA_BYTES: i64 = 20_000;
 /// How long a load waits for a response.
 const TIMEOUT: Nanos = 60 * SECOND;
 const COMPACTION_INTERVAL: Nanos = 2 * SECOND;
@@ -60,22 +56,6 @@ struct Overload {
     client: Client,
     /// How long an entry of the load may rightly keep all later ones waiting.
     longest_entry: Cell<Nanos>,
-}
-
-/// Shrinks the server's limits to the size of the loads.
-pub(crate) fn scale_down(settings: Settings) -> Settings {
-    // Each waiting call holds as much as in a real member.
-    let has_many_calls = matches!(settings.load, Some(Load::QueueWorkers | Load::PutFlood));
-    let memory_budget_bytes = if has_many_calls { 8 << 20 } else { 1 << 20 };
-    Settings {
-        memory_limit_bytes: MEMORY_LIMIT_BYTES,
-        memory_budget_bytes,
-        response_piece_bytes: 1 << 10,
-        admission_window: 28,
-        has_firewall: false,
-        has_discovery: false,
-        ..settings
-    }
 }
 
 /// Starts a cluster and the well-behaved client, and applies `load`.

@@ -7,7 +7,7 @@ use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use futures_util::future::try_join_all;
 
 use super::{Kept, Overload, call, connect, describe, ensure, put, revision_of, txn};
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 impl Overload {
     /// Pipelines puts on one connection at a fifth of the capacity, while every second fsync is slow. They must be

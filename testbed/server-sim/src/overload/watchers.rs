@@ -10,7 +10,7 @@ use etcd_client::WatchOptions;
 use super::{Kept, Overload, call, deletion, ensure, put, revision_of, under};
 use crate::clients::raw::{Protocol, WATCH};
 use crate::host::cpu;
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 /// The most work that the watch hub may need for each event that it delivers.
 const WORK_PER_EVENT_MAX: u64 = 12;

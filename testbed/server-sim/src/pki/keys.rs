@@ -1,10 +1,11 @@
 //! The private keys of a run. Keys and signatures are deterministic, so certificates and tokens repeat from run to run.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use detcd_sim::prng::below;
 use p256::ecdsa::signature::Signer as _;
 use rcgen::{KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+
+use crate::settings::KeyKind;
 
 /// A PKCS #8 Ed25519 key, up to its 32-byte seed.
 const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
@@ -16,20 +17,6 @@ type Curve = (&'static [u8], u8);
 const P256: Curve = (&[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7], 32);
 const P384: Curve = (&[0x2b, 0x81, 4, 0, 0x22], 48);
 const P521: Curve = (&[0x2b, 0x81, 4, 0, 0x23], 66);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyKind {
-    Ed25519,
-    Rsa,
-    P256,
-    P384,
-}
-
-impl KeyKind {
-    pub fn draw(draw: u64) -> KeyKind {
-        [KeyKind::Ed25519, KeyKind::Rsa, KeyKind::P256, KeyKind::P384][below(draw, 4) as usize]
-    }
-}
 
 pub(crate) struct Key {
     signer: Signer,

@@ -20,9 +20,10 @@ use rustls::time_provider::TimeProvider;
 use rustls::{CipherSuite, ClientConfig, RootCertStore};
 use time::OffsetDateTime;
 
-pub(crate) use self::keys::{Key, KeyKind, p521_pem, pem};
+pub(crate) use self::keys::{Key, p521_pem, pem};
+use crate::host::world::{EPOCH, SECOND, World};
+pub(crate) use crate::settings::KeyKind;
 use crate::settings::Settings;
-use crate::world::{EPOCH, SECOND, World};
 
 /// The address of the clients' host.
 pub(crate) const CLIENT_HOST: &str = "10.1.0.1";

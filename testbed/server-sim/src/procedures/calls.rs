@@ -7,7 +7,7 @@ use etcd_client::{Client, Error, Member, MemberAddOptions};
 
 use super::{Kept, Operator};
 use crate::clients::status_of;
-use crate::world::within;
+use crate::host::world::within;
 
 /// Turns the error that says that an earlier attempt has succeeded into a success.
 fn done_if<T>(status: Status, result: Result<T, Error>) -> Result<(), Error> {

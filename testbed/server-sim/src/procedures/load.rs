@@ -13,10 +13,10 @@ use http::StatusCode;
 
 use super::services::Service;
 use super::{Kept, Operator};
-use crate::check::promises::{ClusterNumber, Seen};
 use crate::clients::{Connection, all_keys, probes};
+use crate::event::{ClusterNumber, Seen};
 use crate::host::executor::spawn;
-use crate::world::{SECOND, sleep};
+use crate::host::world::{SECOND, sleep};
 
 const PROBE_INTERVAL: Nanos = 2 * SECOND;
 

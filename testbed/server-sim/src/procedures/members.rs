@@ -8,9 +8,9 @@ use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, BOOTSTRAPPED, FAILED_JOINS, REMOVED, Unit};
 use super::{Kept, Operator, Tended};
-use crate::check::promises::Origin;
+use crate::event::Origin;
 use crate::flags::peer_url;
-use crate::world::SECOND;
+use crate::host::world::SECOND;
 
 impl Operator {
     /// Adds a member on a spare machine, if there is one. A mistyped URL costs no quorum.

@@ -25,14 +25,14 @@ use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::scenario::{Mistake, OperatorSpec, Procedure};
 
 use self::services::{Service, Unit};
-use crate::check::promises::{ClusterNumber, Origin, Seen};
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::ending;
-use crate::event::Event;
-use crate::flags::{ORIGINAL, peer_url};
+use crate::event::{ClusterNumber, Event, Origin, Seen};
+use crate::flags::peer_url;
+use crate::host::world::{SECOND, World, sleep};
 use crate::nemesis::Nemesis;
-use crate::world::{SECOND, World, sleep};
+use crate::settings::ORIGINAL;
 
 /// Larger clusters cost time, and add no cases.
 const MEMBERS_MAX: usize = 5;

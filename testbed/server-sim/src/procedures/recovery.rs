@@ -10,12 +10,13 @@ use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, Unit};
 use super::{Kept, Operator, Tended};
-use crate::check::promises::Origin;
 use crate::clients::streams;
 use crate::cluster::{Exit, run_process};
 use crate::disaster::{BACKUP, RESTORED};
-use crate::flags::{self, ORIGINAL, peer_url};
-use crate::world::{SECOND, sleep};
+use crate::event::Origin;
+use crate::flags::{self, peer_url};
+use crate::host::world::{SECOND, sleep};
+use crate::settings::ORIGINAL;
 
 /// How long former members run beside the new cluster, before and after they remove its members.
 const REUNION_TIME: Nanos = 8 * SECOND;

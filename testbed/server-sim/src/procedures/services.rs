@@ -11,13 +11,13 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
 use super::{Kept, Operator, Tended};
-use crate::check::promises::ClusterNumber;
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
+use crate::event::ClusterNumber;
 use crate::flags;
 use crate::host::executor::spawn;
 use crate::host::kubernetes::API_ADDRESS;
 use crate::host::process::{Death, Process};
-use crate::world::{SECOND, sleep};
+use crate::host::world::{SECOND, sleep};
 
 /// The newest cluster version of the older release.
 pub(super) const OLD_VERSION: u64 = CLUSTER_VERSION - 1;

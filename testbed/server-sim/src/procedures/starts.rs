@@ -7,10 +7,11 @@ use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, BOOTSTRAPPED, Unit};
 use super::{Kept, Operator};
-use crate::check::promises::Origin;
-use crate::flags::{ORIGINAL, peer_url};
+use crate::event::Origin;
+use crate::flags::peer_url;
 use crate::host::tcp::{MOVED_PEER_PORT, PEER_PORT};
-use crate::world::{SECOND, sleep};
+use crate::host::world::{SECOND, sleep};
+use crate::settings::ORIGINAL;
 
 impl Operator {
     /// Cuts the power of all members, and starts them in any order. A minority may have lost its volumes, and replaces

@@ -9,11 +9,11 @@ use detcd_sim::prng::below;
 
 use super::services::{BOOTSTRAPPED, REMOVED, Unit};
 use super::{Kept, MEMBERS_MAX, Operator, Tended};
-use crate::check::promises::Origin;
-use crate::flags::ORIGINAL;
+use crate::event::Origin;
 use crate::host::kubernetes::Api;
 use crate::host::tcp::PEER_PORT;
-use crate::world::{SECOND, sleep};
+use crate::host::world::{SECOND, sleep};
+use crate::settings::ORIGINAL;
 
 const STEPS: usize = 4;
 /// A surplus pod that runs longer after SIGTERM violates `shutdown`.

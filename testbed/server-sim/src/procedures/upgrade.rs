@@ -9,7 +9,7 @@ use etcd_client::{Client, DowngradeOptions, Error};
 
 use super::services::{OLD_VERSION, Unit};
 use super::{Kept, Operator, Tended};
-use crate::world::{SECOND, sleep};
+use crate::host::world::{SECOND, sleep};
 
 async fn finalize(client: &mut Client) -> Result<(), Error> {
     client.maintenance_client().downgrade(DowngradeOptions::Cancel).await.map(drop)

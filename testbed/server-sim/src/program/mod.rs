@@ -1,10 +1,7 @@
 //! What `serve` and Rust tests share: a cluster whose only client is a user's program.
 
-pub(crate) mod call_faults;
 pub(crate) mod demand;
-pub(crate) mod operations;
 pub(crate) mod scenario;
-pub(crate) mod tap;
 pub(crate) mod users;
 
 use std::io;
@@ -13,7 +10,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_scenarios::extension::Extension;
 use detcd_sim::Scenario;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::ClientId;
@@ -23,18 +19,14 @@ use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
+use crate::host::world::{MS, SECOND, World, within};
 use crate::nemesis::Nemesis;
-use crate::world::{MS, SECOND, World, within};
 
 pub(crate) const DEFAULT_SCENARIO: &str = "clients";
 /// TCP keepalive, by which a client notices that a member has lost power.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The name of the checker in a program's own failure.
 pub(crate) const CHECKER: &str = "program";
-
-/// Lets the shrinker and the report run a scenario with a `[program]` section.
-pub(crate) const EXTENSION: Extension =
-    Extension { section: "program", program_prefix: "detcd", catalogue: &[], run: crate::testing::run_registered };
 
 /// Starts the cluster and its faults, and waits until the program can start: at the end of the warm-up, or else as soon
 /// as the cluster is healthy, but no later than the first fault.

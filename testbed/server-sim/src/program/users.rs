@@ -1,35 +1,13 @@
 //! The users of a program's cluster.
 
 use std::rc::Rc;
-use std::str::FromStr;
 
 use detcd_core::api::Status;
 use etcd_client::{Client, Error, Permission};
 
 use crate::clients::{Clients, status_of};
-use crate::world::{MS, SECOND, sleep, within};
-
-#[derive(Clone, Debug)]
-pub(crate) struct User {
-    pub name: String,
-    pub password: String,
-    /// The prefix of the keys that the user may read and write.
-    prefix: String,
-}
-
-impl FromStr for User {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<User, Self::Err> {
-        let mut parts = text.splitn(3, ':').map(String::from);
-        let [name, password, prefix] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        match name.as_str() {
-            _ if name.is_empty() || password.is_empty() => Err("expected NAME:PASSWORD or NAME:PASSWORD:PREFIX"),
-            "root" if !prefix.is_empty() => Err("root has access to all keys, so it takes no prefix"),
-            _ => Ok(User { name, password, prefix }),
-        }
-    }
-}
+use crate::host::world::{MS, SECOND, sleep, within};
+use crate::settings::User;
 
 /// Returns `users` with root first, which is added if there are others. Its password is then `root`.
 pub(crate) fn with_root(users: &[User]) -> Vec<User> {

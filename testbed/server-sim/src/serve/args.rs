@@ -14,8 +14,9 @@ use detcd_sim::scenario::levels::Level;
 
 use super::selection::Selection;
 use crate::check::WARNINGS;
-use crate::program::users::User;
-use crate::program::{DEFAULT_SCENARIO, call_faults};
+use crate::host::call_faults;
+use crate::program::DEFAULT_SCENARIO;
+use crate::settings::User;
 
 /// The longest fault phase that a scenario may have.
 const FOREVER: Duration = Duration::from_secs(86_400);

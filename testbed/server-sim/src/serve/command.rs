@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::process::{Child, Command};
 use tokio::sync::oneshot;
 
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 /// How much of the end of a program's output is kept.
 const TAIL_BYTES: usize = 16 << 10;

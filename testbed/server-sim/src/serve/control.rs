@@ -18,9 +18,9 @@ use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
 
 use super::args::FaultArgs;
+use crate::host::world::MS;
 use crate::nemesis::Nemesis;
 use crate::program::demand;
-use crate::world::MS;
 
 pub(super) const VARIABLE: &str = "DETCD_CONTROL";
 const BODY_BYTES_MAX: usize = 1 << 16;

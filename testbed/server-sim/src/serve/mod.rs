@@ -30,8 +30,9 @@ use self::results::{Case, Results};
 use self::run::{Run, Trial};
 use self::selection::{FaultName, Selection};
 use self::verdict::Verdict;
+use crate::program::DEFAULT_SCENARIO;
 use crate::program::scenario::adapt;
-use crate::program::{DEFAULT_SCENARIO, EXTENSION};
+use crate::testing::EXTENSION;
 
 /// Runs the subcommand on the process's command line.
 pub fn main() -> ExitCode {

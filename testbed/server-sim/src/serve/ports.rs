@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::control;
 use crate::host::executor::spawn;
+use crate::host::world::{MS, World, sleep};
 use crate::nemesis::Nemesis;
 use crate::program::{KEEPALIVE, connect};
-use crate::world::{MS, World, sleep};
 
 const BUFFER_BYTES: usize = 1 << 16;
 

@@ -32,7 +32,7 @@ impl Case {
             "only": trial.only.as_ref().map(ToString::to_string),
             "verdict": verdict.word(), "detail": verdict.detail(), "wall_ms": run.elapsed.as_millis() as u64,
             "successful_calls": run.successful_calls, "faults": run.account.faults.len(), "met": Map::from_iter(met),
-            "warnings": run.warnings, "outlasted_faults_ms": run.outlasted / crate::world::MS,
+            "warnings": run.warnings, "outlasted_faults_ms": run.outlasted / crate::host::world::MS,
             "story": Vec::from_iter(run.account.story.iter().map(|it| &it.text)), "shrunk": null, "again": null,
         });
         let is_recording = trial.args.each_call.is_some() && !trial.is_rerun;

@@ -24,14 +24,13 @@ use super::selection::{FaultName, Selection};
 use super::{quoted, say};
 use crate::check::Account;
 use crate::event::Event;
+use crate::host::call_faults::CallFault;
 use crate::host::executor::spawn;
-use crate::pki::KeyKind;
-use crate::program::call_faults::CallFault;
+use crate::host::world::{MS, sleep};
 use crate::program::users::with_root;
 use crate::program::{CHECKER, warm_up};
 use crate::run::{Simulation, paused_runtime};
-use crate::settings::Settings;
-use crate::world::{MS, sleep};
+use crate::settings::{KeyKind, Settings};
 
 /// The maximum number of events in a report. Earlier ones are dropped.
 const EVENTS_MAX: usize = 300_000;

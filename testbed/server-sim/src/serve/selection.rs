@@ -9,8 +9,8 @@ use detcd_scenarios::usage::UsageError;
 use detcd_sim::faults::Episode;
 use detcd_sim::scenario::FaultKind;
 
-use crate::program::call_faults::CallFault;
-use crate::world::MS;
+use crate::host::call_faults::CallFault;
+use crate::host::world::MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultName {

@@ -6,7 +6,7 @@ use detcd_scenarios::campaign::runner::describe;
 
 use super::run::{End, Run};
 use crate::check::seconds;
-use crate::world::SECOND;
+use crate::host::world::SECOND;
 
 /// As `timeout` of coreutils has it.
 const EXIT_TIMED_OUT: u8 = 124;

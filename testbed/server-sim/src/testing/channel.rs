@@ -19,7 +19,7 @@ use tower::ServiceExt as _;
 use tower::util::BoxCloneSyncService;
 
 use crate::host::socket::TcpStream;
-use crate::world::{Stream, World, host_name};
+use crate::host::world::{Stream, World, host_name};
 
 #[derive(Clone)]
 pub(super) struct Dialler {

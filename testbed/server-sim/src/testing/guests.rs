@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 use super::Outcome;
 use super::keys::Invariants;
 use crate::event::Event;
+use crate::host::tap::FaultKey;
+use crate::host::world::{MS, Stream, World, frozen_at};
 use crate::nemesis::Nemesis;
 use crate::program::CHECKER;
-use crate::program::tap::FaultKey;
 use crate::run::paused_runtime;
-use crate::world::{MS, Stream, World, frozen_at};
 
 pub(super) type Main = Box<dyn Fn() -> LocalBoxFuture<'static, Outcome>>;
 

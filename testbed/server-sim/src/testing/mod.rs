@@ -14,17 +14,19 @@ use std::sync::Arc;
 use detcd_scenarios::campaign::seeds::{parse_seed, parse_seeds};
 use detcd_scenarios::catalogue;
 use detcd_scenarios::cli::args::DEFAULT_OUT;
+use detcd_scenarios::extension::Extension;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::{RunOptions, Verdict};
 
-pub use self::failure::Failure;
-pub use self::keys::Keys;
-pub(crate) use self::run::run_registered;
 use self::run::{Body, register};
-pub use self::sim::{Program, Sim};
 use crate::check::WARNINGS;
 use crate::program::scenario::adapt;
-use crate::program::{DEFAULT_SCENARIO, EXTENSION, summary};
+use crate::program::{DEFAULT_SCENARIO, summary};
+
+pub use self::failure::Failure;
+pub use self::keys::Keys;
+use self::run::run_registered;
+pub use self::sim::{Program, Sim};
 
 /// The result of a test or of a program.
 pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -160,3 +162,7 @@ impl Test {
         Ok(None)
     }
 }
+
+/// Lets the shrinker and the report run a scenario with a `[program]` section.
+pub(crate) const EXTENSION: Extension =
+    Extension { section: "program", program_prefix: "detcd", catalogue: &[], run: run_registered };

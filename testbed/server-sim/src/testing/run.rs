@@ -16,10 +16,10 @@ use super::Outcome;
 use super::guests::{Guests, fail};
 use crate::check::Account;
 use crate::event::Event;
+use crate::host::world::MS;
 use crate::program::warm_up;
 use crate::run::{Simulation, drive, paused_runtime};
 use crate::settings::Settings;
-use crate::world::MS;
 
 /// How often guests are stepped while no data arrives for them. tokio does not say when their next timer is due.
 const TICK: Nanos = 5 * MS;

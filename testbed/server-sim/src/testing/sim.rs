@@ -18,9 +18,9 @@ use super::{Keys, Outcome};
 use crate::event::Event;
 use crate::host::executor::spawn;
 use crate::host::tcp::CLIENT_PORT;
+use crate::host::world::{Stream, World, host_name, sleep};
 use crate::nemesis::Nemesis;
 use crate::program::{KEEPALIVE, demand};
-use crate::world::{Stream, World, host_name, sleep};
 
 /// A handle to the running simulation. Its methods act for the test or program that calls them.
 #[derive(Clone, Copy, Debug)]

@@ -18,7 +18,7 @@ use detcd_sim::scenario::FaultKind::{self, *};
 
 use self::story::Sentence;
 pub(crate) use self::story::seconds;
-use crate::world::SECOND;
+use crate::host::world::SECOND;
 
 /// How many calls are kept for the story. `serve` may run for days.
 const CALLS_MAX: usize = 100_000;

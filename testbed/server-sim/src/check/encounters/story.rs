@@ -12,7 +12,7 @@ use detcd_sim::history::{MS, Nanos, OpId, Outcome, WatcherId};
 use detcd_sim::scenario::FaultKind::*;
 
 use super::{Call, Encounters, Lease, Watch};
-use crate::program::operations::{key_ranges, operations, written_revision};
+use crate::operations::{key_ranges, operations, written_revision};
 
 const SENTENCES_MAX: usize = 10;
 /// How many later calls are searched for a retry.

@@ -6,7 +6,7 @@ use detcd_core::types::Revision;
 use detcd_sim::history::Outcome;
 
 use super::{Call, Revisions, first_key, kvs};
-use crate::program::operations::written_revision;
+use crate::operations::written_revision;
 
 #[derive(Default)]
 pub(super) struct RepeatedWrites {

@@ -17,7 +17,7 @@ use detcd_core::types::Revision;
 use detcd_sim::history::{ClientId, Outcome};
 
 use super::{Call, Revisions, first_key, kvs};
-use crate::program::operations::{operations, written_revision};
+use crate::operations::{operations, written_revision};
 
 struct Lock {
     key: Bytes,

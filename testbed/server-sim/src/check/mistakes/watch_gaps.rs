@@ -11,8 +11,8 @@ use detcd_core::types::Revision;
 use detcd_sim::history::{Nanos, WatcherId};
 
 use super::Revisions;
-use crate::program::operations::operations;
-use crate::world::SECOND;
+use crate::host::world::SECOND;
+use crate::operations::operations;
 
 /// A client may watch first and read afterwards. It has this long for the read.
 const READ_WITHIN: Nanos = SECOND;

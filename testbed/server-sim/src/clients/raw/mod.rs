@@ -37,7 +37,7 @@ pub(super) use self::json::{from_gateway, to_gateway};
 use super::connection::over_http1;
 use super::{Clients, Connection, users};
 use crate::host::executor::spawn;
-use crate::world::{MS, SECOND, World, host_name, sleep, within};
+use crate::host::world::{MS, SECOND, World, host_name, sleep, within};
 
 /// How long a call waits for its next message, besides ten election timeouts.
 const RECEIVE_TIMEOUT: Nanos = 15 * SECOND;

@@ -16,7 +16,7 @@ use tonic::body::Body;
 use super::{expect, refused};
 use crate::clients::raw::{End, KEEP_ALIVE, Protocol, RANGE, encode};
 use crate::drills::{Drill, DrillResult, skip_unless};
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The size of a request that fits every memory budget. The window of a fair queue admits two requests of any size.

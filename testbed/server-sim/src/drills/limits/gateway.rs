@@ -25,7 +25,7 @@ use crate::drills::connections::{DELAY_MAX, STALL_TIMEOUT};
 use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
-use crate::world::{MS, SECOND, host_name, sleep, within};
+use crate::host::world::{MS, SECOND, host_name, sleep, within};
 
 const MESSAGE_TIME_MAX: Nanos = 30 * SECOND;
 /// How long a member discards input after its last output: while the client is silent, in all, and if it cannot wait.

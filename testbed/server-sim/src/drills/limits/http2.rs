@@ -30,7 +30,7 @@ use crate::drills::connections::{ACK, DELAY_MAX, METADATA_BYTES_MAX, closing, ne
 use crate::drills::streams::watch_keys;
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
 use crate::flags;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 const CANCEL_BURST: u64 = 16_384;
 const CANCELS_PER_MS: u64 = 10;

@@ -19,7 +19,7 @@ use crate::clients::raw::{Call, DELETE, End, Protocol, RANGE, RANGE_STREAM, Sess
 use crate::drills::connections::STALL_TIMEOUT;
 use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
-use crate::world::{MS, SECOND, within};
+use crate::host::world::{MS, SECOND, within};
 
 /// The size of the last value. A read of all keys reserves that much, but its client stalls at the short ones.
 const LARGE_BYTES: usize = 64 << 10;

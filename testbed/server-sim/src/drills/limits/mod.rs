@@ -24,7 +24,7 @@ use super::messages::noise;
 use super::{Body, Drill, DrillResult, skip_unless};
 use crate::clients::raw::{COMPACT, DELETE, End, Protocol, Session};
 use crate::ending::voters;
-use crate::world::{MS, sleep};
+use crate::host::world::{MS, sleep};
 
 pub(super) const DRILLS: &[(&str, Body)] = drills![
     self::usual_limits,

@@ -17,7 +17,7 @@ use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::ending::voters;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
-use crate::world::within;
+use crate::host::world::within;
 
 /// Makes a request to a port of the drilled member, and returns the status and the body of its response.
 async fn fetch(drill: &Drill, port: u16, line: &str) -> DrillResult<(String, String)> {

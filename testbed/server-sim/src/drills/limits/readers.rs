@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use super::{KEYS, expect, refused};
 use crate::clients::raw::{End, Method, Protocol, RANGE, RANGE_STREAM, Received, SNAPSHOT, Session, Stalled, WATCH};
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 const BACKUPS_MAX: usize = 4;
 const BLOB_BYTES: usize = 32 << 10;

@@ -15,7 +15,7 @@ use crate::drills::connections::{DELAY_MAX, closing, next_frame, opening};
 use crate::drills::{Drill, DrillResult, or_retry, skip_unless};
 use crate::host::socket::TcpStream;
 use crate::host::tcp::CLIENT_PORT;
-use crate::world::{MS, SECOND, sleep, within};
+use crate::host::world::{MS, SECOND, sleep, within};
 
 /// The file descriptors that a member keeps from its clients.
 const FILES_KEPT: usize = 512;

@@ -6,7 +6,7 @@ use detcd_sim::machine::MachineId;
 use super::cluster::{Members, check_equal, machines};
 use crate::clients::raw::{End, PUT, Protocol, Session};
 use crate::drills::{Drill, DrillResult};
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 const FLAGS: &str = "--auth-passwords-dir=/ --auth-users-file=/users";
 

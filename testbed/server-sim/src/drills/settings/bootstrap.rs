@@ -20,7 +20,7 @@ use super::cluster::{Members, call, check_equal, check_error, machines};
 use crate::drills::{Drill, DrillResult, or_retry};
 use crate::flags::peer_url;
 use crate::host::tcp::CLIENT_PORT;
-use crate::world::{EPOCH, MS, SECOND, host_name, sleep};
+use crate::host::world::{EPOCH, MS, SECOND, host_name, sleep};
 
 const ADD: &str = "etcdserverpb.Cluster/MemberAdd";
 const UPDATE: &str = "etcdserverpb.Cluster/MemberUpdate";

@@ -22,11 +22,11 @@ use tokio_rustls::TlsConnector;
 use super::cluster::{Members, check_equal, machines};
 use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, handshake};
 use crate::drills::{Drill, DrillResult, or_retry};
-use crate::flags::ORIGINAL;
 use crate::host::process::SYSTEM_CAS;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
-use crate::pki::{self, CLIENT_HOST, Defect, Key, KeyKind, Subject};
-use crate::world::{SECOND, address, host_name, sleep};
+use crate::host::world::{SECOND, address, host_name, sleep};
+use crate::pki::{self, CLIENT_HOST, Defect, Key, Subject};
+use crate::settings::{KeyKind, ORIGINAL};
 
 const FOR_CLIENTS: &str = "--cert-file=/own.crt --key-file=/own.key";
 const FOR_PEERS: &str = "--peer-cert-file=/own.crt --peer-key-file=/own.key";

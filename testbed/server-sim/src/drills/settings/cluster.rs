@@ -1,4 +1,4 @@
-//! The members that a drill starts for itself, in a [scratch world](crate::scratch).
+//! The members that a drill starts for itself, in a [scratch world](crate::host::scratch).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,13 +24,14 @@ use crate::clients::Clients;
 use crate::clients::raw::{End, Protocol, Received, Session};
 use crate::cluster::{Cluster, Exit, configure, parse_command, run_process};
 use crate::drills::{Drill, DrillError, DrillResult, or_retry};
-use crate::flags::{ORIGINAL, peer_url};
+use crate::flags::peer_url;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
+use crate::host::scratch::{Probes, Scratch};
 use crate::host::socket;
 use crate::host::tcp::{CLIENT_PORT, PEER_PORT};
-use crate::scratch::{Probes, Scratch};
-use crate::world::{SECOND, World, host_name, within};
+use crate::host::world::{SECOND, World, host_name, within};
+use crate::settings::ORIGINAL;
 
 /// How long a member may take for anything that a drill waits for.
 const WAIT_TIME_MAX: Nanos = 15 * SECOND;

@@ -13,7 +13,7 @@ use etcd_client::GetOptions;
 use super::cluster::{Members, check_equal, machines};
 use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillResult};
-use crate::flags::ORIGINAL;
+use crate::settings::ORIGINAL;
 
 impl Members {
     /// Returns the names of the first machine's files and directories, in order.

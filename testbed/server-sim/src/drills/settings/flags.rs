@@ -23,7 +23,7 @@ use crate::cluster::parse_command;
 use crate::drills::{Drill, DrillResult};
 use crate::flags::peer_url;
 use crate::host::tcp::{CLIENT_PORT, PEER_PORT};
-use crate::world::address;
+use crate::host::world::address;
 
 pub(super) const ADJUSTED: &str = "flag does not take effect as given";
 

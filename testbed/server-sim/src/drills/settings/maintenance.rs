@@ -21,7 +21,7 @@ use super::cluster::{Members, check_equal, check_error, machines};
 use super::flags::ADJUSTED;
 use crate::clients::raw::PUT;
 use crate::drills::{Drill, DrillResult};
-use crate::world::{MS, SECOND, sleep};
+use crate::host::world::{MS, SECOND, sleep};
 
 fn put(key: &str, value: impl Into<bytes::Bytes>) -> pb::PutRequest {
     pb::PutRequest { key: key.to_string().into(), value: value.into(), ..Default::default() }

@@ -18,7 +18,8 @@ use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use super::cluster::{Members, call, check_error, machines};
 use crate::clients::raw::RANGE;
 use crate::drills::{Drill, DrillResult};
-use crate::pki::{self, Key, KeyKind};
+use crate::pki::{self, Key};
+use crate::settings::KeyKind;
 
 const SECRET: &str = "a secret";
 

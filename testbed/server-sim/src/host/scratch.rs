@@ -13,10 +13,9 @@ use detcd_sim::plan::Plan;
 use detcd_sim::prng::Prng;
 use detcd_sim::{RunOptions, Scenario};
 
+use super::world::World;
 use crate::event::Event;
-use crate::pki::KeyKind;
-use crate::settings::Settings;
-use crate::world::World;
+use crate::settings::{KeyKind, Settings};
 
 const SCENARIO: &str = "name = 'scratch'\nwhy = ''\nnodes = 4\nphases.faults_ms = 1\n\
     [server]\nshort_io_permille = 0\nsocket_buffer_bytes = 1048576\nmemory_budget_bytes = 8388608\n";

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
 
-use super::operations::key_ranges;
+use crate::operations::key_ranges;
 
 /// The kinds that can be tied to a call. Those that find most bugs come first, and are tried first.
 pub(crate) const KINDS: [FaultKind; 6] = [LostReply, WatchCompact, WatchCut, LeaseExpiry, StaleMember, LostRequest];

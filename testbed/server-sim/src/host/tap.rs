@@ -21,9 +21,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
 use super::call_faults::{CallFaults, CallName};
-use super::operations::{key_ranges, operations, written_revision};
+use super::world::World;
 use crate::event::Event;
-use crate::world::World;
+use crate::operations::{key_ranges, operations, written_revision};
 
 /// The numbers and IDs of the faults that are tied to calls start here, above those of faults on demand.
 const FIRST_OF_CALLS: u32 = 2_000_000_000;

@@ -21,8 +21,9 @@ use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::{Domain, Position, Prng};
 
+use super::scratch::Scratch;
+use super::tap::Tap;
 use crate::event::Event;
-use crate::flags::ORIGINAL;
 use crate::host::audit::{DiskAudit, FrameAudit};
 use crate::host::executor::{Owner, Scheduler};
 use crate::host::kubernetes::Api;
@@ -30,9 +31,7 @@ use crate::host::memory::LiveMemory;
 use crate::host::process::Process;
 use crate::host::tcp::{PEER_PORT, Tcp};
 use crate::host::volume::Volume;
-use crate::program::tap::Tap;
-use crate::scratch::Scratch;
-use crate::settings::Settings;
+use crate::settings::{ORIGINAL, Settings};
 
 pub(crate) const SECOND: u64 = 1_000 * MS;
 /// The wall-clock time at which every run begins: 2030-01-01.

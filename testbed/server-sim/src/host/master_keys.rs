@@ -6,7 +6,7 @@ use detcd_core::encryption::{EncryptionState, EncryptionStatus};
 use detcd_sim::key_file::{KeyFile, key_bytes};
 use detcd_sim::prng::{nth, permille};
 
-use crate::world::Machine;
+use super::world::Machine;
 
 const FILE: &str = "master.key";
 
