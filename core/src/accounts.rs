@@ -44,7 +44,7 @@ impl Account {
         Account { name: ROOT.into(), grants: Vec::new() }
     }
 
-    /// Returns the requests, in order. `password` is `None` if the user exists and has the right one.
+    /// Returns the requests, in order. Without a `password`, a user keeps the one that it has, or is not added.
     pub fn changes(&self, found: &Found, password: Option<NewPassword>) -> Vec<Request> {
         let name = || self.name.clone();
         let mut requests = Vec::new();
@@ -54,8 +54,9 @@ impl Account {
         if self.name != ROOT {
             requests.extend(self.permission_changes(found.permissions.as_deref().unwrap_or_default()));
         }
+        let has_user = found.roles.is_some() || password.is_some();
         requests.extend(password.map(|password| self.password_change(found, password)));
-        if !found.roles.iter().flatten().any(|role| *role == self.name) {
+        if has_user && !found.roles.iter().flatten().any(|role| *role == self.name) {
             requests.push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: name(), role: name() }));
         }
         requests
@@ -124,6 +125,7 @@ mod tests {
         };
         for (found, has_password, expected) in [
             (Found::default(), false, "RoleAdd RoleGrantPermission UserAdd UserGrantRole"),
+            (Found::default(), true, "RoleAdd RoleGrantPermission"),
             (with(Readwrite, "a"), true, ""),
             (with(Readwrite, "a"), false, "UserChangePassword"),
             (with(Read, "a"), true, "RoleGrantPermission"),

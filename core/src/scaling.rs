@@ -37,6 +37,11 @@ impl Size {
         if let Size::Wants(ordinals) = self { ordinals.clone() } else { 0..0 }
     }
 
+    /// Returns the ordinals that a starting pod asks. The next two may be waiting for their removal, with the data.
+    pub fn ordinals_to_ask(&self) -> Range<u32> {
+        if let Size::Wants(wanted) = self { wanted.start..wanted.end.saturating_add(2) } else { 0..0 }
+    }
+
     /// Returns whether a member is known to be surplus. One without an ordinal is no pod of this StatefulSet.
     pub fn is_surplus(&self, ordinal: Option<u32>) -> bool {
         matches!((self, ordinal), (Size::Wants(wanted), Some(ordinal)) if !wanted.contains(&ordinal))
@@ -104,6 +109,8 @@ pub fn next_step(size: &Size, pods: &[Pod]) -> Step {
 pub enum Advice {
     /// Set this number of replicas, because voters have lost their pods before their removal.
     ScaleBack(u32),
+    /// The same, if the StatefulSet has shrunk. It cannot be read, and the voter with the highest ordinal is gone.
+    CheckSize(u32),
     /// Restore or force the cluster, because this many voters have no data, and the others are no quorum.
     Recover(usize),
 }
@@ -115,6 +122,11 @@ pub fn advise(size: &Size, pods: &[Pod]) -> Option<Advice> {
     let empty = voters().filter(|pod| pod.probe == Probe::Empty).count();
     if empty > 0 && count - empty < quorum(count) {
         return Some(Advice::Recover(empty));
+    }
+    if matches!(size, Size::Refused | Size::Unknown) {
+        let first = voters().filter_map(|pod| pod.ordinal).min()?;
+        let last = voters().max_by_key(|pod| pod.ordinal).filter(|pod| pod.probe == Probe::Unreachable)?.ordinal?;
+        return Some(Advice::CheckSize((last - first).saturating_add(1)));
     }
     let gone = voters().filter(|pod| pod.probe < Probe::Running && size.is_surplus(pod.ordinal));
     let last = gone.filter_map(|pod| pod.ordinal).max()?;
@@ -191,6 +203,7 @@ mod tests {
         ] {
             assert_eq!(advise(&Size::new(0, replicas, false), &pods(letters)), expected, "{letters}");
         }
+        assert_eq!(["LUU", "UUL"].map(|it| advise(&Size::Refused, &pods(it))), [Some(Advice::CheckSize(3)), None]);
     }
 
     #[test]

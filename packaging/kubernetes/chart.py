@@ -92,6 +92,8 @@ def quorum(release: Release, client: Client) -> None:
 
     release.apply()
     client.check("installed")
+    change = f"upgrade detcd {release.chart} --reuse-values --set replicas=1,serviceAccountName=another"
+    assert fails(lambda: release.helm(change), "would lose its Role")
     release.uninstall()
     release.apply(replicas=1)
     check_advice("scale back to 3")

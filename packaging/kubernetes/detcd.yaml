@@ -8,6 +8,8 @@ metadata:
   labels: {"app.kubernetes.io/name":"detcd"}
 spec:
   maxUnavailable: 1
+  # Otherwise a cluster without a quorum would block every drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: detcd}
 ---

@@ -30,6 +30,12 @@ pub fn meet(own: &Report, other: &Report) -> Option<Meeting> {
     }
 }
 
+/// Returns whether a pod must be unready, because `other` is another cluster behind the same Service that takes writes.
+/// The larger one stays ready, so one stale volume stops nobody.
+pub fn yields_service(own: &Report, other: &Report) -> bool {
+    meet(own, other).is_some() && other.leader != NodeId(0) && other.members.len() >= own.members.len()
+}
+
 /// Returns whether the other cluster has a leader, binds this member to another directory, and has a quorum of
 /// voters that this cluster never bound. Those are at least two, so one stale member is never enough.
 fn is_claimed(own: &Report, other: &Report) -> bool {

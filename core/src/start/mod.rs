@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use self::evidence::{Answer, Directory, Flags, Listed, Remains, Report};
-pub use self::meeting::{Meeting, meet};
+pub use self::meeting::{Meeting, meet, yields_service};
 pub use self::rules::{Action, Rule};
 use crate::types::NodeId;
 use crate::voters::{BINDINGS_SINCE, quorum};

@@ -275,3 +275,11 @@ fn only_a_quorum_that_its_cluster_never_bound_stops_a_member() {
     let reused = running(20, Some(Listed { id: ADDED, name: "another".into(), ..listed(1, true) }));
     assert_eq!(meet(&Report { from: OWN, ..cluster(1, 1) }, &reused), Some(Meeting::TwoHistories));
 }
+
+#[test]
+fn of_two_clusters_behind_one_service_at_most_one_is_ready() {
+    let restored = recovered(OTHER, Report { members: vec![listed(2, true)], ..started() });
+    assert!(yields_service(&restored, &started()) && !yields_service(&started(), &restored));
+    assert!(!yields_service(&restored, &leaderless(started())) && !yields_service(&started(), &started()));
+    assert!(yields_service(&started(), &recovered(OTHER, started())));
+}

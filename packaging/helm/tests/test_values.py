@@ -68,5 +68,11 @@ def test_an_existing_service_account_gets_the_role():
 def test_only_the_peers_certificate_has_the_name_that_peers_require():
     client, peer = (one["spec"] for one in render(f"{ALL},tls.peerIssuerRef.name=own") if one["kind"] == "Certificate")
     assert [client["issuerRef"]["name"], peer["issuerRef"]["name"]] == ["ca", "own"]
-    assert set(peer["dnsNames"]) - set(client["dnsNames"]) == {"shop-detcd-members.default.svc"}
-    assert "--peer-cert-allowed-hostname=$(MEMBERS)" in pod(ALL)["containers"][0]["command"]
+    assert set(peer["dnsNames"]) - set(client["dnsNames"]) == {"*.shop-detcd-members.default.svc"}
+    assert "--peer-cert-allowed-hostname=peer.$(MEMBERS)" in pod(ALL)["containers"][0]["command"]
+
+
+def test_a_user_is_declared_once(capfd):
+    with pytest.raises(subprocess.CalledProcessError):
+        render("auth.secret=s,auth.users[0].name=a,auth.users[1].name=a")
+    assert "has a twice" in capfd.readouterr().err

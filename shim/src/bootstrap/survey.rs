@@ -61,7 +61,7 @@ impl<'a> Survey<'a> {
     fn resize(&mut self, size: &Size) {
         let Start { stateful_set: Some(set), dialer, .. } = self.start else { return };
         self.wanted = size.ordinals();
-        self.add(size.ordinals().filter(|it| *it != set.config.ordinal).filter_map(|it| set.config.url_of(it)));
+        self.add(size.ordinals_to_ask().filter(|it| *it != set.config.ordinal).filter_map(|it| set.config.url_of(it)));
         self.reading = Some(Box::pin(async {
             dialer.host.sleep(API_PAUSE).await;
             set.size().await

@@ -1,19 +1,33 @@
 //! Records meetings with members of other clusters, as [`detcd_core::start::meet`] judges them.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use detcd_core::start::{Meeting, Report, meet};
+use detcd_core::start::{Meeting, Report, meet, yields_service};
 use detcd_core::{HaltReason, Instant};
 use tokio::sync::watch;
 
+use crate::config::stateful_set::StatefulSetConfig;
 use crate::logging::limited;
+use crate::os::urls::Url;
 
 /// How long a meeting is reported. Probes repeat it every 4 seconds.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
 
-/// When this member last met another cluster, and why it must halt, if it must.
+/// What follows from the meetings so far.
 #[derive(Debug, Default)]
-pub struct Meetings(watch::Sender<(Option<Instant>, Option<HaltReason>)>);
+pub struct Meetings {
+    state: watch::Sender<State>,
+    /// Set with `--statefulset`, whose pods share a Service.
+    pub stateful_set: OnceLock<StatefulSetConfig>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    met_at: Option<Instant>,
+    yielded_at: Option<Instant>,
+    halt: Option<HaltReason>,
+}
 
 impl Meetings {
     pub(crate) fn record(&self, now: Instant, own: &Report, other: &Report) {
@@ -32,17 +46,31 @@ impl Meetings {
             "next-step" = "stop the members on the wrong side, and keep their data directories",
             "met a member of another cluster"
         );
-        self.0.send_modify(|last| *last = (Some(now), last.1.take().or(halt)));
+        let urls: Vec<Url> =
+            other.member(other.from).iter().flat_map(|it| &it.peer_urls).flat_map(|it| Url::parse(it)).collect();
+        let shares_service = self.stateful_set.get().is_some_and(|set| set.ordinal_of(&urls).is_some());
+        self.state.send_modify(|state| {
+            state.met_at = Some(now);
+            state.halt = state.halt.take().or(halt);
+            if shares_service && yields_service(own, other) {
+                state.yielded_at = Some(now);
+            }
+        });
     }
 
     pub fn is_recent(&self, now: Instant) -> bool {
-        self.0.borrow().0.is_some_and(|at| now.since(at) < REPORTED_FOR)
+        self.state.borrow().met_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
+    }
+
+    /// Returns whether this pod must be unready, because other pods of its StatefulSet serve another cluster.
+    pub fn yields_service(&self, now: Instant) -> bool {
+        self.state.borrow().yielded_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
     }
 
     /// Waits until this member must halt.
     pub async fn halt_reason(&self) -> HaltReason {
-        let mut changes = self.0.subscribe();
-        let found = changes.wait_for(|(_, halt)| halt.is_some()).await;
-        found.ok().and_then(|last| last.1.clone()).expect("the sender is alive")
+        let mut changes = self.state.subscribe();
+        let found = changes.wait_for(|state| state.halt.is_some()).await;
+        found.ok().and_then(|state| state.halt.clone()).expect("the sender is alive")
     }
 }

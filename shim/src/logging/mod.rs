@@ -37,11 +37,8 @@ pub(crate) struct Repeated(Option<(String, Instant)>);
 impl Repeated {
     /// Returns `text` if it should be logged now. `None` means that the condition has ended.
     pub fn due(&mut self, text: Option<String>, now: Instant) -> Option<String> {
-        if self
-            .0
-            .as_ref()
-            .is_some_and(|(last, at)| Some(last) == text.as_ref() && now.since(*at) < Duration::from_secs(30))
-        {
+        let recent = self.0.as_ref().filter(|(_, at)| now.since(*at) < Duration::from_secs(30));
+        if recent.map(|(last, _)| last) == text.as_ref() {
             return None;
         }
         self.0 = text.clone().map(|text| (text, now));

@@ -32,6 +32,8 @@ impl Scaling {
     /// StatefulSet only until it has seen that it can.
     pub async fn run(self: Arc<Self>) {
         let host = self.calls.host();
+        let published = self.calls.published();
+        published.meetings.stateful_set.get_or_init(|| self.set.config.clone());
         let mut led_at = host.now();
         let mut warning = Repeated::default();
         while self.calls.status().phase.takes_part() {
@@ -50,7 +52,12 @@ impl Scaling {
             if let Some(problem) = warning.due(problem, host.now()) {
                 tracing::warn!("{problem}");
             }
-            host.sleep(POLL_INTERVAL).await;
+            // A new leader acts at once. Only without one is it cheap to follow every change of the status.
+            if status.leader == NodeId(0) {
+                drop(host.within(POLL_INTERVAL, published.status().wait_for(|it| it.leader != NodeId(0))).await);
+            } else {
+                host.sleep(POLL_INTERVAL).await;
+            }
         }
     }
 
@@ -83,6 +90,9 @@ impl Scaling {
         Some(match advise(&self.set.size().await, &pods)? {
             Advice::ScaleBack(replicas) => {
                 format!("no quorum: pods have stopped before their members were removed; scale back to {replicas}")
+            }
+            Advice::CheckSize(replicas) => {
+                format!("no quorum: if the StatefulSet has shrunk while it could not be read, scale back to {replicas}")
             }
             Advice::Recover(empty) => format!(
                 "no quorum: {empty} of the voters have lost their data; bring their volumes back, or restore a backup"

@@ -63,6 +63,9 @@ impl Check {
             Check::LinearizableRead => read(false).await,
             Check::NonLearner if calls.is_learner() => Err("not supported for learner".into()),
             Check::NonLearner => Ok(()),
+            Check::QuorumMember if calls.published().meetings.yields_service(calls.host().now()) => {
+                Err("other pods of the StatefulSet serve another cluster; delete the claims of the wrong one".into())
+            }
             Check::QuorumMember => match calls.status().standing {
                 Standing::Counts => Ok(()),
                 Standing::Unbound => Err("the cluster has not bound this member to its data directory yet".into()),

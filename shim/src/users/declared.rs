@@ -29,7 +29,7 @@ pub(crate) struct DeclaredUsers {
     /// For each user, the password and the hash that are known to match, so that bcrypt runs only after a change.
     verified: BTreeMap<String, (String, Bytes)>,
     /// Each account and password that needed no change, with the auth revision at that time.
-    settled: BTreeMap<String, (Account, String, u64)>,
+    settled: BTreeMap<String, (Account, Option<String>, u64)>,
 }
 
 impl DeclaredUsers {
@@ -57,25 +57,22 @@ impl DeclaredUsers {
         status.role == Role::Leader || status.leader != NodeId(0) && self.calls.awaits_auth()
     }
 
-    /// Returns the errors. A user whose password is missing does not keep the others out.
+    /// Returns the errors. A user whose password is missing does not keep the others out, and still loses revoked
+    /// permissions.
     async fn apply_all(&mut self) -> Vec<String> {
         let mut errors = Vec::new();
         let users = self.config.read_users().map_err(|error| errors.push(error)).unwrap_or_default();
         for account in users.into_iter().chain([Account::root()]) {
-            let result = match read_password(&self.config.passwords.join(&account.name)) {
-                Ok(password) => self.apply(&account, password).await,
-                Err(error) => {
-                    errors.push(error);
-                    continue;
-                }
-            };
-            if let Err(status) = result {
+            let password = read_password(&self.config.passwords.join(&account.name));
+            let password = password.map_err(|error| errors.push(error)).ok();
+            let may_enable = account == Account::root() && password.is_some();
+            if let Err(status) = self.apply(&account, password).await {
                 errors.push(format!("{}: {}", account.name, status.message()));
                 // The first clients must find their users, so a passing failure delays them.
                 if !matches!(status, Status::PasswordTooLong | Status::NoPasswordUser) {
                     return errors;
                 }
-            } else if account == Account::root() && self.calls.awaits_auth() {
+            } else if may_enable && self.calls.awaits_auth() {
                 let enabled = self.change(Request::AuthEnable(pb::AuthEnableRequest {})).await;
                 errors.extend(enabled.err().map(|status| status.message().into()));
             }
@@ -83,7 +80,7 @@ impl DeclaredUsers {
         errors
     }
 
-    async fn apply(&mut self, account: &Account, password: String) -> Result<(), Status> {
+    async fn apply(&mut self, account: &Account, password: Option<String>) -> Result<(), Status> {
         let state = (account.clone(), password.clone(), self.calls.view().auth().revision());
         if self.settled.get(&account.name) == Some(&state) {
             return Ok(());
@@ -96,19 +93,22 @@ impl DeclaredUsers {
             Err(status) => return Err(status),
         };
         let user = self.calls.view().auth().user(&account.name).cloned();
-        let hash = user.as_ref().map(|user| user.password_hash.clone().ok_or(Status::NoPasswordUser)).transpose()?;
-        let password = match hash {
-            Some(hash) if self.matches(&account.name, &password, &hash).await? => None,
-            _ => Some(NewPassword::Hashed(self.passwords.hash(None, password).await?)),
+        let hash = user.as_ref().map(|user| user.password_hash.clone());
+        let new_hash = match (hash, password) {
+            (_, None) => Ok(None),
+            (Some(None), _) => Err(Status::NoPasswordUser),
+            (Some(Some(hash)), Some(password)) if self.matches(&account.name, &password, &hash).await? => Ok(None),
+            (_, Some(password)) => self.passwords.hash(None, password).await.map(Some),
         };
+        let password = new_hash.clone().ok().flatten().map(NewPassword::Hashed);
         let changes = account.changes(&Found { roles: user.map(|user| user.roles), permissions }, password);
-        if changes.is_empty() {
+        if changes.is_empty() && new_hash.is_ok() {
             self.settled.insert(account.name.clone(), state);
         }
         for request in changes {
             self.change(request).await?;
         }
-        Ok(())
+        new_hash.map(drop)
     }
 
     async fn matches(&mut self, name: &str, password: &str, hash: &Bytes) -> Result<bool, Status> {

@@ -14,11 +14,13 @@ spec:
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}
   subject: {organizations: [detcd]}
   dnsNames:
-  - "*.{{ $name }}-members.{{ $.Release.Namespace }}.svc"
   {{- if eq $side "peer" }}
-  # Peers must have this name, which the certificate of the client port lacks.
-  - {{ $name }}-members.{{ $.Release.Namespace }}.svc
+  - "*.{{ $name }}-members.{{ $.Release.Namespace }}.svc"
   {{- else }}
+  # No wildcard, which would cover the name that peers must have.
+  {{- range until 9 }}
+  - {{ $name }}-{{ . }}.{{ $name }}-members.{{ $.Release.Namespace }}.svc
+  {{- end }}
   - {{ $name }}
   - {{ $name }}.{{ $.Release.Namespace }}
   - {{ $name }}.{{ $.Release.Namespace }}.svc

@@ -5,5 +5,7 @@ metadata:
   labels: {{ include "detcd.labels" . }}
 spec:
   maxUnavailable: 1
+  # Otherwise a cluster without a quorum would block every drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{ include "detcd.selector" . }}

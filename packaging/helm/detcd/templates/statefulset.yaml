@@ -131,7 +131,7 @@ spec:
         - --peer-trusted-ca-file=/etc/detcd/peer-tls/ca.crt
         # The reverse DNS record of a new pod appears late, so the name is checked instead of the address.
         - --peer-skip-client-san-verification
-        - --peer-cert-allowed-hostname={{ if not .Values.tls.issuerRef }}{{ $name }}-0.{{ end }}$(MEMBERS)
+        - --peer-cert-allowed-hostname={{ if .Values.tls.issuerRef }}peer{{ else }}{{ $name }}-0{{ end }}.$(MEMBERS)
         {{- end }}
         {{- if .Values.auth.secret }}
         - --auth-passwords-dir=/etc/detcd/passwords

@@ -50,6 +50,7 @@ pub(super) async fn declared_users(drill: &Drill) -> DrillResult {
     root.update_user(Some(("root".into(), "root".into()))).await?;
     ensure!(root.auth_disable().await.is_err(), "authentication is disabled despite declared users");
 
+    provision("app", "");
     provision("users", "users: [{name: app, readwrite: [b]}, {name: late}]");
     provision("late", "late");
     members.wait("a new user is not added", || members.view(first).auth().user("late").is_some()).await?;
