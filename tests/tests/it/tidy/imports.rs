@@ -1,4 +1,4 @@
-//! Enforces the allowed dependencies between crates, and between the modules of core, which the compiler does not
+//! Enforces the allowed dependencies between crates, and between their modules, which the compiler does not
 //! check.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +50,52 @@ const FLOORS: [&[&str]; 10] = [
     &["backup", "node"],
     &["archive", "released", "testing"],
 ];
+
+/// The same for the server. ARCHITECTURE.md describes its layers; within one, the rows give the order.
+const SHIM_FLOORS: &[&[&str]] = &[
+    // The operating system's seam, and what needs nothing else.
+    &["os", "pki", "version"],
+    // Configuration, and the log.
+    &["config"],
+    &["logging"],
+    // The driver.
+    &["driver"],
+    // Transports and services.
+    &["disk", "load", "net"],
+    &["client", "encryption", "metrics", "users"],
+    &["peers"],
+    &["archive"],
+    &["grpc"],
+    // Observers.
+    &["observe"],
+    // The member.
+    &["recovery"],
+    &["bootstrap"],
+    &["member"],
+    &["process"],
+    // The commands.
+    &["commands"],
+    &["fuzzing", "main", "released"],
+];
+
+/// The same for the server level.
+const SERVER_SIM_FLOORS: &[&[&str]] = &[
+    &["event", "operations", "settings"],
+    &["host"],
+    &["pki"],
+    &["flags"],
+    &["check", "cluster"],
+    &["clients"],
+    &["ending", "nemesis"],
+    &["disaster", "drills", "overload", "procedures", "program"],
+    &["run"],
+    &["testing"],
+    &["bin", "serve"],
+];
+
+/// The crates in which each module has a floor.
+const LAYERED: [(&str, &[&[&str]]); 3] =
+    [("core", &FLOORS), ("shim", SHIM_FLOORS), ("testbed/server-sim", SERVER_SIM_FLOORS)];
 
 /// The crates whose modules use each other in one direction only.
 const IN_ONE_DIRECTION: [&str; 7] =
@@ -219,29 +265,33 @@ fn passed_on(folder: &str, tree: &[Source]) -> BTreeMap<String, String> {
     names
 }
 
-/// Returns the layer of a module of core, or `None` for another name at its root, such as a macro.
-fn floor_of(module: &str) -> Option<usize> {
-    FLOORS.iter().position(|floor| floor.contains(&module))
+/// Returns the layer of a module, or `None` for another name at its root, such as a macro.
+fn floor_of(floors: &[&[&str]], module: &str) -> Option<usize> {
+    floors.iter().position(|floor| floor.contains(&module))
 }
 
 /// Why `module` must not use `used`, if it must not.
-fn objection(module: &str, used: &str) -> Option<&'static str> {
+fn objection(floors: &[&[&str]], module: &str, used: &str) -> Option<&'static str> {
     if module == used {
         return None;
     }
     let banned = MODULES_MUST_NOT_USE.iter().find(|rule| rule.0 == module && rule.1.contains(&used));
-    let is_below = floor_of(used) < floor_of(module);
+    let is_below = floor_of(floors, used) < floor_of(floors, module);
     banned.map(|rule| rule.2).or((!is_below).then_some("it is not below it"))
 }
 
 fn modules_of_others(tree: &[Source]) -> Vec<String> {
-    let passed_on = passed_on("core", tree);
+    LAYERED.iter().flat_map(|(folder, floors)| upward_uses(folder, floors, tree)).collect()
+}
+
+fn upward_uses(folder: &str, floors: &[&[&str]], tree: &[Source]) -> Vec<String> {
+    let passed_on = passed_on(folder, tree);
     let mut offences = BTreeSet::new();
     // Tests may use modules of higher layers.
     let is_test = |source: &Source| source.path.contains("tests");
     for source in tree.iter().filter(|source| source.is_rust() && !is_test(source)) {
-        let Some(module) = module_of(&source.path) else { continue };
-        if floor_of(module).is_none() {
+        let Some(module) = module_in(folder, &source.path) else { continue };
+        if floor_of(floors, module).is_none() {
             offences.insert(format!("{}: {module} has no floor", source.path));
         }
         let code = source.code();
@@ -249,7 +299,9 @@ fn modules_of_others(tree: &[Source]) -> Vec<String> {
         for (at, [first, _]) in roots_used(source, &code[..tests]) {
             // `crate::Role` and `crate::node_status::Role` are the same.
             let used = passed_on.get(&first).unwrap_or(&first);
-            if let Some(why) = objection(module, used) {
+            // Any other name at the shim's root comes from `pub use released::*`.
+            let used = if folder == "shim" && floor_of(floors, used).is_none() { "released" } else { used };
+            if let Some(why) = objection(floors, module, used) {
                 let line = source.line_of(at);
                 offences.insert(format!("{}:{line}: {module} must not use {used}: {why}", source.path));
             }
@@ -336,8 +388,21 @@ fn crates_use_only_whom_they_may() {
 }
 
 #[test]
-fn modules_of_core_use_only_whom_they_may() {
-    expect_none("dependencies between modules of core", &modules_of_others(&tree()));
+fn modules_use_only_lower_layers() {
+    expect_none("dependencies between modules", &modules_of_others(&tree()));
+}
+
+#[test]
+fn an_import_that_would_close_a_cycle_in_the_server_or_its_simulator_is_found() {
+    for (path, import) in [
+        ("shim/src/config/added.rs", "use crate::disk::DataDir;"),
+        ("shim/src/grpc/added.rs", "use super::super::observe::probes;"),
+        ("shim/src/os/added.rs", "use crate::restore::restore;"),
+        ("shim/src/added.rs", ""),
+        ("testbed/server-sim/src/host/added.rs", "use crate::flags::peer_url;"),
+    ] {
+        assert_eq!(modules_of_others(&[Source::new(path, import)]).len(), 1, "{path}");
+    }
 }
 
 #[test]
