@@ -12,6 +12,7 @@
 mod encounters;
 mod mistakes;
 pub(crate) mod promises;
+mod served;
 mod store;
 
 use std::collections::BTreeMap;
@@ -196,8 +197,8 @@ impl<'a> Checkers<'a> {
                 self.record.say(|| status.map_or(format!("at {machine}"), |it| format!("{machine}: {}", it.message())));
             }
             Event::WatchBroken(watcher) => self.program.iter_mut().for_each(|(mistakes, encounters)| {
-                mistakes.break_watch(now, watcher);
                 encounters.break_watch(now, watcher);
+                mistakes.break_watch(now, watcher, &encounters.served);
             }),
             Event::Struck(index, op) => self.program.iter_mut().for_each(|(_, it)| it.strike(index, op)),
             Event::Noted(text) => {
@@ -247,7 +248,7 @@ impl<'a> Checkers<'a> {
                 self.store.check_keys(revision, keys).map_err(violation("recovery"))?
             }
             Event::HistoryEnded => {
-                self.program.iter_mut().for_each(|(mistakes, _)| mistakes.end(now));
+                self.program.iter_mut().for_each(|(mistakes, encounters)| mistakes.end(now, &encounters.served));
                 self.history.take().map_or(Ok(()), |mut history| history.end())?
             }
             Event::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
@@ -386,8 +387,8 @@ impl<'a> Checkers<'a> {
             && (self.history.is_some() || self.program.is_some() || self.promises.is_some() || self.is_overloaded)
         {
             if let Some((mistakes, encounters)) = &mut self.program {
-                mistakes.observe(at, event);
                 encounters.observe(at, event);
+                mistakes.observe(at, event, &encounters.served);
             }
             self.record.history(at, event);
         }

@@ -4,11 +4,10 @@ mod story;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::KeyRange;
-use detcd_core::api::{Request, Response};
+use detcd_core::api::Request;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::Revision;
 use detcd_sim::faults::Episode;
@@ -18,34 +17,11 @@ use detcd_sim::scenario::FaultKind::{self, *};
 
 use self::story::Sentence;
 pub(crate) use self::story::seconds;
+use super::served::{Call, Served, Watch, kvs};
 use crate::host::world::SECOND;
 
-/// How many calls are kept for the story. `serve` may run for days.
-const CALLS_MAX: usize = 100_000;
 /// How long after its end a fault may still be the cause of an error, because of elections and reconnects.
 const AFTERMATH: Nanos = 3 * SECOND;
-
-struct Call {
-    at: Nanos,
-    request: Request,
-    /// The newest revision when the request arrived.
-    after: Revision,
-    end: Option<(Nanos, Outcome)>,
-    /// The index of the fault that was aimed at it.
-    struck_by: Option<usize>,
-}
-
-struct Watch {
-    at: Nanos,
-    keys: KeyRange,
-    /// The revision that the client asked for, or 0.
-    from: Revision,
-    /// The first revision that it could have received, and the first that it has not.
-    first: Revision,
-    next: Revision,
-    /// When a fault or a compaction ended it, and in the latter case the compacted revision.
-    broken: Option<(Nanos, Option<Revision>)>,
-}
 
 #[derive(Default)]
 struct Lease {
@@ -64,11 +40,9 @@ struct Fault {
 
 #[derive(Default)]
 pub(super) struct Encounters {
-    calls: BTreeMap<OpId, Call>,
-    watches: BTreeMap<WatcherId, Watch>,
+    pub served: Served,
     leases: BTreeMap<i64, Lease>,
     faults: BTreeMap<usize, Fault>,
-    revisions: BTreeMap<Revision, (Nanos, Arc<[Event]>)>,
     /// The time of the program's last contact with a member.
     contact: Option<Nanos>,
     /// The number of its unanswered calls and open watches.
@@ -136,41 +110,19 @@ fn is_aimed(kind: FaultKind) -> bool {
 }
 
 impl Encounters {
-    fn revision(&self) -> Revision {
-        self.revisions.last_key_value().map_or(1, |(revision, _)| *revision)
-    }
-
     pub fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
+        self.served.observe(now, event);
         match event {
-            HistoryEvent::Revision { revision, events } => return self.apply(now, *revision, events),
+            HistoryEvent::Revision { events, .. } => return self.apply(events),
             HistoryEvent::Compaction { .. } => return,
-            HistoryEvent::Invoke { op, request, .. } => {
-                if let Request::LeaseRevoke(revoke) = request {
-                    self.leases.entry(revoke.id).or_default().is_revoked = true;
-                }
-                let call =
-                    Call { at: now, request: request.clone(), after: self.revision(), end: None, struck_by: None };
-                self.calls.insert(*op, call);
-                if self.calls.len() > CALLS_MAX {
-                    self.calls.pop_first();
-                }
+            HistoryEvent::Invoke { request: Request::LeaseRevoke(revoke), .. } => {
+                self.leases.entry(revoke.id).or_default().is_revoked = true;
             }
             HistoryEvent::Return { op, outcome } => self.complete(now, *op, outcome),
-            HistoryEvent::WatchOpen { watcher, request, .. } => {
-                let (keys, from) = (KeyRange::new(&request.key, &request.range_end), request.start_revision);
-                let first = if from > 0 { from } else { self.revision() + 1 };
-                self.watches.insert(*watcher, Watch { at: now, keys, from, first, next: first, broken: None });
+            HistoryEvent::WatchReceive { response, .. } if response.compact_revision > 0 => {
+                self.tally.watches_compacted += 1;
             }
-            HistoryEvent::WatchReceive { watcher, response } => {
-                let Some(watch) = self.watches.get_mut(watcher) else { return };
-                let last = response.events.iter().flat_map(|event| &event.kv).next_back();
-                watch.next = last.map_or(watch.next, |kv| kv.mod_revision + 1);
-                if response.compact_revision > 0 {
-                    watch.broken = Some((now, Some(response.compact_revision)));
-                    self.tally.watches_compacted += 1;
-                }
-            }
-            HistoryEvent::WatchEnd { .. } => {}
+            _ => {}
         }
         self.contact = Some(now);
         self.open += match event {
@@ -180,8 +132,8 @@ impl Encounters {
         };
     }
 
-    fn apply(&mut self, now: Nanos, revision: Revision, events: &Arc<[Event]>) {
-        for kv in events.iter().flat_map(|event| &event.kv) {
+    fn apply(&mut self, events: &[Event]) {
+        for kv in kvs(events) {
             if kv.version != 1 {
                 let alive = self.leases.values_mut().filter(|lease| lease.ended_at.is_none());
                 alive.for_each(|lease| _ = lease.keys.remove(&kv.key));
@@ -190,21 +142,13 @@ impl Encounters {
                 self.leases.entry(kv.lease).or_default().keys.insert(kv.key.clone());
             }
         }
-        self.revisions.insert(revision, (now, Arc::clone(events)));
     }
 
     fn complete(&mut self, now: Nanos, op: OpId, outcome: &Outcome) {
-        let Some(mut call) = self.calls.remove(&op) else { return };
-        let mut outcome = outcome.clone();
-        // The story needs only the header of a read, which may be large.
-        if let Outcome::Ok(Response::Range(range)) = &mut outcome {
-            range.kvs = Vec::new();
-        }
-        let has_failed = outcome == Outcome::Unknown && call.struck_by.is_none();
-        call.end = Some((now, outcome));
+        let Some(call) = self.served.calls.get(&op) else { return };
+        let has_failed = *outcome == Outcome::Unknown && call.struck_by.is_none();
         self.tally.calls_failed += u64::from(has_failed && self.cluster_fault_near(call.at, now).is_some());
-        self.tally.stale_reads += u64::from(self.missed_by(&call).is_some());
-        self.calls.insert(op, call);
+        self.tally.stale_reads += u64::from(self.missed_by(call).is_some());
     }
 
     pub fn fault(&mut self, now: Nanos, index: usize, episode: Episode, machine: Option<MachineId>, is_active: bool) {
@@ -222,14 +166,14 @@ impl Encounters {
 
     /// Notes that the fault with this index has hit an operation.
     pub fn strike(&mut self, index: usize, op: OpId) {
-        let Some((fault, call)) = self.faults.get_mut(&index).zip(self.calls.get_mut(&op)) else { return };
+        let Some((fault, call)) = self.faults.get_mut(&index).zip(self.served.calls.get_mut(&op)) else { return };
         (fault.has_struck, call.struck_by) = (true, Some(index));
         self.tally.replies_lost += u64::from(fault.episode.kind == LostReply);
         self.tally.requests_lost += u64::from(fault.episode.kind == LostRequest);
     }
 
     pub fn break_watch(&mut self, now: Nanos, watcher: WatcherId) {
-        let Some(watch) = self.watches.get_mut(&watcher) else { return };
+        let Some(watch) = self.served.watches.get_mut(&watcher) else { return };
         watch.broken = Some((now, None));
         self.tally.watches_cut += 1;
         self.strike_with(&[WatchCut, WatchCompact]);
@@ -266,14 +210,6 @@ impl Encounters {
         self.fault_near(from, to, &[])
     }
 
-    /// Returns the time, revision and key of each change to `keys` from the revision `from` on.
-    fn changes<'a>(&'a self, keys: &'a KeyRange, from: Revision) -> impl Iterator<Item = (Nanos, Revision, &'a Bytes)> {
-        self.revisions.range(from..).flat_map(move |(revision, (at, events))| {
-            let kvs = events.iter().flat_map(|event| &event.kv).filter(|kv| keys.contains(&kv.key));
-            kvs.map(|kv| (*at, *revision, &kv.key))
-        })
-    }
-
     /// Returns the revision and key of a change that a serializable read has missed because of a fault.
     fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
         let (Request::Range(range), Some((end, Outcome::Ok(response)))) = (&call.request, &call.end) else {
@@ -282,8 +218,8 @@ impl Encounters {
         let (keys, seen) = (KeyRange::new(&range.key, &range.range_end), response.header()?.revision);
         let is_stale = range.serializable && range.revision == 0 && seen < call.after;
         self.cluster_fault_near(call.at, *end).filter(|_| is_stale)?;
-        let missed = self.changes(&keys, seen + 1).next().filter(|(_, revision, _)| *revision <= call.after);
-        missed.map(|(_, revision, key)| (revision, key.clone()))
+        let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
+        later.find(|kv| keys.contains(&kv.key)).map(|kv| (kv.mod_revision, kv.key.clone()))
     }
 
     pub fn account(&self) -> Account {

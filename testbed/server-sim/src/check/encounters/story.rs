@@ -97,16 +97,17 @@ impl Call {
 
 impl Encounters {
     pub(super) fn sentences(&self) -> Vec<Sentence> {
-        let mut explained: BTreeSet<Revision> = self.calls.values().filter_map(Call::written).collect();
-        let mut all = Vec::from_iter(self.calls.iter().filter_map(|(op, it)| self.of_call(*op, it, &mut explained)));
+        let mut explained: BTreeSet<Revision> = self.served.calls.values().filter_map(Call::written).collect();
+        let mut all =
+            Vec::from_iter(self.served.calls.iter().filter_map(|(op, it)| self.of_call(*op, it, &mut explained)));
         let mut resumers = BTreeSet::new();
-        all.extend(self.watches.iter().filter_map(|(id, watch)| self.of_watch(*id, watch, &mut resumers)));
+        all.extend(self.served.watches.iter().filter_map(|(id, watch)| self.of_watch(*id, watch, &mut resumers)));
         all.extend(self.leases.iter().filter_map(|(id, lease)| self.of_lease(*id, lease)));
         all
     }
 
     fn kv_at(&self, revision: Revision) -> Option<&KeyValue> {
-        self.revisions.get(&revision)?.1.first()?.kv.as_ref()
+        self.served.revisions.get(&revision)?.1.first()?.kv.as_ref()
     }
 
     /// Names a fault, for the end of a clause.
@@ -133,7 +134,8 @@ impl Encounters {
             Some((_, Outcome::Unknown)) => {}
             Some(_) => return None,
         }
-        let revisions = self.revisions.range(call.after + 1..).take(FOLLOWERS_MAX).map(|(revision, _)| *revision);
+        let revisions =
+            self.served.revisions.range(call.after + 1..).take(FOLLOWERS_MAX).map(|(revision, _)| *revision);
         let is_own = |it: &Revision| !explained.contains(it) && self.kv_at(*it).is_some_and(|kv| call.has_written(kv));
         let own = revisions.filter(|_| kind != Some(LostRequest)).find(is_own);
         explained.extend(own);
@@ -151,7 +153,7 @@ impl Encounters {
 
     /// Says how the program went on after a call without a reply, which has created the revision `own`, if any.
     fn sequel(&self, op: OpId, call: &Call, own: Option<Revision>) -> (String, Harm) {
-        let later = self.calls.range(op..).skip(1).take(FOLLOWERS_MAX).map(|(_, it)| it);
+        let later = self.served.calls.range(op..).skip(1).take(FOLLOWERS_MAX).map(|(_, it)| it);
         let later = later.filter(|it| it.end.as_ref().is_some_and(|(_, outcome)| *outcome != Outcome::Unknown));
         let retry = later.clone().find(|it| it.request == call.request);
         let result = retry.map(|retry| match (&retry.end, retry.written().filter(|_| own.is_some())) {
@@ -183,17 +185,17 @@ impl Encounters {
             format!("watcher {} on {} {end} at {}{}", id.0, named(&first.keys), seconds(at), self.cause(fault));
         let (mut since, mut harm) = (at, if compacted.is_some() { Harm::Possible } else { Harm::Unlikely });
         // A client that gave up on a stalled member has resumed the watch before that member saw it end.
-        let mut earlier = self.watches.range(id..).skip(1).map(|(_, it)| it).take_while(|it| it.at < at);
+        let mut earlier = self.served.watches.range(id..).skip(1).map(|(_, it)| it).take_while(|it| it.at < at);
         if earlier.any(|it| it.keys == first.keys && it.from == first.next && it.next > it.from) {
             return None;
         }
         loop {
             let is_resumer = |it: &Watch| it.keys == first.keys && it.at >= since;
-            let next = self.watches.range(id..).skip(1).find(|(id, it)| is_resumer(it) && resumers.insert(**id));
+            let next = self.served.watches.range(id..).skip(1).find(|(id, it)| is_resumer(it) && resumers.insert(**id));
             let read = self.read_of(&first.keys, since).filter(|read| next.is_none_or(|(_, it)| *read <= it.at));
             text.extend(read.map(|read| format!("; its keys were read at {}", seconds(read))));
             let until = next.map_or(Revision::MAX, |(_, it)| it.first);
-            let missed = Vec::from_iter(self.changes(&first.keys, first.next).take_while(|it| it.1 < until));
+            let missed = Vec::from_iter(self.served.missed(first, until));
             match next.map(|(id, it)| (id.0, seconds(it.at), it.from)) {
                 Some((id, at, 0)) => text += &format!("; watcher {id} resumed it at {at} without a start revision"),
                 Some((id, at, from)) => text += &format!("; watcher {id} resumed it at {at} from revision {from}"),
@@ -204,7 +206,7 @@ impl Encounters {
                 text += &format!(", but {}", cancelled(revision));
                 continue;
             }
-            if let Some((at, _, key)) = missed.first().filter(|_| read.is_none() || next.is_none()) {
+            if let Some((at, KeyValue { key, .. })) = missed.first().filter(|_| read.is_none() || next.is_none()) {
                 let more =
                     if missed.len() > 1 { format!(" and {} later ones", missed.len() - 1) } else { String::new() };
                 text += &format!(", and missed the change of {} at {}{more}", quoted(key), seconds(*at));
@@ -217,7 +219,7 @@ impl Encounters {
     /// Returns the time of the first successful read of `keys` since then.
     fn read_of(&self, keys: &KeyRange, since: Nanos) -> Option<Nanos> {
         let covers = |(read, is_write): &(KeyRange, bool)| !is_write && read.contains(keys.start());
-        let mut later = self.calls.values().filter(|call| call.at >= since && call.response().is_some());
+        let mut later = self.served.calls.values().filter(|call| call.at >= since && call.response().is_some());
         later.find(|call| key_ranges(&call.request).iter().any(covers)).map(|call| call.at)
     }
 
@@ -227,7 +229,7 @@ impl Encounters {
         let cause = self.cause(fault);
         let mut text = format!("lease {id:x} expired at {}{cause}, which deleted {}", seconds(at), quoted(key));
         let mut harm = if fault.is_some() { Harm::Possible } else { Harm::Unlikely };
-        let later = self.revisions.values().filter(|(time, _)| *time >= at);
+        let later = self.served.revisions.values().filter(|(time, _)| *time >= at);
         let mut kvs = later.flat_map(|(time, events)| events.iter().flat_map(|it| &it.kv).map(move |kv| (*time, kv)));
         if let Some((time, _)) = kvs.find(|(_, kv)| kv.key == key && kv.version == 1 && kv.lease != id) {
             text += &format!("; that key was created again at {}, without this lease", seconds(time));
@@ -235,7 +237,7 @@ impl Encounters {
         let is_refused =
             |it: &&Call| matches!(it.response(), Some(Response::LeaseKeepAlive(it)) if it.id == id && it.ttl <= 0);
         let refused =
-            Vec::from_iter(self.calls.values().filter(is_refused).filter_map(|call| Some(call.end.as_ref()?.0)));
+            Vec::from_iter(self.served.calls.values().filter(is_refused).filter_map(|call| Some(call.end.as_ref()?.0)));
         match refused[..] {
             [] => text += "; no keepalive has reported that to its holder",
             [first, .., last] if last - first >= crate::check::mistakes::REACT_WITHIN => {

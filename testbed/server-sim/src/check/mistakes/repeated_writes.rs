@@ -17,9 +17,9 @@ pub(super) struct RepeatedWrites {
 }
 
 impl RepeatedWrites {
-    pub fn complete(&mut self, call: Call, outcome: &Outcome, revisions: &Revisions) -> Option<String> {
+    pub fn complete(&mut self, call: &Call, outcome: &Outcome, revisions: &Revisions) -> Option<String> {
         let Outcome::Ok(response) = outcome else {
-            self.indeterminate.extend((*outcome == Outcome::Unknown && call.request.is_write()).then_some(call));
+            self.indeterminate.extend((*outcome == Outcome::Unknown && call.request.is_write()).then(|| call.clone()));
             return None;
         };
         let second = written_revision(response)?;
@@ -27,10 +27,10 @@ impl RepeatedWrites {
         let is_attempt = |earlier: &mut Call| earlier.op < call.op && earlier.request == call.request;
         let attempt = self.indeterminate.extract_if(.., is_attempt).min_by_key(|attempt| attempt.op)?;
         let effect = |events| kvs(events).map(|kv| (&kv.key, &kv.value, kv.version > 0));
-        let repeated = revisions.get(&second)?;
-        let (&first, _) = revisions
-            .range(attempt.after + 1..second)
-            .find(|(revision, events)| !self.explained.contains(revision) && effect(events).eq(effect(repeated)))?;
+        let (_, repeated) = revisions.get(&second)?;
+        let (&first, _) = revisions.range(attempt.after + 1..second).find(|(revision, (_, events))| {
+            !self.explained.contains(revision) && effect(events).eq(effect(repeated))
+        })?;
         self.explained.insert(first);
         let (retry, attempt, key) = (call.op.0, attempt.op.0, first_key(revisions, second)?);
         Some(format!(

@@ -112,8 +112,9 @@ impl UnfencedWrites {
         let revision = written_revision(response).filter(|_| conditions(&call.request).is_empty())?;
         let is_own = |lock: &Lock| self.users.contains(&(lock.lease, call.client));
         // A lease on the written key fences the write. A client with another lock may be writing under that one.
-        let has_lease = kvs(revisions.get(&revision)?).any(|kv| kv.lease != 0);
-        let is_unlock = kvs(revisions.get(&revision)?).any(|kv| self.known.contains(&kv.key));
+        let (_, events) = revisions.get(&revision)?;
+        let has_lease = kvs(events).any(|kv| kv.lease != 0);
+        let is_unlock = kvs(events).any(|kv| self.known.contains(&kv.key));
         if has_lease || is_unlock || self.locks.iter().any(|lock| is_own(lock) && lock.lost_at.is_none()) {
             return None;
         }

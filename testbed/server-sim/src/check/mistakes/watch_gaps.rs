@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use detcd_core::KeyRange;
 use detcd_core::api::Request;
+use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
-use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 use detcd_sim::history::{Nanos, WatcherId};
 
-use super::Revisions;
+use super::Served;
 use crate::host::world::SECOND;
 use crate::operations::operations;
 
@@ -18,29 +17,6 @@ use crate::operations::operations;
 const READ_WITHIN: Nanos = SECOND;
 /// For this long without a fault that hinders watches, a client may back off before it resumes one.
 const RESUME_WITHIN: Nanos = 3 * SECOND;
-
-struct Watcher {
-    id: WatcherId,
-    keys: KeyRange,
-    /// The watcher's filters. Each has the same number as the event type that it excludes.
-    filters: Vec<i32>,
-    /// The first revision that the watcher has not received.
-    next: Revision,
-    is_created: bool,
-    /// Whether a newer watcher has taken over since its last event. A stalled member sees a watch end only later.
-    is_superseded: bool,
-    /// The reading of [`WatchGaps::calm`] when it ended.
-    ended_at: Nanos,
-}
-
-impl Watcher {
-    /// Returns the first change before the revision `until` that the watcher wants and has not received.
-    fn first_missed<'a>(&self, until: Revision, revisions: &'a Revisions) -> Option<&'a KeyValue> {
-        let events = revisions.range(self.next..until.max(self.next)).flat_map(|(_, events)| events.iter());
-        let wanted = events.filter(|event| !self.filters.contains(&event.r#type));
-        wanted.flat_map(|event| &event.kv).find(|kv| self.keys.contains(&kv.key))
-    }
-}
 
 struct Gap {
     keys: KeyRange,
@@ -50,9 +26,11 @@ struct Gap {
 
 #[derive(Default)]
 pub(super) struct WatchGaps {
-    open: BTreeMap<WatcherId, Watcher>,
-    /// The watchers that a fault or a compaction has ended, until they are resumed.
-    broken: Vec<Watcher>,
+    /// For each open watcher, whether a newer one has taken over since its last event. A stalled member sees a watch end
+    /// only later.
+    open: BTreeMap<WatcherId, bool>,
+    /// The watchers that a fault or a compaction has ended, with [`WatchGaps::calm`] then, until they are resumed.
+    broken: Vec<(WatcherId, Nanos)>,
     gaps: Vec<Gap>,
     /// The number of active faults that hinder watches, the time of its last change, and the calm time up to then.
     hindrances: (u32, Nanos, Nanos),
@@ -71,79 +49,79 @@ impl WatchGaps {
     }
 
     /// Describes the watchers that are overdue to be resumed, and have missed an event.
-    pub fn take_dead(&mut self, now: Nanos, revisions: &Revisions) -> Vec<String> {
+    pub fn take_dead(&mut self, now: Nanos, served: &Served) -> Vec<String> {
         let calm = self.calm(now);
-        let overdue = self.broken.drain(..).filter(|watcher| watcher.ended_at + RESUME_WITHIN <= calm);
-        let describe = |old: Watcher| {
-            let missed = old.first_missed(Revision::MAX, revisions)?;
-            let (id, key, revision) = (old.id.0, missed.key.escape_ascii(), missed.mod_revision);
-            Some(format!(
-                "dead watch: watcher {id} ended and was never resumed; it misses the change of {key} at revision \
-                 {revision}"
-            ))
+        let overdue = self.broken.drain(..).filter(|(_, ended_at)| ended_at + RESUME_WITHIN <= calm);
+        let describe = |(id, _): (WatcherId, Nanos)| {
+            let missed = first_missed(served, id, Revision::MAX)?;
+            Some(format!("dead watch: watcher {} ended and was never resumed; it misses {missed}", id.0))
         };
         overdue.filter_map(describe).collect()
     }
 
     /// A client that reads the watched keys again does not depend on the missed events.
-    pub fn invoke(&mut self, request: &Request) {
+    pub fn invoke(&mut self, request: &Request, served: &Served) {
         for operation in operations(request) {
             let Op::RequestRange(range) = operation else { continue };
             let read = KeyRange::new(&range.key, &range.range_end);
-            self.broken.retain(|watcher| !read.contains(watcher.keys.start()));
+            self.broken.retain(|(id, _)| !read.contains(served.watches[id].keys.start()));
             self.gaps.retain(|gap| !read.contains(gap.keys.start()));
         }
     }
 
-    pub fn open(&mut self, id: WatcherId, request: &WatchCreateRequest) {
-        let keys = KeyRange::new(&request.key, &request.range_end);
-        let (filters, next) = (request.filters.clone(), request.start_revision);
-        let is_resumed = |old: &Watcher| next > 0 && (&old.keys, &old.filters, old.next) == (&keys, &filters, next);
-        if !self.broken.iter().any(is_resumed) {
-            self.open.values_mut().filter(|old| is_resumed(old)).for_each(|old| old.is_superseded = true);
-        }
-        self.open.insert(id, Watcher { id, keys, filters, next, is_created: false, is_superseded: false, ended_at: 0 });
-    }
-
-    pub fn receive(&mut self, now: Nanos, id: WatcherId, response: &WatchResponse, revisions: &Revisions) {
-        let Some(watcher) = self.open.get_mut(&id).filter(|_| !response.canceled) else {
-            return self.close(now, id, response.compact_revision > 0);
+    pub fn open(&mut self, id: WatcherId, served: &Served) {
+        let new = &served.watches[&id];
+        let is_resumed = |id: &WatcherId| {
+            let old = &served.watches[id];
+            old.is_like(new) && old.next == new.from && (old.is_created || old.from > 0)
         };
-        if let Some(last) = super::kvs(&response.events).last() {
-            (watcher.next, watcher.is_superseded) = (last.mod_revision + 1, false);
-        } else if response.created {
-            watcher.is_created = true;
-            if watcher.next == 0 {
-                watcher.next = response.header.as_ref().map_or(0, |header| header.revision + 1);
-            }
-            let text = resume(&mut self.broken, watcher, revisions);
-            self.gaps.extend(text.map(|text| Gap { keys: watcher.keys.clone(), due: now + READ_WITHIN, text }));
+        if !self.broken.iter().any(|(id, _)| is_resumed(id)) {
+            self.open.iter_mut().for_each(|(id, is_superseded)| *is_superseded |= is_resumed(id));
+        }
+        self.open.insert(id, false);
+    }
+
+    pub fn receive(&mut self, now: Nanos, id: WatcherId, response: &WatchResponse, served: &Served) {
+        let Some(is_superseded) = self.open.get_mut(&id).filter(|_| !response.canceled) else {
+            return self.close(now, id, served);
+        };
+        if !response.events.is_empty() {
+            *is_superseded = false;
+        } else if response.created
+            && let Some(text) = self.resume(id, served)
+        {
+            self.gaps.push(Gap { keys: served.watches[&id].keys.clone(), due: now + READ_WITHIN, text });
         }
     }
 
-    pub fn close(&mut self, now: Nanos, id: WatcherId, is_broken: bool) {
-        let watcher = self.open.remove(&id).filter(|it| is_broken && it.is_created && !it.is_superseded);
-        let ended_at = self.calm(now);
-        self.broken.extend(watcher.map(|watcher| Watcher { ended_at, ..watcher }));
+    pub fn close(&mut self, now: Nanos, id: WatcherId, served: &Served) {
+        let is_broken = served.watches.get(&id).is_some_and(|watch| watch.is_created && watch.broken.is_some());
+        if self.open.remove(&id) == Some(false) && is_broken {
+            self.broken.push((id, self.calm(now)));
+        }
     }
 
     pub fn take_due(&mut self, now: Nanos) -> impl Iterator<Item = String> {
         self.gaps.extract_if(.., move |gap| gap.due <= now).map(|gap| gap.text)
     }
+
+    /// Removes the broken watcher that `id` resumes, and describes the events missed between the two, if any. A member
+    /// cannot know which of several watchers of the same keys is resumed. So this prefers one that leaves no gap, and
+    /// among those the one that is furthest behind.
+    fn resume(&mut self, id: WatcherId, served: &Served) -> Option<String> {
+        let new = &served.watches[&id];
+        let broken = self.broken.iter().map(|(id, _)| &served.watches[id]).enumerate();
+        let alike = broken.filter(|(_, old)| old.is_like(new));
+        let (index, _) = alike.min_by_key(|(_, old)| (served.missed(old, new.next).next().is_some(), old.next))?;
+        let (old, _) = self.broken.remove(index);
+        let missed = first_missed(served, old, new.next)?;
+        let start = new.next;
+        Some(format!("watch gap: watcher {} resumes watcher {} at revision {start}, and misses {missed}", id.0, old.0))
+    }
 }
 
-/// Removes the watcher that `new` resumes from `broken`, and describes the events missed between the two, if any. A
-/// member cannot know which of several watchers of the same keys is resumed. So this prefers one that leaves no gap,
-/// and among those the one that is furthest behind.
-fn resume(broken: &mut Vec<Watcher>, new: &Watcher, revisions: &Revisions) -> Option<String> {
-    let first_missed = |old: &Watcher| old.first_missed(new.next, revisions);
-    let alike = broken.iter().enumerate().filter(|(_, old)| old.keys == new.keys && old.filters == new.filters);
-    let (index, _) = alike.min_by_key(|(_, old)| (first_missed(old).is_some(), old.next))?;
-    let old = broken.remove(index);
-    let (missed, old, start, new) = (first_missed(&old)?, old.id.0, new.next, new.id.0);
-    let (key, revision) = (missed.key.escape_ascii(), missed.mod_revision);
-    Some(format!(
-        "watch gap: watcher {new} resumes watcher {old} at revision {start}, and misses the change of {key} at \
-         revision {revision}"
-    ))
+/// Describes the first change before the revision `until` that a watcher has missed.
+fn first_missed(served: &Served, id: WatcherId, until: Revision) -> Option<String> {
+    let (_, kv) = served.missed(&served.watches[&id], until).next()?;
+    Some(format!("the change of {} at revision {}", kv.key.escape_ascii(), kv.mod_revision))
 }

@@ -1,0 +1,124 @@
+//! The calls and watches of a user's program as the members served them, and the revisions. The warnings of `mistakes`
+//! and the story of `encounters` both read this model.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use detcd_core::KeyRange;
+use detcd_core::api::{Request, Response};
+use detcd_core::proto::etcdserverpb::WatchResponse;
+use detcd_core::proto::mvccpb::{Event, KeyValue};
+use detcd_core::types::Revision;
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+
+/// How many calls are kept. `serve` may run for days.
+const CALLS_MAX: usize = 100_000;
+
+/// The time and the events of each revision.
+pub(super) type Revisions = BTreeMap<Revision, (Nanos, Arc<[Event]>)>;
+
+#[derive(Clone)]
+pub(super) struct Call {
+    pub op: OpId,
+    pub at: Nanos,
+    pub client: ClientId,
+    pub request: Request,
+    /// The newest revision when the request arrived.
+    pub after: Revision,
+    /// A read keeps only its header, because it may be large.
+    pub end: Option<(Nanos, Outcome)>,
+    /// The index of the fault that was aimed at it.
+    pub struck_by: Option<usize>,
+}
+
+pub(super) struct Watch {
+    pub at: Nanos,
+    pub keys: KeyRange,
+    /// Each has the same number as the event type that it excludes.
+    pub filters: Vec<i32>,
+    /// The revision that the client asked for, or 0.
+    pub from: Revision,
+    /// The first revision that it could have received.
+    pub first: Revision,
+    /// The first revision that it has not received.
+    pub next: Revision,
+    pub is_created: bool,
+    /// When a fault or a compaction ended it, and in the latter case the compacted revision.
+    pub broken: Option<(Nanos, Option<Revision>)>,
+}
+
+#[derive(Default)]
+pub(super) struct Served {
+    pub calls: BTreeMap<OpId, Call>,
+    pub watches: BTreeMap<WatcherId, Watch>,
+    pub revisions: Revisions,
+}
+
+pub(super) fn kvs(events: &[Event]) -> impl Iterator<Item = &KeyValue> {
+    events.iter().flat_map(|event| &event.kv)
+}
+
+impl Served {
+    pub fn observe(&mut self, now: Nanos, event: &HistoryEvent) {
+        let after = self.revisions.last_key_value().map_or(1, |(revision, _)| *revision);
+        match event {
+            HistoryEvent::Revision { revision, events } => _ = self.revisions.insert(*revision, (now, events.clone())),
+            &HistoryEvent::Invoke { op, client, ref request } => {
+                if self.calls.len() == CALLS_MAX {
+                    self.calls.pop_first();
+                }
+                let request = request.clone();
+                self.calls.insert(op, Call { op, at: now, client, request, after, end: None, struck_by: None });
+            }
+            HistoryEvent::Return { op, outcome } => {
+                let mut outcome = outcome.clone();
+                if let Outcome::Ok(Response::Range(range)) = &mut outcome {
+                    range.kvs = Vec::new();
+                }
+                self.calls.entry(*op).and_modify(|call| call.end = Some((now, outcome)));
+            }
+            HistoryEvent::WatchOpen { watcher, request, .. } => {
+                let keys = KeyRange::new(&request.key, &request.range_end);
+                let filters = request.filters.clone();
+                let from = request.start_revision;
+                let first = if from > 0 { from } else { after + 1 };
+                let watch = Watch { at: now, keys, filters, from, first, next: first, is_created: false, broken: None };
+                self.watches.insert(*watcher, watch);
+            }
+            HistoryEvent::WatchReceive { watcher, response } => {
+                self.watches.entry(*watcher).and_modify(|watch| watch.receive(now, response));
+            }
+            HistoryEvent::WatchEnd { .. } | HistoryEvent::Compaction { .. } => {}
+        }
+    }
+
+    /// Returns the changes before the revision `until` that a watch wants and has not received, with their times.
+    pub fn missed<'a>(&'a self, watch: &'a Watch, until: Revision) -> impl Iterator<Item = (Nanos, &'a KeyValue)> {
+        self.revisions.range(watch.next..until.max(watch.next)).flat_map(|(_, (at, events))| {
+            let wanted = events.iter().filter(|event| !watch.filters.contains(&event.r#type));
+            wanted.flat_map(|event| &event.kv).filter(|kv| watch.keys.contains(&kv.key)).map(|kv| (*at, kv))
+        })
+    }
+}
+
+impl Watch {
+    /// Returns whether `other` asks for the same events.
+    pub fn is_like(&self, other: &Watch) -> bool {
+        self.keys == other.keys && self.filters == other.filters
+    }
+
+    fn receive(&mut self, now: Nanos, response: &WatchResponse) {
+        if let Some(last) = kvs(&response.events).last() {
+            self.next = last.mod_revision + 1;
+        } else if response.created && !response.canceled {
+            self.is_created = true;
+            if let Some(header) = response.header.filter(|_| self.from == 0) {
+                self.first = header.revision + 1;
+                self.next = self.first;
+            }
+        }
+        if response.compact_revision > 0 {
+            self.broken = Some((now, Some(response.compact_revision)));
+        }
+    }
+}
