@@ -25,10 +25,10 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{Note, Phase};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::fsynced_terms::FsyncedTerms;
 use super::lineage::{Lineage, Position};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -135,19 +135,21 @@ impl Member {
 }
 
 /// Checks the promises of each member against its disk.
+pub type Acknowledgements = Standalone<AcknowledgementsCheck>;
+
 #[derive(Debug)]
-pub struct Acknowledgements {
-    own_model: OwnModel,
+pub struct AcknowledgementsCheck {
     members: PerMachine<Member>,
 }
 
-impl Acknowledgements {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> Acknowledgements {
+impl FromConfig for AcknowledgementsCheck {
+    fn new(config: &CheckConfig) -> AcknowledgementsCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        Acknowledgements { own_model: OwnModel::new(&config.members), members }
+        AcknowledgementsCheck { members }
     }
+}
 
+impl AcknowledgementsCheck {
     fn sent(
         &self,
         cluster: &ClusterModel,
@@ -184,18 +186,13 @@ impl Acknowledgements {
     }
 }
 
-impl Checker for Acknowledgements {
+impl ModelChecker for AcknowledgementsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::ops::Index;
-use std::sync::Arc;
 
 use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
@@ -18,7 +17,7 @@ use super::lineage::{Lineage, Position};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
-use crate::observe::{IoEvent, Notes, Observation, Observed};
+use crate::observe::{IoEvent, Notes, Observation};
 
 /// The state of the cluster that several checkers need. It follows [`super::Interest::CHANGES`] and
 /// [`super::Interest::WALS`].
@@ -359,22 +358,6 @@ impl MemberModel {
         let MemberModel { id, has_started, is_damaged, is_removed, .. } = *self;
         let (config, conf) = (self.config.take(), self.conf().clone());
         *self = MemberModel { config, has_started, is_damaged, is_removed, ..MemberModel::new(id, conf) };
-    }
-}
-
-/// The model of a checker that is called through [`super::Checker::observe`], outside a [`super::Suite`].
-#[derive(Debug)]
-pub(super) struct OwnModel(Arc<ClusterModel>);
-
-impl OwnModel {
-    pub fn new(ids: &Members) -> OwnModel {
-        OwnModel(Arc::new(ClusterModel::new(ids)))
-    }
-
-    /// Updates the model, and returns it without borrowing the checker that owns it.
-    pub fn update(&mut self, seen: &Observed<'_>) -> Arc<ClusterModel> {
-        Arc::make_mut(&mut self.0).update(&seen.what);
-        Arc::clone(&self.0)
     }
 }
 

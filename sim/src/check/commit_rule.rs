@@ -20,9 +20,9 @@ use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::{BOOTSTRAP_TERM, Position};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
@@ -39,24 +39,25 @@ struct Acknowledged {
 }
 
 /// Checks each advance of a commit index against the disks and the acknowledgements.
+pub type CommitRule = Standalone<CommitRuleCheck>;
+
 #[derive(Debug)]
-pub struct CommitRule {
-    own_model: OwnModel,
+pub struct CommitRuleCheck {
     acknowledged: PerMachine<Vec<Acknowledged>>,
     /// The newest entry that a leader has committed.
     committed: Position,
 }
 
-impl CommitRule {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> CommitRule {
-        CommitRule {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for CommitRuleCheck {
+    fn new(config: &CheckConfig) -> CommitRuleCheck {
+        CommitRuleCheck {
             acknowledged: PerMachine::new(config.members.count(), |_| Vec::new()),
             committed: Position::default(),
         }
     }
+}
 
+impl CommitRuleCheck {
     fn record_acknowledgement(&mut self, machine: MachineId, from: NodeId, message: &RaftHeader<'_>) {
         let (all, &RaftHeader { directory, term, index, .. }) = (&mut self.acknowledged[machine], message);
         match all.iter_mut().find(|it| (it.from, it.directory) == (from, directory)) {
@@ -145,18 +146,13 @@ impl CommitRule {
     }
 }
 
-impl Checker for CommitRule {
+impl ModelChecker for CommitRuleCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -27,12 +27,12 @@ use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
 use detcd_core::{Note, Role};
 
 use super::by_term::ByTerm;
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::model::has_effect;
 use super::recent::Recent;
 use super::serializability::{header_revision, may_write};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -60,9 +60,10 @@ impl Reached {
 }
 
 /// Checks that acknowledged writes are durable on a majority and are never lost.
+pub type Durability = Standalone<DurabilityCheck>;
+
 #[derive(Debug)]
-pub struct Durability {
-    own_model: OwnModel,
+pub struct DurabilityCheck {
     /// The end of the durable log of each member, which stays while it is down.
     durable: PerMachine<Position>,
     /// The logs that were durable on a machine when its disk was corrupted or wiped. They still count.
@@ -81,12 +82,10 @@ pub struct Durability {
     excuses: Excuses,
 }
 
-impl Durability {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> Durability {
+impl FromConfig for DurabilityCheck {
+    fn new(config: &CheckConfig) -> DurabilityCheck {
         let machines = config.members.count();
-        Durability {
-            own_model: OwnModel::new(&config.members),
+        DurabilityCheck {
             durable: PerMachine::new(machines, |_| Position::default()),
             lost: Vec::new(),
             writes: PerMachine::new(machines, |_| BTreeMap::new()),
@@ -98,7 +97,9 @@ impl Durability {
             excuses: Excuses::default(),
         }
     }
+}
 
+impl DurabilityCheck {
     fn stepped(
         &mut self,
         cluster: &ClusterModel,
@@ -258,7 +259,7 @@ fn may_create_no_revision(request: &Request) -> bool {
     }
 }
 
-impl Checker for Durability {
+impl ModelChecker for DurabilityCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -269,11 +270,6 @@ impl Checker for Durability {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

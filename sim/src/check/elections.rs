@@ -26,8 +26,8 @@ use detcd_core::types::{NodeId, Term};
 use detcd_core::{Note, Role};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -68,11 +68,12 @@ impl Member {
 }
 
 /// Checks terms, votes and leaders.
+pub type Elections = Standalone<ElectionsCheck>;
+
 #[derive(Debug)]
-pub struct Elections {
+pub struct ElectionsCheck {
     cluster: Members,
     members: PerMachine<Member>,
-    own_model: OwnModel,
     /// The leader of each term that had one.
     leaders: BTreeMap<Term, MachineId>,
     /// The votes that were delivered to each member in its incarnation, or `None` if its frames are not observed.
@@ -80,19 +81,19 @@ pub struct Elections {
     excuses: Excuses,
 }
 
-impl Elections {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> Elections {
-        Elections {
+impl FromConfig for ElectionsCheck {
+    fn new(config: &CheckConfig) -> ElectionsCheck {
+        ElectionsCheck {
             cluster: config.members.clone(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
-            own_model: OwnModel::new(&config.members),
             leaders: BTreeMap::new(),
             grants: PerMachine::new(config.members.count(), |_| None),
             excuses: Excuses::default(),
         }
     }
+}
 
+impl ElectionsCheck {
     fn note(&mut self, machine: MachineId, note: &Note, voters: &[NodeId]) -> Result<(), String> {
         match note {
             Note::Role { role: Role::Leader, .. } | Note::Voted { .. } if self.members[machine].is_emptied => {
@@ -236,7 +237,7 @@ impl Elections {
     }
 }
 
-impl Checker for Elections {
+impl ModelChecker for ElectionsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -247,11 +248,6 @@ impl Checker for Elections {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

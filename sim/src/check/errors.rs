@@ -24,8 +24,8 @@ use detcd_core::proto::etcdserverpb::{self as pb, compare::CompareTarget, reques
 use detcd_core::types::CallId;
 use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
 
@@ -75,9 +75,10 @@ struct Call {
 }
 
 /// Checks that the errors that members return have a cause.
+pub type Errors = Standalone<ErrorsCheck>;
+
 #[derive(Debug)]
-pub struct Errors {
-    own_model: OwnModel,
+pub struct ErrorsCheck {
     has_users: bool,
     has_previous_release: bool,
     /// Whether each member may run the previous release, because the kernel has shown no step of this incarnation.
@@ -92,11 +93,9 @@ pub struct Errors {
     excuses: Excuses,
 }
 
-impl Errors {
-    /// Creates the checker.
-    pub fn new(config: &CheckConfig) -> Errors {
-        Errors {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for ErrorsCheck {
+    fn new(config: &CheckConfig) -> ErrorsCheck {
+        ErrorsCheck {
             has_users: config.token_ttl.is_some(),
             has_previous_release: config.simulation.has_previous_release,
             may_be_previous: PerMachine::new(config.members.count(), |_| false),
@@ -107,7 +106,9 @@ impl Errors {
             excuses: Excuses::default(),
         }
     }
+}
 
+impl ErrorsCheck {
     /// Forgets the role of a member for the calls during which it has changed, or has become unknown.
     fn stepped(&mut self, machine: MachineId, member: &MemberModel, notes: &[Note], view: &StoreView) {
         if member.status.members != member.status_before.members {
@@ -239,7 +240,7 @@ fn footprint(txn: &pb::TxnRequest) -> (usize, bool) {
     parts.fold((scans, false), |sum, part| (sum.0 + part.0, sum.1 || part.1))
 }
 
-impl Checker for Errors {
+impl ModelChecker for ErrorsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -251,11 +252,6 @@ impl Checker for Errors {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

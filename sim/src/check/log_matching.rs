@@ -30,11 +30,11 @@ use detcd_core::types::{LogIndex, Term};
 use detcd_core::{Note, Phase, Role};
 
 use super::by_term::ByTerm;
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::log_terms::LogTerms;
 use super::recent::Recent;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
@@ -88,9 +88,10 @@ impl Shadow {
 }
 
 /// Checks the Raft logs of all members against each other.
+pub type LogMatching = Standalone<LogMatchingCheck>;
+
 #[derive(Debug)]
-pub struct LogMatching {
-    own_model: OwnModel,
+pub struct LogMatchingCheck {
     logs: PerMachine<Shadow>,
     entries: Recent<(LogIndex, Term), Known>,
     /// The newest applied entry and its term.
@@ -101,11 +102,9 @@ pub struct LogMatching {
     committed: ByTerm<(LogIndex, Term)>,
 }
 
-impl LogMatching {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> LogMatching {
-        LogMatching {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for LogMatchingCheck {
+    fn new(config: &CheckConfig) -> LogMatchingCheck {
+        LogMatchingCheck {
             logs: PerMachine::new(config.members.count(), |_| Shadow::default()),
             entries: Recent::new(2 * WINDOW_ENTRIES as usize),
             applied: (LogIndex(0), Term(0)),
@@ -113,7 +112,9 @@ impl LogMatching {
             committed: ByTerm::default(),
         }
     }
+}
 
+impl LogMatchingCheck {
     fn note(&mut self, cluster: &ClusterModel, machine: MachineId, note: &Note) -> Result<(), String> {
         match note {
             Note::Appended { index, term, entry } => self.appended(machine, *index, *term, *entry),
@@ -270,18 +271,13 @@ impl LogMatching {
     }
 }
 
-impl Checker for LogMatching {
+impl ModelChecker for LogMatchingCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -22,9 +22,9 @@ use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{HaltReason, StoreView};
 
-use super::cluster_model::{ClusterModel, OwnModel};
+use super::cluster_model::ClusterModel;
 use super::configurations::show;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::MachineId;
 use crate::observe::{KernelEvent, Observation, Observed};
 
@@ -35,9 +35,10 @@ pub const NAME: &str = "members";
 const DEFAULT_MACHINES: usize = 64;
 
 /// Checks the sequence of cluster configurations.
+pub type MembersAgree = Standalone<MembersAgreeCheck>;
+
 #[derive(Debug)]
-pub struct MembersAgree {
-    own_model: OwnModel,
+pub struct MembersAgreeCheck {
     /// The members whose removal a remaining voter has applied.
     released: BTreeSet<NodeId>,
     /// The members that any applied state has bound to a directory.
@@ -50,12 +51,13 @@ impl Default for MembersAgree {
     }
 }
 
-impl MembersAgree {
-    /// Creates the checker.
-    pub fn new(config: &CheckConfig) -> MembersAgree {
-        MembersAgree { own_model: OwnModel::new(&config.members), released: BTreeSet::new(), bound: BTreeSet::new() }
+impl FromConfig for MembersAgreeCheck {
+    fn new(_: &CheckConfig) -> MembersAgreeCheck {
+        MembersAgreeCheck { released: BTreeSet::new(), bound: BTreeSet::new() }
     }
+}
 
+impl MembersAgreeCheck {
     fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
         check_changes(cluster)?;
         let (own, confs) = (cluster[machine].id, cluster[machine].applied_confs());
@@ -115,18 +117,13 @@ fn check_changes(cluster: &ClusterModel) -> Result<(), String> {
     Ok(())
 }
 
-impl Checker for MembersAgree {
+impl ModelChecker for MembersAgreeCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::KERNEL)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -5,58 +5,85 @@
 //! The two exceptions are `kernel`, the event loop's limit on the number of events, and `expect`, the comparison of a
 //! report with the bounds of its scenario. [`all`] lists the checkers.
 
+#[doc(hidden)]
 pub mod acknowledgements;
+#[doc(hidden)]
 pub mod alarms;
 mod archive;
 mod by_term;
 mod cluster_model;
+#[doc(hidden)]
 pub mod commit_rule;
+#[doc(hidden)]
 pub mod compactions;
 mod config;
 mod configurations;
+#[doc(hidden)]
 pub mod contents;
 mod convergence;
+#[doc(hidden)]
 pub mod drills;
+#[doc(hidden)]
 pub mod durability;
 mod elapsed;
+#[doc(hidden)]
 pub mod elections;
+#[doc(hidden)]
 pub mod encryption;
+#[doc(hidden)]
 pub mod errors;
 mod excuses;
 mod fsynced_terms;
 #[cfg(test)]
 mod generated;
+#[doc(hidden)]
 pub mod hashes;
 mod interest;
+#[doc(hidden)]
 pub mod leases;
 mod lineage;
+#[doc(hidden)]
 pub mod locks;
+#[doc(hidden)]
 pub mod log_matching;
 mod log_terms;
+#[doc(hidden)]
 pub mod members;
 mod model;
+#[doc(hidden)]
 pub mod monotonic_reads;
 mod no_halt;
 mod no_panic;
 #[cfg(test)]
 pub(crate) mod observations;
+#[doc(hidden)]
 pub mod permissions;
 pub(crate) mod progress;
 mod raft_messages;
+#[doc(hidden)]
 pub mod read_quorum;
 mod recent;
+#[doc(hidden)]
 pub mod reconfiguration;
+#[doc(hidden)]
 pub mod recovery;
 mod released;
+#[doc(hidden)]
 pub mod replicas_agree;
 mod reports;
 mod requests;
 mod responses;
+#[doc(hidden)]
 pub mod revisions;
+#[doc(hidden)]
 pub mod serializability;
+mod standalone;
+#[doc(hidden)]
 pub mod storage;
 mod suite;
+#[doc(hidden)]
 pub mod versions;
+#[doc(hidden)]
 pub mod watches;
 mod window;
 mod witness;
@@ -78,6 +105,7 @@ pub use excuses::{Excuse, ExcuseKind, Excuses};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
+use standalone::{FromConfig, ModelChecker, Standalone};
 pub(crate) use suite::Suite;
 
 /// Verifies an invariant over the observations of a run.
@@ -94,8 +122,7 @@ pub trait Checker {
     /// Returns the violation that this observation reveals.
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation>;
 
-    /// Like [`Checker::observe`], with the model that all checkers of a simulation share. A checker that needs the
-    /// model implements this method, and keeps a model of its own for `observe`.
+    /// Like [`Checker::observe`], with the model that all checkers of a simulation share.
     #[doc(hidden)]
     fn check(&mut self, seen: &Observed<'_>, _cluster: &ClusterModel) -> Result<(), Violation> {
         self.observe(seen)

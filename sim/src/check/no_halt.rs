@@ -15,8 +15,8 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::voters::Binding;
 use detcd_core::{HaltReason, Phase, StoreView};
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation, durability};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation, durability};
 use crate::disk::MARKS_FILE;
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
@@ -35,26 +35,28 @@ struct Member {
 }
 
 /// Checks the reasons for which members exit or enter repair.
+pub(super) type NoHalt = Standalone<NoHaltCheck>;
+
 #[derive(Debug)]
-pub(super) struct NoHalt {
-    own_model: OwnModel,
+pub(super) struct NoHaltCheck {
     members: PerMachine<Member>,
     /// How long a member may take to record its configuration in the watermark.
     records_within: Nanos,
     excuses: Excuses,
 }
 
-impl NoHalt {
-    pub fn new(config: &CheckConfig) -> NoHalt {
-        NoHalt {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for NoHaltCheck {
+    fn new(config: &CheckConfig) -> NoHaltCheck {
+        NoHaltCheck {
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             // One watermark may be in flight, and the next takes a write and an fsync.
             records_within: 4 * config.simulation.durable_within,
             excuses: Excuses::default(),
         }
     }
+}
 
+impl NoHaltCheck {
     fn stepped(&mut self, now: Nanos, machine: MachineId, model: &MemberModel) -> Result<(), Violation> {
         let member = &mut self.members[machine];
         if !model.applied_confs().is_empty() {
@@ -134,7 +136,7 @@ fn lacks_own_directory(host: &HostState<'_>) -> bool {
     host.drive.damages.is_emptied && !host.view.as_ref().is_some_and(is_bound)
 }
 
-impl Checker for NoHalt {
+impl ModelChecker for NoHaltCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -145,11 +147,6 @@ impl Checker for NoHalt {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -22,10 +22,10 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::reports::may_hide_campaign;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader, StepEnd};
 
@@ -239,19 +239,22 @@ fn check_append(cluster: &ClusterModel, model: &MemberModel, message: &RaftHeade
 }
 
 /// Checks the Raft messages that each member sends against those that it has received.
+pub(super) type RaftMessages = Standalone<RaftMessagesCheck>;
+
 #[derive(Debug)]
-pub(super) struct RaftMessages {
-    own_model: OwnModel,
+pub(super) struct RaftMessagesCheck {
     members: PerMachine<Member>,
     has_full_disks: bool,
 }
 
-impl RaftMessages {
-    pub fn new(config: &CheckConfig) -> RaftMessages {
+impl FromConfig for RaftMessagesCheck {
+    fn new(config: &CheckConfig) -> RaftMessagesCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        RaftMessages { own_model: OwnModel::new(&config.members), members, has_full_disks: config.has_full_disks }
+        RaftMessagesCheck { members, has_full_disks: config.has_full_disks }
     }
+}
 
+impl RaftMessagesCheck {
     fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
         let (member, model) = (&mut self.members[machine], &cluster[machine]);
         match event {
@@ -268,18 +271,13 @@ impl RaftMessages {
     }
 }
 
-impl Checker for RaftMessages {
+impl ModelChecker for RaftMessagesCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::STEP_ENDS)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -28,10 +28,10 @@ use detcd_core::types::{CallId, LogIndex, NodeId, Term};
 use detcd_core::{Effect, Outputs, Role};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::requests::read_index_of;
 use super::serializability::{is_linearizable, may_write};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput};
 
@@ -230,38 +230,29 @@ fn unconfirmed(request: &str) -> String {
 }
 
 /// Checks that a quorum has confirmed a leader before each linearizable read is answered.
+pub type ReadQuorum = Standalone<ReadQuorumCheck>;
+
 #[derive(Debug)]
-pub struct ReadQuorum {
-    own_model: OwnModel,
+pub struct ReadQuorumCheck {
     members: PerMachine<Member>,
     /// The highest commit index of any member.
     committed: LogIndex,
 }
 
-impl ReadQuorum {
-    /// Creates the checker.
-    pub fn new(config: &CheckConfig) -> ReadQuorum {
+impl FromConfig for ReadQuorumCheck {
+    fn new(config: &CheckConfig) -> ReadQuorumCheck {
         let member = |machine: MachineId| Member { id: config.members.on(machine), ..Member::default() };
-        ReadQuorum {
-            own_model: OwnModel::new(&config.members),
-            members: PerMachine::new(config.members.count(), member),
-            committed: LogIndex(0),
-        }
+        ReadQuorumCheck { members: PerMachine::new(config.members.count(), member), committed: LogIndex(0) }
     }
 }
 
-impl Checker for ReadQuorum {
+impl ModelChecker for ReadQuorumCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS).and(Interest::KERNEL_STEPS)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

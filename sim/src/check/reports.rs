@@ -25,9 +25,9 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{Mark, Note, Phase, Role, StoreView};
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel, members_digest};
+use super::cluster_model::{ClusterModel, MemberModel, members_digest};
 use super::configurations::show;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
@@ -182,19 +182,22 @@ fn check_store(model: &MemberModel, notes: &[Note], view: &StoreView) -> Result<
 }
 
 /// Compares the statuses and notes of members with what their disks, links and clients see.
+pub(super) type Reports = Standalone<ReportsCheck>;
+
 #[derive(Debug)]
-pub(super) struct Reports {
-    own_model: OwnModel,
+pub(super) struct ReportsCheck {
     members: PerMachine<Member>,
     leaders: BTreeMap<Term, NodeId>,
 }
 
-impl Reports {
-    pub fn new(config: &CheckConfig) -> Reports {
+impl FromConfig for ReportsCheck {
+    fn new(config: &CheckConfig) -> ReportsCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        Reports { own_model: OwnModel::new(&config.members), members, leaders: BTreeMap::new() }
+        ReportsCheck { members, leaders: BTreeMap::new() }
     }
+}
 
+impl ReportsCheck {
     fn stepped(
         &mut self,
         cluster: &ClusterModel,
@@ -235,18 +238,13 @@ impl Reports {
     }
 }
 
-impl Checker for Reports {
+impl ModelChecker for ReportsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

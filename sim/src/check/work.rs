@@ -17,8 +17,8 @@ use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::LogIndex;
 use detcd_core::{NodeConfig, Note};
 
-use super::cluster_model::{ClusterModel, OwnModel};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::cluster_model::ClusterModel;
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::history::HistoryEvent;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
@@ -26,9 +26,10 @@ use crate::observe::{Observation, Observed};
 const NAME: &str = "work";
 
 /// Checks the work of each step, and the growth of the store beyond its quota.
+pub(super) type Work = Standalone<WorkCheck>;
+
 #[derive(Debug)]
-pub(super) struct Work {
-    own_model: OwnModel,
+pub(super) struct WorkCheck {
     /// An upper bound on the number of keys that exist at the same time.
     keys_max: u64,
     quota: Option<QuotaBound>,
@@ -36,13 +37,15 @@ pub(super) struct Work {
     keys: PerMachine<(u64, u64)>,
 }
 
-impl Work {
-    pub fn new(config: &CheckConfig) -> Work {
+impl FromConfig for WorkCheck {
+    fn new(config: &CheckConfig) -> WorkCheck {
         let quota = config.simulation.quota_bytes.map(|quota_bytes| QuotaBound { quota_bytes, ..Default::default() });
         let keys = PerMachine::new(config.members.count(), |_| (0, 0));
-        Work { own_model: OwnModel::new(&config.members), keys_max: config.simulation.keys_max, quota, keys }
+        WorkCheck { keys_max: config.simulation.keys_max, quota, keys }
     }
+}
 
+impl WorkCheck {
     /// Checks the reported deletions of a step after which the store has `keys`.
     fn check_deletions(&mut self, machine: MachineId, notes: &[Note], keys: u64) -> Result<(), String> {
         let ((mut before, mut sliced), mut deleted) = (self.keys[machine], 0);
@@ -126,7 +129,7 @@ impl QuotaBound {
     }
 }
 
-impl Checker for Work {
+impl ModelChecker for WorkCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -134,11 +137,6 @@ impl Checker for Work {
     fn interest(&self) -> Interest {
         let steps = Interest::CHANGES.and(Interest::WALS);
         if self.quota.is_some() { steps.and(Interest::HISTORY) } else { steps }
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

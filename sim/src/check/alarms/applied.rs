@@ -6,12 +6,12 @@
 use detcd_core::StoreView;
 use detcd_core::types::NodeId;
 
-use super::{Alarm, Alarms, NOMEMORY, NOSPACE, show};
+use super::{Alarm, AlarmsCheck, NOMEMORY, NOSPACE, show};
 use crate::check::Excuse;
 use crate::check::cluster_model::ClusterModel;
 use crate::history::Nanos;
 
-impl Alarms {
+impl AlarmsCheck {
     /// Returns whether the stores tell the state of `alarm`. A member may raise and clear NOMEMORY within one step.
     pub(super) fn is_followed(&self, alarm: Alarm) -> bool {
         self.is_simulated && !(alarm.0 == NOMEMORY && self.has_low_memory)

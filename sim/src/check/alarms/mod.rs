@@ -41,9 +41,9 @@ pub(super) use self::disk_space::DELETION_BYTES_MAX;
 use self::quota::QuotaUse;
 pub(super) use self::quota::{LEASE_BYTES, PUT_BYTES, put_bytes};
 use self::resources::Resources;
-use super::cluster_model::{ClusterModel, OwnModel};
+use super::cluster_model::ClusterModel;
 use super::model::Causes;
-use super::{CheckConfig, Checker, Excuses, Interest, Violation};
+use super::{CheckConfig, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -162,8 +162,10 @@ impl Open {
 }
 
 /// Checks alarms and the requests that they forbid.
+pub type Alarms = Standalone<AlarmsCheck>;
+
 #[derive(Debug)]
-pub struct Alarms {
+pub struct AlarmsCheck {
     is_simulated: bool,
     /// Whether members may raise NOSPACE by themselves.
     has_quota: bool,
@@ -171,7 +173,6 @@ pub struct Alarms {
     quota_use: Option<QuotaUse>,
     /// `None` unless a disk may be full, or a member low on memory.
     resources: Option<Resources>,
-    own_model: OwnModel,
     has_full_disks: bool,
     has_low_memory: bool,
     /// The newest applied index of any member, and the revision there if `NOMEMORY` is active.
@@ -185,15 +186,13 @@ pub struct Alarms {
     excuses: Excuses,
 }
 
-impl Alarms {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> Alarms {
-        Alarms {
+impl FromConfig for AlarmsCheck {
+    fn new(config: &CheckConfig) -> AlarmsCheck {
+        AlarmsCheck {
             is_simulated: config.is_simulated(),
             has_quota: config.has_quota,
             quota_use: config.simulation.quota_bytes_min.map(QuotaUse::new),
             resources: (config.has_full_disks || config.has_low_memory).then(|| Resources::new(config)),
-            own_model: OwnModel::new(&config.members),
             has_full_disks: config.has_full_disks,
             has_low_memory: config.has_low_memory,
             newest: (LogIndex(0), None),
@@ -204,7 +203,9 @@ impl Alarms {
             excuses: Excuses::default(),
         }
     }
+}
 
+impl AlarmsCheck {
     fn known(&mut self, alarm: Alarm) -> &mut Known {
         let clears_itself = alarm.0 == NOMEMORY && self.has_low_memory;
         let raises_itself = clears_itself || alarm.0 == NOSPACE && self.has_quota;
@@ -435,7 +436,7 @@ fn show((kind, member): Alarm, members: &Members) -> String {
     format!("{} of {}", kind_name(kind), members.name(NodeId(member)))
 }
 
-impl Checker for Alarms {
+impl ModelChecker for AlarmsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -453,11 +454,6 @@ impl Checker for Alarms {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -33,8 +33,8 @@ use detcd_core::time::nanos;
 use detcd_core::types::{NodeId, Revision};
 use detcd_core::{Effect, Note, Phase, Role, StoreView};
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -202,11 +202,12 @@ impl Member {
 }
 
 /// Checks the auto-compactions that members propose, and the compactions that they apply.
+pub type Compactions = Standalone<CompactionsCheck>;
+
 #[derive(Debug)]
-pub struct Compactions {
+pub struct CompactionsCheck {
     /// `None` if the members' modes are unknown.
     members: Option<PerMachine<Member>>,
-    own_model: OwnModel,
     cluster: Members,
     clock: ClockError,
     /// The revisions of the clients' requests that have not failed, and are not compacted yet.
@@ -219,13 +220,11 @@ pub struct Compactions {
     compacted: Revision,
 }
 
-impl Compactions {
-    /// Creates the checker for a run that starts with an empty store.
-    pub fn new(config: &CheckConfig) -> Compactions {
+impl FromConfig for CompactionsCheck {
+    fn new(config: &CheckConfig) -> CompactionsCheck {
         let members_of = |modes: &PerMachine<AutoCompaction>| modes.iter().copied().map(Member::new).collect();
-        Compactions {
+        CompactionsCheck {
             members: config.auto_compactions.as_ref().map(members_of),
-            own_model: OwnModel::new(&config.members),
             cluster: config.members.clone(),
             clock: ClockError { skew_ppm_max: config.clock_skew_ppm_max, steps: config.clock_steps },
             asked: BTreeMap::new(),
@@ -235,7 +234,9 @@ impl Compactions {
             compacted: 0,
         }
     }
+}
 
+impl CompactionsCheck {
     /// Takes one line of a history.
     fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
         match event {
@@ -346,7 +347,7 @@ fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<O
     }
 }
 
-impl Checker for Compactions {
+impl ModelChecker for CompactionsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -355,11 +356,6 @@ impl Checker for Compactions {
         let always = Interest::CHANGES.and(Interest::CLIENTS_BUT_KV).and(Interest::WALS);
         let has_mode = self.members.iter().flat_map(PerMachine::iter).any(|it| it.mode != AutoCompaction::Off);
         if has_mode { always.and(Interest::KERNEL_STEPS) } else { always }
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -47,10 +47,10 @@ use prost::Message;
 use self::changes::Changes;
 use self::model::{Model, Need, READ, needs};
 use self::token_uses::TokenUses;
-use super::cluster_model::{ClusterModel, OwnModel};
+use super::cluster_model::ClusterModel;
 use super::model::{defects, has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Excuse, Excuses, Interest, ModelChecker, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
@@ -100,7 +100,9 @@ struct Watcher {
 }
 
 /// Checks the authorization of requests against a reference model.
-pub struct Permissions {
+pub type Permissions = Standalone<PermissionsCheck>;
+
+pub struct PermissionsCheck {
     config: CheckConfig,
     epochs: Vec<Epoch>,
     /// The index of the last reported auth entry, and the last reported revision.
@@ -118,13 +120,13 @@ pub struct Permissions {
     applied: PerMachine<(LogIndex, LogIndex)>,
     changes: Changes,
     token_uses: TokenUses,
-    own_model: OwnModel,
 }
 
 impl Permissions {
     /// Creates the checker for a run that starts with an empty store. Returns `None` if the run has no users.
     pub fn new(config: &CheckConfig) -> Option<Permissions> {
-        config.token_ttl.map(|_| Permissions {
+        config.token_ttl?;
+        let checker = PermissionsCheck {
             config: config.clone(),
             epochs: vec![Epoch { index: LogIndex(0), revision: 1, model: Model::default() }],
             newest: (LogIndex(0), 1),
@@ -137,10 +139,12 @@ impl Permissions {
             applied: PerMachine::new(config.members.count(), |_| Default::default()),
             changes: Changes::default(),
             token_uses: TokenUses::new(config),
-            own_model: OwnModel::new(&config.members),
-        })
+        };
+        Some(Standalone::wrap(config, checker))
     }
+}
 
+impl PermissionsCheck {
     fn epoch_at(&self, applied: LogIndex) -> usize {
         self.epochs.partition_point(|epoch| epoch.index <= applied) - 1
     }
@@ -503,7 +507,7 @@ fn fate(refusal: Option<Status>) -> String {
     refusal.map_or("let in".into(), |why| format!("refused with \"{why}\""))
 }
 
-impl Checker for Permissions {
+impl ModelChecker for PermissionsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -514,11 +518,6 @@ impl Checker for Permissions {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.token_uses.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

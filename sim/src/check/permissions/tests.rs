@@ -12,7 +12,7 @@ use crate::observe::{IoEvent, Notes};
 
 const SECOND: Nanos = 1_000_000_000;
 
-impl Permissions {
+impl PermissionsCheck {
     fn edit(&mut self, at: Nanos, user: &str, change: AuthChange) -> Result<(), String> {
         let header = Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: u64::MAX });
         self.newest.0 = self.newest.0.next();

@@ -40,10 +40,10 @@ use raft::eraftpb::MessageType;
 
 use self::change::{Action, Change};
 use self::strict::{Case, Contacts, LeaderStep, Listed, Peer, Silences};
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
+use super::cluster_model::{ClusterModel, MemberModel};
 use super::configurations::show;
 use super::elapsed::Clocks;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation, members};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation, members};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -88,9 +88,10 @@ struct Member {
 }
 
 /// Checks the results of membership requests.
+pub type Reconfiguration = Standalone<ReconfigurationCheck>;
+
 #[derive(Debug)]
-pub struct Reconfiguration {
-    own_model: OwnModel,
+pub struct ReconfigurationCheck {
     clocks: Clocks,
     members: PerMachine<Member>,
     /// Whether each member has ever applied an entry.
@@ -104,11 +105,9 @@ pub struct Reconfiguration {
     excuses: Excuses,
 }
 
-impl Reconfiguration {
-    /// Creates the checker.
-    pub fn new(config: &CheckConfig) -> Reconfiguration {
-        Reconfiguration {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for ReconfigurationCheck {
+    fn new(config: &CheckConfig) -> ReconfigurationCheck {
+        ReconfigurationCheck {
             clocks: Clocks::of(config),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             has_had_data: PerMachine::new(config.members.count(), |_| false),
@@ -119,7 +118,9 @@ impl Reconfiguration {
             excuses: Excuses::default(),
         }
     }
+}
 
+impl ReconfigurationCheck {
     /// Returns how many requests may have turned `before` into `after`.
     fn origins(&self, cluster: &ClusterModel, before: &ConfState, after: &ConfState) -> usize {
         let seeks = |id| cluster.member(id).and_then(|it| it.config.as_ref()).is_some_and(|it| it.seeks_promotion);
@@ -424,7 +425,7 @@ fn list_of(machine: MachineId, view: &StoreView) -> Result<Vec<Listed>, String> 
     Ok(listed.collect())
 }
 
-impl Checker for Reconfiguration {
+impl ModelChecker for ReconfigurationCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -435,11 +436,6 @@ impl Checker for Reconfiguration {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -23,8 +23,8 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{LogIndex, Revision, Term};
 use detcd_core::{HaltReason, Note, Phase, StoreView};
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::describe;
 use crate::disk::Disk;
 use crate::key_file::KeyFile;
@@ -42,9 +42,10 @@ const DRILLS_MAX: u32 = 3;
 const ENTRIES_MAX: usize = 1_000;
 
 /// Runs recovery drills on the stores and disks that members leave behind.
+pub type Recovery = Standalone<RecoveryCheck>;
+
 #[derive(Debug)]
-pub struct Recovery {
-    own_model: OwnModel,
+pub struct RecoveryCheck {
     keys: PerMachine<KeyFile>,
     /// Committed entries in ascending order, each with the store's revision after it.
     committed: VecDeque<(LogIndex, Term, Revision)>,
@@ -52,18 +53,18 @@ pub struct Recovery {
     excuses: Excuses,
 }
 
-impl Recovery {
-    /// Creates the checker for a cluster that starts empty.
-    pub fn new(config: &CheckConfig) -> Recovery {
-        Recovery {
-            own_model: OwnModel::new(&config.members),
+impl FromConfig for RecoveryCheck {
+    fn new(config: &CheckConfig) -> RecoveryCheck {
+        RecoveryCheck {
             keys: PerMachine::new(config.members.count(), |_| KeyFile::default()),
             committed: VecDeque::new(),
             drills: 0,
             excuses: Excuses::default(),
         }
     }
+}
 
+impl RecoveryCheck {
     fn stepped(&mut self, notes: &[Note], view: &StoreView) {
         if self.committed.back().is_some_and(|(newest, ..)| *newest >= view.applied()) {
             return;
@@ -194,18 +195,13 @@ fn compare_forced(before: &StoreView, forced: &StoreView, durable: Revision) -> 
     }
 }
 
-impl Checker for Recovery {
+impl ModelChecker for RecoveryCheck {
     fn name(&self) -> &'static str {
         NAME
     }
 
     fn interest(&self) -> Interest {
         Interest::CHANGES.and(Interest::WALS)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -26,8 +26,8 @@ use detcd_core::{Effect, Input, Instant, NodeConfig, NodeStatus, Note, Outputs, 
 use prost::Message as _;
 use raft::eraftpb::MessageType;
 
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::history::Nanos;
 use crate::machine::PerMachine;
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
@@ -288,21 +288,22 @@ fn cause_of(member: &MemberModel, from: NodeId, frame: PeerFrame<'_>, bytes: &By
 }
 
 /// Checks that members serve requests and run timers when they are due.
+pub(super) type Requests = Standalone<RequestsCheck>;
+
 #[derive(Debug)]
-pub(super) struct Requests {
-    own_model: OwnModel,
+pub(super) struct RequestsCheck {
     members: PerMachine<Incarnation>,
     excuses: Excuses,
 }
 
-impl Requests {
-    pub fn new(config: &CheckConfig) -> Requests {
+impl FromConfig for RequestsCheck {
+    fn new(config: &CheckConfig) -> RequestsCheck {
         let members = PerMachine::new(config.members.count(), |_| Incarnation::default());
-        Requests { own_model: OwnModel::new(&config.members), members, excuses: Excuses::default() }
+        RequestsCheck { members, excuses: Excuses::default() }
     }
 }
 
-impl Checker for Requests {
+impl ModelChecker for RequestsCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -313,11 +314,6 @@ impl Checker for Requests {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -32,8 +32,8 @@ use detcd_core::{Effect, Input, NodeConfig, Note, Readiness, StreamOp};
 use self::limits::Limited;
 pub(super) use self::limits::entry_of;
 use self::maintenance::Transfer;
-use super::cluster_model::{ClusterModel, MemberModel, OwnModel};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::cluster_model::{ClusterModel, MemberModel};
+use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
 
@@ -67,17 +67,18 @@ struct Member {
 }
 
 /// Checks responses against the state of their members.
+pub(super) type Responses = Standalone<ResponsesCheck>;
+
 #[derive(Debug)]
-pub(super) struct Responses {
-    own_model: OwnModel,
+pub(super) struct ResponsesCheck {
     members: PerMachine<Member>,
     excuses: Excuses,
 }
 
-impl Responses {
-    pub fn new(config: &CheckConfig) -> Responses {
+impl FromConfig for ResponsesCheck {
+    fn new(config: &CheckConfig) -> ResponsesCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        Responses { own_model: OwnModel::new(&config.members), members, excuses: Excuses::default() }
+        ResponsesCheck { members, excuses: Excuses::default() }
     }
 }
 
@@ -284,7 +285,7 @@ fn check_stream_end(
     if has_cause { Ok(()) } else { Err(format!("ends a watch stream with \"{status}\", which nothing explains")) }
 }
 
-impl Checker for Responses {
+impl ModelChecker for ResponsesCheck {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -295,11 +296,6 @@ impl Checker for Responses {
 
     fn excuses(&self) -> Option<&Excuses> {
         Some(&self.excuses)
-    }
-
-    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        let cluster = self.own_model.update(seen);
-        self.check(seen, &cluster)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
