@@ -44,6 +44,7 @@ section_catalogue() {
 section_servers() {
     programs
     target/debug/detcd-sim run server-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
+    target/debug/detcd-sim run server-drills --seeds 0..2 --verify-determinism --out target/ci/failures
     target/debug/detcd-sim run operator-swarm --seeds 0..4 --verify-determinism --out target/ci/failures
     target/debug/detcd-sim run overload-swarm --seeds 0..2 --verify-determinism --out target/ci/failures
     target/debug/detcd-sim run overload-swarm --seeds 2..24 --out target/ci/failures

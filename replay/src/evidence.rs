@@ -7,7 +7,7 @@ use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 61] = [
+const INVARIANTS: [(&str, &str); 62] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -20,6 +20,7 @@ const INVARIANTS: [(&str, &str); 61] = [
     ("convergence", "After all faults have healed, the members serve again and converge to the same state."),
     ("determinism", "The same seed always produces the same run."),
     ("disk-actions", "A disk action that the server reports as done has had its effect on the disk."),
+    ("server-drills", "Without faults, whole servers honour their flags, certificates and credentials exactly."),
     ("drills", "Without faults, each drill gets exactly the results that the contract specifies."),
     ("durability", "Committed entries are durable on a quorum, and a restarted member keeps all that it fsynced."),
     ("elections", "A term has at most one leader, elected by a quorum; each member casts one durable vote per term."),

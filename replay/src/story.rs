@@ -148,7 +148,7 @@ fn context(line: &TraceLine) -> Option<String> {
 /// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`.
 pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Subject>) -> Vec<Row> {
     // A drill has a cluster of its own, which is not traced.
-    if ending.checker == "drills" {
+    if ending.checker.ends_with("drills") {
         let text = "The drill ran on a separate cluster without faults. The events of this run are unrelated.".into();
         let event = timeline.lines.len() - 1;
         return vec![Row { event, members: Vec::new(), text, part: Part::Context, changes_cluster: false }];

@@ -92,6 +92,7 @@ embedded! {
     "slow-snapshot"
     "drills"
     "swarm"
+    "server-drills"
     "server-swarm"
     "operator-swarm"
     "overload-swarm"

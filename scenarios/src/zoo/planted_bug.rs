@@ -25,8 +25,8 @@ pub struct PlantedBug {
 
 /// The scenarios that together have all checkers of the core level. Only the second has the drills.
 pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
-/// The same at the server level. The later ones have [`OPERATOR_CHECKERS`] and [`OVERLOAD_CHECKERS`].
-pub const SERVER_SCENARIOS: [&str; 3] = ["server-swarm", "operator-swarm", "overload-swarm"];
+/// The same at the server level. Each of the later ones has checkers of its own.
+pub const SERVER_SCENARIOS: [&str; 4] = ["server-swarm", "operator-swarm", "overload-swarm", "server-drills"];
 const OPERATOR_CHECKERS: &[&str] = &["promised-data", "split-brain", "procedures"];
 const OVERLOAD_CHECKERS: &[&str] = &["fairness", "backlog", "refusals", "alarm-exit", "goodput"];
 
@@ -97,7 +97,7 @@ impl PlantedBug {
 
     /// Returns those of [`SERVER_SCENARIOS`] that have a checker that is expected to catch this bug.
     pub fn server_scenarios(&self) -> &'static [&'static str] {
-        self.scenarios_of(&SERVER_SCENARIOS, &[OPERATOR_CHECKERS, OVERLOAD_CHECKERS])
+        self.scenarios_of(&SERVER_SCENARIOS, &[OPERATOR_CHECKERS, OVERLOAD_CHECKERS, &["server-drills"]])
     }
 
     /// `own_checkers` lists, for each scenario after the first, the checkers that only it has.

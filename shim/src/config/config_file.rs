@@ -274,6 +274,20 @@ snapshot-count: 10000
     }
 
     #[test]
+    fn a_file_in_any_encoding_replaces_all_other_flags() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let line = [format!("--config-file={}", file.path().display()), "--max-txn-ops=7".into()];
+        let Ok(flags::Command::Run(given)) = flags::parse(line, [("ETCD_MAX_LEARNERS".into(), "7".into())]) else {
+            panic!("invalid flags")
+        };
+        let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}name: a".encode_utf16().flat_map(unit).collect();
+        for bytes in [Vec::from("name: a"), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            fs::write(file.path(), bytes).expect("written");
+            assert_eq!(resolve(given.clone()).expect("a valid file"), read_text("name: a"));
+        }
+    }
+
+    #[test]
     fn a_file_needs_no_advertised_client_urls() {
         let config = Config::new(&read_text("listen-client-urls: http://127.0.0.1:1")).expect("as in etcd");
         assert_eq!(config.node_config(0).client_urls, ["http://localhost:2379"]);

@@ -1,11 +1,17 @@
 //! Tests the validation of flag values and their defaults.
 
+mod etcd_names;
+
 use super::*;
 use crate::config::flags::{self, Command};
 
 fn config(line: &str) -> Result<Config, ConfigError> {
+    Config::new(&given(line))
+}
+
+fn given(line: &str) -> FlagValues {
     match flags::parse(line.split_whitespace().map(String::from), []) {
-        Ok(Command::Run(given)) => Config::new(&given),
+        Ok(Command::Run(given)) => given,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -126,6 +132,15 @@ fn a_bad_value_gives_one_line_that_names_the_flag_and_what_it_takes() {
         ("--heartbeat-interval 0", "--heartbeat-interval: must be an integer from 1"),
         ("--heartbeat-interval soon", "--heartbeat-interval: must be an integer from 1"),
         ("--snapshot-count -1", "--snapshot-count: must be an integer of at least 1, got \"-1\""),
+        ("--snapshot-count 1e3", "--snapshot-count: must be an integer"),
+        ("--snapshot-count 1.0", "--snapshot-count: must be an integer"),
+        ("--snapshot-count 0x", "--snapshot-count: must be an integer"),
+        ("--log-format xml", "--log-format: must be json or console"),
+        ("--auth-token other", "--auth-token: must be simple, or jwt"),
+        ("--auth-token jwt,sign-method=HS256,expiry", "--auth-token: a jwt option must be NAME=VALUE"),
+        ("--auth-token jwt,sign-method=none", "--auth-token: sign-method must be one of RS256"),
+        ("--cipher-suites NO_SUCH_SUITE", "--cipher-suites: "),
+        ("--cipher-suites TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA", "--cipher-suites: "),
         ("--max-txn-ops 0", "--max-txn-ops: must be an integer"),
         ("--max-request-bytes 32M", "--max-request-bytes: must be an integer from 1 to 33554432, got \"32M\""),
         ("--enable-log-rotation --log-rotation-config-json {", "--log-rotation-config-json: must be a JSON object"),
@@ -210,6 +225,15 @@ fn values_that_etcd_does_not_take_literally_have_their_effective_value() {
         ("--log-level=WARNING --auth-token=simple,ttl=1m", "--log-level=warn", 0),
         ("--name=a --initial-cluster=default=http://localhost:2380", "--name=a", 0),
         ("--feature-gates=AllAlpha=true --feature-gates=CompactHashCheck=false", "--initial-corrupt-check", 0),
+        ("--snapshot-count=0b11 --max-txn-ops=0o17", "--snapshot-count=3 --max-txn-ops=15", 0),
+        (
+            "--election-timeout=50_000 --warning-apply-duration=-5s",
+            "--election-timeout=50000 --warning-apply-duration=0",
+            0,
+        ),
+        ("--max-concurrent-streams=4294967296", "", 1),
+        ("--feature-gates=AllBeta=true,LeaseCheckpoint=true,LeaseCheckpointPersist=true,PriorityRequest=true", "", 0),
+        ("--feature-gates=StopGRPCServiceOnDefrag=true,TxnModeWriteWithSharedBuffer=false", "", 0),
         ("--name=a --", "--name=a", 0),
         ("-v --force=x --peer-election-timeout=9 --log-outputs=stderr,default", "", 0),
         ("--ca-file=old --trusted-ca-file=ca", "--trusted-ca-file=ca", 0),

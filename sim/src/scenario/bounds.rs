@@ -86,6 +86,9 @@ impl Scenario {
         if self.only.as_ref().is_some_and(|only| only.until_ms <= only.from_ms || only.until_ms > until_max) {
             errors.push(("until_ms", format!("`until_ms` must be greater than `from_ms` and at most {until_max}")));
         }
+        if self.drills && self.server.as_ref().is_some_and(|it| it.operator.is_some() || it.overload.is_some()) {
+            errors.push(("drills", "`drills` cannot be combined with an operator or an overload".into()));
+        }
         if self.drills && (self.swarm || self.faults.is_some()) {
             errors.push(("drills", "`drills` cannot be combined with `swarm` or `faults`".into()));
         }

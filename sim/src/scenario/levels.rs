@@ -86,7 +86,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Settings(&["[server]"]),                                                    [NO,  NO,  YES, NO,  NO,  NO,  NO ]),
     (Settings(&["[program]"]),                                                   [NO,  NO,  NO,  YES, YES, YES, NO ]),
     (Settings(&["swarm"]),                                                       [YES, YES, YES, NO,  YES, YES, YES]),
-    (Settings(&["drills"]),                                                      [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Settings(&["drills"]),                                                      [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["[archive]"]),                                                   [YES, NO,  NO,  NO,  OUT, OUT, OUT]),

@@ -1,11 +1,7 @@
 //! Drills in which an operator runs `detcd` beside a running member.
 
 // `check_certs` requires: 4 Server certificate
-// `flag_limits` requires: 0 Flags that 3.7 removed (--experimental-...); 4 Syntax; 4 Numbers; 4 Other etcd flags
-// `flag_limits` requires: 4 --election-timeout; 4 --quota-backend-bytes; 4 --feature-gates
-// `flag_limits` forbids: 4 Syntax; 4 Numbers; 4 --auth-token; 4 --election-timeout; 4 --feature-gates
-// `flag_limits` forbids: 4 --cipher-suites
-// `invalid_flags` forbids: 4 Syntax; 4 Configuration file; 4 Other etcd flags
+// `invalid_flags` forbids: 4 Syntax; 4 Configuration file
 // `second_process` forbids: 4 --force-new-cluster; 7 The data directory is locked
 
 use detcd_sim::prng::nth;
@@ -40,7 +36,7 @@ const FREE_FORM: [&str; 15] = [
 
 impl Drill {
     /// Runs a command on the drilled member's machine, and returns its output or its error.
-    pub(super) async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
+    async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
         let ended = within(90 * SECOND, run_beside(&self.world, self.machine, arguments.clone())).await;
         ensure!(ended.is_some(), "`detcd {}` does not end", arguments.join(" "));
         or_retry(ended.flatten(), "a command")
@@ -100,29 +96,6 @@ pub(super) async fn invalid_flags(drill: &Drill) -> DrillResult {
             let arguments = flags::in_any_form(&drill.world, drill.machine, flags);
             drill.check_refused(arguments, name.trim_start_matches("experimental-")).await?;
         }
-    }
-    drill.check_refused(drill.flags_with(&["--proxy=on"]), "--proxy").await
-}
-
-/// Values at the limits of a flag are accepted, and those beyond them are refused. With valid flags, a second process
-/// gets as far as the ports of the running member.
-pub(super) async fn flag_limits(drill: &Drill) -> DrillResult {
-    const ACCEPTED: &str = "cannot listen";
-    let cases: [(&[&str], &str); 11] = [
-        (&["-heartbeat-interval", "100", "--election-timeout=500"], ACCEPTED),
-        (&["--heartbeat-interval=100", "--election-timeout=499"], "--election-timeout"),
-        (&["--election-timeout=50_000"], ACCEPTED),
-        (&["--election-timeout=0xc351"], "--election-timeout"),
-        (&["--no-such-flag"], "no-such-flag"),
-        (&["--backend-batch-limit=1", "--experimental-warning-apply-duration=1s"], ACCEPTED),
-        (&["--feature-gates=AllBeta=true,LeaseCheckpoint=true,PriorityRequest=true"], ACCEPTED),
-        (&["--feature-gates=NoSuchGate=true"], "NoSuchGate"),
-        (&["--auth-token=other"], "--auth-token"),
-        (&["--cipher-suites=NO_SUCH_SUITE"], "--cipher-suites"),
-        (&["--quota-backend-bytes=-1"], ACCEPTED),
-    ];
-    for (others, cause) in cases {
-        drill.check_refused(drill.flags_with(others), cause).await?;
     }
     Ok(())
 }

@@ -90,7 +90,6 @@ const DRILLS: &[(&str, Body)] = drills![
     commands::invalid_flags,
     commands::check_certs,
     commands::top,
-    commands::flag_limits,
     endpoints::methods,
     endpoints::plain_paths,
     endpoints::gateway,
@@ -151,17 +150,29 @@ struct Drill {
 }
 
 /// Runs the drills that the seed draws. A run with a small quota or request limit has none, because it may refuse
-/// their writes.
+/// their writes. With `drills = true`, all those that start members of their own follow.
 pub(crate) async fn run(clients: &Rc<Clients>) {
     let world = clients.world();
     let may_refuse = world.plan.has_quota() || crate::flags::planned_request_limit(world).is_some();
-    for (number, (mark, body)) in (0..).zip([limits::DRILLS, DRILLS, settings::DRILLS].concat()).filter(|_| !may_refuse)
-    {
-        let (draw, voters) = (nth(nth(world.settings.draw, 19), number), voters(world));
-        if !permille(draw, world.settings.spec.drills_permille.into()) {
+    if !may_refuse {
+        run_each(clients, "drills", &[limits::DRILLS, DRILLS].concat(), world.settings.spec.drills_permille).await;
+    }
+    if world.plan.has_drills {
+        run_each(clients, settings::CHECKER, settings::DRILLS, 1_000).await;
+    }
+}
+
+async fn run_each(clients: &Rc<Clients>, checker: &'static str, drills: &[(&'static str, Body)], odds: u32) {
+    let world = clients.world();
+    let drills_draw = nth(world.settings.draw, 19);
+    for (number, (mark, body)) in (0..).zip(drills) {
+        let draw = nth(drills_draw, number);
+        if !permille(draw, odds.into()) {
             continue;
         }
-        let machine = voters[below(nth(draw, 100), voters.len() as u64) as usize];
+        let voters = voters(world);
+        let voter_draw = nth(draw, 100);
+        let machine = voters[below(voter_draw, voters.len() as u64) as usize];
         for attempt in 1.. {
             world.emit(Event::Noted(format!("{mark} at {machine}, attempt {attempt}")));
             let prefix = format!("guest-{number}-{attempt}/");
@@ -181,7 +192,7 @@ pub(crate) async fn run(clients: &Rc<Clients>) {
                 Err(DrillError::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
                 Err(DrillError::Wrong(what)) => (ViolationKind::Safety, what),
             };
-            return world.fail(kind, "drills", format!("{mark} at {machine}: {detail}"));
+            return world.fail(kind, checker, format!("{mark} at {machine}: {detail}"));
         }
     }
 }

@@ -199,7 +199,6 @@ pub(super) async fn cipher_suites(drill: &Drill) -> DrillResult {
         CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ];
     let (members, [machine]) = (Members::with_tls(drill), machines());
-    members.rejects(&format!("--cipher-suites={WEAK}"), 1, &["--cipher-suites", "insecure", WEAK])?;
     let (key, suites) = if drill.flip(0) { (KeyKind::Rsa, RSA) } else { (KeyKind::Ed25519, ECDSA) };
     let (ca, listed) = (&members.clients.cluster.ca, suites[drill.pick(1, suites.len())]);
     let identity = ca.issue(&Subject { number: 77, key, host: host_name(machine), user: None }, None);

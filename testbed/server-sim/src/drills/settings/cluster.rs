@@ -7,8 +7,6 @@ use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use detcd::config::Config;
-use detcd::flags::Command;
 use detcd_core::StoreView;
 use detcd_core::api::Code;
 use detcd_core::proto::etcdserverpb as pb;
@@ -22,8 +20,8 @@ use tokio::sync::oneshot;
 
 use crate::clients::Clients;
 use crate::clients::raw::{End, Protocol, Received, Session};
-use crate::cluster::{Cluster, Exit, configure, parse_command, run_process};
-use crate::drills::{Drill, DrillError, DrillResult, or_retry};
+use crate::cluster::{Cluster, Exit, run_process};
+use crate::drills::{Drill, DrillResult, or_retry};
 use crate::flags::peer_url;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
@@ -81,7 +79,7 @@ impl Members {
         spawn(async move {
             let network = futures_util::future::select(dropped, Box::pin(socket::pump(Arc::clone(&own))));
             if within(DRILL_TIME_MAX, network).await.is_none() {
-                own.fail(ViolationKind::Liveness, "drills", "a drill does not end".into());
+                own.fail(ViolationKind::Liveness, super::CHECKER, "a drill does not end".into());
             }
         });
         Members { clients: Clients::new(&Cluster::new(&world)), world, exits: RefCell::default(), _network }
@@ -220,38 +218,6 @@ impl Members {
     pub async fn session_of(&self, machine: MachineId, user: &str) -> DrillResult<Session<'_>> {
         let session = self.session(machine).await?;
         Ok(session.with(vec![("token", session.log_in(user, user).await?)]))
-    }
-
-    /// Reads a command line on the first machine, as a server does before it starts. Forgets the earlier log lines.
-    fn configure(&self, line: &str) -> Result<Config, (u8, String)> {
-        let [machine] = machines();
-        self.probes().log.clear();
-        let process = Process::start(&self.world, machine);
-        let result = process.enter(|| match parse_command(words(line))? {
-            Command::Run(given) => configure(given),
-            other => Err((0, format!("it is the command {other:?}"))),
-        });
-        self.world.lock().machines[machine].process = None;
-        result
-    }
-
-    /// Checks that a command line is accepted with exactly one warning for each of `warnings`, which it contains.
-    pub fn accepts(&self, line: &str, warnings: &[&str]) -> DrillResult<Config> {
-        let config = self.configure(line).map_err(|why| DrillError::Wrong(format!("`{line}` is refused: {why:?}")))?;
-        let logged = self.logged("WARN ");
-        let has_each = warnings.iter().all(|text| logged.iter().any(|line| line.contains(text)));
-        ensure!(has_each && logged.len() == warnings.len(), "`{line}` logs {logged:?} instead of {warnings:?}");
-        Ok(config)
-    }
-
-    /// Checks that a command line is refused with this exit status, and one line that contains all of `texts`.
-    pub fn rejects(&self, line: &str, status: u8, texts: &[&str]) -> DrillResult {
-        let error = self.configure(line).err();
-        let is_expected = |(actual, error): &(u8, String)| {
-            *actual == status && !error.contains('\n') && texts.iter().all(|text| error.contains(text))
-        };
-        ensure!(error.as_ref().is_some_and(is_expected), "`{line}` ends with {error:?}, not {status} and {texts:?}");
-        Ok(())
     }
 }
 

@@ -9,16 +9,13 @@
 // `slow_requests` requires: 4 Slow requests
 // `slow_requests` forbids: 4 Slow requests
 
-use std::time::Duration;
-
 use detcd_core::api::Code;
-use detcd_core::config::{AutoCompaction, CLUSTER_VERSION};
+use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb as pb;
 use etcd_client::DowngradeOptions;
 use futures_util::future::join_all;
 
 use super::cluster::{Members, check_equal, check_error, machines};
-use super::flags::ADJUSTED;
 use crate::clients::raw::PUT;
 use crate::drills::{Drill, DrillResult};
 use crate::host::world::{MS, SECOND, sleep};
@@ -30,7 +27,6 @@ fn put(key: &str, value: impl Into<bytes::Bytes>) -> pb::PutRequest {
 /// 0 selects the default quota, a negative value none, and any other value is the quota.
 pub(super) async fn quota_flag(drill: &Drill) -> DrillResult {
     let (members, [machine]) = (Members::new(drill), machines());
-    members.rejects("--quota-backend-bytes=1GB", 1, &["--quota-backend-bytes", "integer"])?;
     for (given, quota) in [(0, 2 << 30), (-1, -1), (1_000, 1_000)] {
         members.start(machine, &format!("--quota-backend-bytes={given}")).await?;
         check_equal("the quota", members.status(machine).await?.db_size_quota, quota)?;
@@ -43,26 +39,10 @@ pub(super) async fn quota_flag(drill: &Drill) -> DrillResult {
     Ok(())
 }
 
-/// The mode decides what the retention means, and a member compacts by it.
+/// A member compacts after its retention, and not before.
 pub(super) async fn compaction_flags(drill: &Drill) -> DrillResult {
     let (members, [machine]) = (Members::new(drill), machines());
-    let flags = |mode, retention| format!("--auto-compaction-mode={mode} --auto-compaction-retention={retention}");
-    let revisions = |kept| AutoCompaction::Revisions { kept, every: Duration::from_mins(5) };
-    for (mode, retention, expected, warnings) in [
-        ("periodic", "0", AutoCompaction::Off, &[][..]),
-        ("periodic", "2", AutoCompaction::Periodic(Duration::from_hours(2)), &[]),
-        ("", "30m", AutoCompaction::Periodic(Duration::from_mins(30)), &[]),
-        ("revision", "0", AutoCompaction::Off, &[]),
-        ("revision", "2", revisions(2), &[]),
-        ("revision", "1h", revisions(3_600_000_000_000), &[ADJUSTED]),
-    ] {
-        let line = flags(mode, retention);
-        check_equal(&line, members.accepts(&line, warnings)?.node_config(0).auto_compaction, expected)?;
-    }
-    members.rejects(&flags("daily", "1"), 1, &["--auto-compaction-mode", "periodic or revision"])?;
-    members.rejects(&flags("periodic", "long"), 1, &["--auto-compaction-retention", "hours or a duration"])?;
-    members.rejects(&flags("revision", "many"), 1, &["--auto-compaction-retention", "revision count"])?;
-    members.start(machine, &flags("periodic", "1s")).await?;
+    members.start(machine, "--auto-compaction-retention=1s").await?;
     let (began, mut client) = (members.world.now(), members.client(machine).await?);
     client.put("k", "", None).await?;
     members.wait("a member does not compact", || members.view(machine).compacted() >= 2).await?;

@@ -1,4 +1,4 @@
-//! Drills of flags, certificates, credentials and the lock services. Most start members of their own.
+//! The scenario `server-drills`: flags, certificates, credentials and the lock services, on members of their own.
 
 mod accounts;
 mod bootstrap;
@@ -12,12 +12,10 @@ mod signing;
 
 use super::Body;
 
+pub(super) const CHECKER: &str = "server-drills";
+
 pub(super) const DRILLS: &[(&str, Body)] = drills![
-    flags::flag_syntax,
-    flags::config_file,
-    flags::flag_numbers,
-    flags::etcd_flags,
-    flags::feature_gates,
+    flags::source_address,
     flags::client_urls,
     maintenance::quota_flag,
     maintenance::compaction_flags,
