@@ -6,7 +6,6 @@
 //! applier, and lifts the fence although the alarm stays listed. So the fence is probed, and everything that it does
 //! not stop is compared again after the fetch.
 
-use std::io::Write as _;
 use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
@@ -25,6 +24,8 @@ use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
 use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
+use crate::os::host::Host;
+use crate::os::terminal::say;
 use crate::os::urls::Url;
 use crate::recovery::examined::Examined;
 use crate::recovery::newest::{Selection, names};
@@ -46,18 +47,16 @@ struct Standing {
 
 /// Migrates, or undoes a migration. Returns the next steps, or a one-line error.
 pub fn migrate(args: &Migrate) -> Result<String, String> {
-    let blocking = Blocking::new()?;
-    match (&args.save, args.undoes) {
-        (Some(file), false) if args.new_dirs.is_empty() => {
-            blocking.run(begin(&args.client.resolve(&blocking.host)?, file))
-        }
-        (None, true) => blocking.run(undo(&args.client.resolve(&blocking.host)?, args)),
-        _ => Err("usage: detcd migrate --save FILE, or detcd migrate --undo [DIR...]".into()),
-    }
+    Blocking::command(async |host| run(host, args).await)
 }
 
-fn say(step: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "{step}");
+/// Like [`migrate`], on any host.
+pub async fn run(host: &Host, args: &Migrate) -> Result<String, String> {
+    match (&args.save, args.undoes) {
+        (Some(file), false) if args.new_dirs.is_empty() => begin(&args.client.resolve(host)?, file).await,
+        (None, true) => undo(&args.client.resolve(host)?, args).await,
+        _ => Err("usage: detcd migrate --save FILE, or detcd migrate --undo [DIR...]".into()),
+    }
 }
 
 async fn alarm(client: &Client, action: AlarmAction) -> Result<Vec<pb::AlarmMember>, CallError> {

@@ -1,7 +1,6 @@
 //! `detcd reconcile`: removes the members that are not wanted, and creates users. It needs no shell and can be
 //! repeated, so that a Job can run it.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use detcd_core::accounts::{Account, Found, NewPassword, ROOT};
@@ -13,18 +12,19 @@ use crate::client::{CallError, Client, Endpoints};
 use crate::config::accounts::read_password;
 pub use crate::config::arguments::Reconcile;
 use crate::os::blocking::Blocking;
+use crate::os::host::Host;
+use crate::os::terminal::say;
 use crate::recovery::newest::names;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-fn say(what: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "{what}");
-}
-
 /// Retries until the cluster is as `args` say. Returns one line, or a one-line error.
 pub fn reconcile(args: &Reconcile) -> Result<String, String> {
-    let blocking = Blocking::new()?;
-    let host = &blocking.host;
+    Blocking::command(async |host| run(host, args).await)
+}
+
+/// Like [`reconcile`], on any host.
+pub async fn run(host: &Host, args: &Reconcile) -> Result<String, String> {
     let mut endpoints = args.client.resolve(host)?;
     // A Secret that was made from a file ends with a newline.
     let trimmed = |text: &str| text.trim_end_matches(['\r', '\n']).to_string();
@@ -43,7 +43,7 @@ pub fn reconcile(args: &Reconcile) -> Result<String, String> {
     let end = host.now() + args.timeout;
     let mut logged = String::new();
     loop {
-        match blocking.run(attempt(args, &endpoints, &passwords)) {
+        match attempt(args, &endpoints, &passwords).await {
             Ok(members) => return Ok(format!("the cluster is as given; its members are {members}\n")),
             Err(why) if host.now() >= end => return Err(why),
             Err(why) if why != logged => {
@@ -52,7 +52,7 @@ pub fn reconcile(args: &Reconcile) -> Result<String, String> {
             }
             Err(_) => {}
         }
-        blocking.run(async { host.sleep(RETRY_INTERVAL).await });
+        host.sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -14,4 +14,5 @@ pub(crate) mod real_fs;
 pub(crate) mod socket;
 pub mod systemd;
 pub(crate) mod tasks;
+pub(crate) mod terminal;
 pub mod urls;

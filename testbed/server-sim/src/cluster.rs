@@ -241,7 +241,12 @@ async fn main(arguments: Vec<String>, next_signal: impl AsyncFnMut() -> Signal) 
             proxy.run(Host::start()).await.map(|()| (String::new(), true)).map_err(|error| error.to_string())?
         }
         Command::Version => (detcd::version::text(), true),
-        Command::Help | Command::Undelete(_) | Command::Migrate(_) | Command::Reconcile(_) | Command::ArchiveNow(_) => {
+        Command::Undelete(it) => {
+            Box::pin(detcd::undelete::run(&Host::start(), &it)).await.map(|()| (String::new(), true))?
+        }
+        Command::Migrate(it) => (Box::pin(detcd::migrate::run(&Host::start(), &it)).await?, true),
+        Command::Reconcile(it) => (Box::pin(detcd::reconcile::run(&Host::start(), &it)).await?, true),
+        Command::Help | Command::ArchiveNow(_) => {
             unreachable!("the simulator does not ask for these")
         }
     };

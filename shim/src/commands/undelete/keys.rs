@@ -37,17 +37,17 @@ impl Keys {
     }
 
     /// Reads the keys at `revision`, page by page.
-    pub fn read<E>(
+    pub async fn read<E>(
         &self,
         revision: i64,
-        mut page: impl FnMut(pb::RangeRequest) -> Result<pb::RangeResponse, E>,
+        mut page: impl AsyncFnMut(pb::RangeRequest) -> Result<pb::RangeResponse, E>,
     ) -> Result<Vec<KeyValue>, E> {
         let mut found = Vec::new();
         for (number, (mut key, range_end)) in self.ranges() {
             loop {
                 let range_end = range_end.clone();
                 let response =
-                    page(pb::RangeRequest { key, range_end, limit: PAGE_KEYS, revision, ..Default::default() })?;
+                    page(pb::RangeRequest { key, range_end, limit: PAGE_KEYS, revision, ..Default::default() }).await?;
                 let next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], b"\0"].concat());
                 // The copy frees the rest of the page.
                 let own = response.kvs.iter().filter(|kv| self.pattern_of(&kv.key) == Some(number));

@@ -5,7 +5,6 @@ mod keys;
 mod write_back;
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,10 +20,11 @@ use self::keys::Keys;
 use self::write_back::WriteBack;
 use crate::archive::ArchiveReader;
 use crate::client::{CallError, Client};
-pub use crate::config::arguments::Matching;
-pub use crate::config::arguments::Undelete;
+pub use crate::config::arguments::{Matching, Undelete};
 use crate::config::location::Location;
 use crate::os::blocking::Blocking;
+use crate::os::host::Host;
+use crate::os::terminal::print;
 use crate::recovery::point_in_time::{Archived, describe_selected, ends_earlier, from_archive};
 
 /// How long to wait for an archive that is behind, in steps of a second. The default lag is ten.
@@ -32,7 +32,7 @@ const CATCH_UP_SECONDS: u32 = 15;
 
 /// The cluster and the archive.
 struct Sources<'a> {
-    blocking: &'a Blocking,
+    host: &'a Host,
     client: &'a Client,
     keys: Keys,
     /// The cluster's revision at the start.
@@ -50,13 +50,13 @@ struct Former {
     is_archived: bool,
 }
 
-/// Prints at once, so that an interrupted run has said which revision it restores.
-fn print(text: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stdout(), "{text}");
-}
-
 /// Runs the command, and prints its output. Returns a one-line error.
 pub fn undelete(args: &Undelete) -> Result<(), String> {
+    Blocking::command(async |host| run(host, args).await)
+}
+
+/// Like [`undelete`], on any host.
+pub async fn run(host: &Host, args: &Undelete) -> Result<(), String> {
     if args.patterns.is_empty() || args.matching != Matching::Prefix && args.patterns.iter().any(String::is_empty) {
         return Err("undelete needs a key; usage: detcd undelete KEY... [--prefix | --glob]".into());
     } else if args.patterns.iter().any(|pattern| pattern.contains(char::REPLACEMENT_CHARACTER)) {
@@ -64,30 +64,30 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
     }
     let location =
         args.archive.as_deref().map(Location::parse).transpose().map_err(|why| format!("--archive-url: {why}"))?;
-    let (archive, blocking) = (location.zip(Some(args.keys.keyring()?)), &Blocking::new()?);
-    let client = &blocking.run(args.client.resolve(&blocking.host)?.connect_any())?;
+    let archive = location.zip(Some(args.keys.keyring()?));
+    let client = &args.client.resolve(host)?.connect_any().await?;
     let keys = Keys::new(&args.patterns, args.matching);
     let (_, (key, _)) = keys.ranges().next().expect("there is a pattern");
     let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
-    let header = blocking.run(client.call::<pb::RangeResponse>("KV/Range", &first))?.header.unwrap_or_default();
-    let history = archive.as_ref().and_then(|_| blocking.run(client.history()));
-    let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(blocking, location, history))?;
-    let sources = Sources { blocking, client, keys, revision: header.revision, archive, is_foreign, history };
-    let changes = (args.target == Target::Newest).then(|| sources.find_deletion()).transpose()?;
+    let header = client.call::<pb::RangeResponse>("KV/Range", &first).await?.header.unwrap_or_default();
+    let history = if archive.is_some() { client.history().await } else { None };
+    let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(location, history))?;
+    let sources = Sources { host, client, keys, revision: header.revision, archive, is_foreign, history };
+    let changes = if args.target == Target::Newest { Some(sources.find_deletion().await?) } else { None };
     let deletion = changes.as_ref().and_then(Changes::last_deletion);
     let target = deletion.map_or(args.target, |deletion| Target::Revision(deletion - 1));
-    let Former { keys: former, revision, is_archived } = sources.read_former(target)?;
+    let Former { keys: former, revision, is_archived } = sources.read_former(target).await?;
     // The pages need not be of one revision: each write compares its own key.
-    let current = sources.read_cluster(0)?;
+    let current = sources.read_cluster(0).await?;
     let existing = current.iter().map(|kv| kv.key.clone()).collect();
     if former.is_empty() {
-        sources.print_remainder(changes, revision, &existing);
+        sources.print_remainder(changes, revision, &existing).await;
         return Err(format!("no such key existed at revision {revision}"));
     }
-    let mut write_back = blocking.run(WriteBack::plan(args, client, former, current))?;
+    let mut write_back = WriteBack::plan(args, client, former, current).await?;
     if !args.is_dry_run {
         let failed = |error| format!("{error}; some keys may have been written; repeat with --revision {revision}");
-        blocking.run(write_back.execute(&blocking.host, client)).map_err(failed)?;
+        write_back.execute(host, client).await.map_err(failed)?;
     }
     print(write_back.report(args.is_dry_run).trim_end());
     // These may wait for the archive, so they follow the writes.
@@ -101,30 +101,29 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
             |it| format!("selected {}", describe_selected(&it.selected)),
         ));
     }
-    sources.print_remainder(changes, revision, &existing);
+    sources.print_remainder(changes, revision, &existing).await;
     write_back.refusals()
 }
 
 /// Returns whether `location` names another history than `own`, or a branch of it that has diverged.
-fn is_foreign(blocking: &Blocking, location: &Location, own: Option<History>) -> Result<bool, String> {
+fn is_foreign(location: &Location, own: Option<History>) -> Result<bool, String> {
     let Some((_, named)) = location.split_history() else { return Ok(false) };
+    let blocking = &Blocking::new()?;
     let reader = ArchiveReader::new(blocking, location)?;
     Ok(Some(named.trunk()) != own || Archive::open(&reader, named, &Keyring::default())?.is_shared())
 }
 
 impl Sources<'_> {
-    fn changes_in_cluster(&self) -> Result<Changes, String> {
+    async fn changes_in_cluster(&self) -> Result<Changes, String> {
         match self.is_foreign {
             true => Ok(Changes::default()),
-            false => {
-                self.blocking.run(Changes::of_cluster(&self.blocking.host, self.client, &self.keys, self.revision))
-            }
+            false => Changes::of_cluster(self.host, self.client, &self.keys, self.revision).await,
         }
     }
 
     /// Prints and returns the changes back to the last deletion.
-    fn find_deletion(&self) -> Result<Changes, String> {
-        let mut changes = self.changes_in_cluster()?;
+    async fn find_deletion(&self) -> Result<Changes, String> {
+        let mut changes = self.changes_in_cluster().await?;
         if changes.last_deletion().is_none() && changes.since != 1 && self.archive.is_some() {
             let compacted = changes.since;
             self.with_archive(
@@ -144,8 +143,9 @@ impl Sources<'_> {
     }
 
     /// Says which deleted keys `revision` does not bring back, and where it has not looked for them.
-    fn print_remainder(&self, known: Option<Changes>, revision: Revision, existing: &BTreeSet<Bytes>) {
-        let mut changes = match known.map_or_else(|| self.changes_in_cluster(), Ok) {
+    async fn print_remainder(&self, known: Option<Changes>, revision: Revision, existing: &BTreeSet<Bytes>) {
+        let changes = if let Some(changes) = known { Ok(changes) } else { self.changes_in_cluster().await };
+        let mut changes = match changes {
             Ok(changes) => changes,
             Err(why) => return print(format!("warning: other deletions are unknown: {why}")),
         };
@@ -164,9 +164,9 @@ impl Sources<'_> {
     }
 
     /// Reads the keys as they were, from the cluster if it still has them.
-    fn read_former(&self, target: Target) -> Result<Former, String> {
+    async fn read_former(&self, target: Target) -> Result<Former, String> {
         let why = match target {
-            Target::Revision(revision) if !self.is_foreign => match self.read_cluster(revision) {
+            Target::Revision(revision) if !self.is_foreign => match self.read_cluster(revision).await {
                 Ok(keys) => {
                     print(format!("the keys at revision {revision}, from the cluster's history:"));
                     return Ok(Former { keys, revision, is_archived: false });
@@ -193,15 +193,15 @@ impl Sources<'_> {
         warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
         print(format!("selected {}", describe_selected(&selected)));
         print(format!("the keys at revision {}, from the archive:", view.revision()));
-        let page = |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
+        let page = async |request| match read::execute(&view, &ReadRequest::Range(request), Default::default()) {
             Ok(Response::Range(page)) => Ok(page),
             other => Err(format!("cannot read the keys: {other:?}")),
         };
-        Ok(Former { keys: self.keys.read(0, page)?, revision: view.revision(), is_archived: true })
+        Ok(Former { keys: self.keys.read(0, page).await?, revision: view.revision(), is_archived: true })
     }
 
-    fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {
-        self.keys.read(revision, |request| self.blocking.run(self.client.call("KV/Range", &request)))
+    async fn read_cluster(&self, revision: Revision) -> Result<Vec<KeyValue>, CallError> {
+        self.keys.read(revision, async |request| self.client.call("KV/Range", &request).await).await
     }
 
     /// Opens the history that was named, or else the cluster's. It waits a while for the latter to be current.
@@ -211,7 +211,8 @@ impl Sources<'_> {
         work: impl FnOnce(&mut Archive<'_>) -> Result<T, String>,
     ) -> Result<T, String> {
         let (location, keyring) = self.archive.as_ref().expect("the caller has checked");
-        let reader = ArchiveReader::new(self.blocking, location)?;
+        let blocking = &Blocking::new()?;
+        let reader = ArchiveReader::new(blocking, location)?;
         if self.is_foreign {
             return work(&mut reader.open_only(keyring)?);
         }
@@ -232,7 +233,7 @@ impl Sources<'_> {
                     "the archive is behind, and ends at revision {end}; give that or an earlier --revision"
                 ));
             }
-            self.blocking.run(self.blocking.host.sleep(Duration::from_secs(1)));
+            blocking.run(self.host.sleep(Duration::from_secs(1)));
         }
     }
 }

@@ -17,14 +17,14 @@ use crate::settings::ORIGINAL;
 
 impl Members {
     /// Returns the names of the first machine's files and directories, in order.
-    fn names(&self) -> Vec<String> {
+    pub(super) fn names(&self) -> Vec<String> {
         let mut names = self.world.lock().machines[machines::<1>()[0]].volume.names();
         // The reserve is large, and has no contents.
         names.retain(|name| !name.contains("reserve"));
         names
     }
 
-    fn copy_of(&self, name: &str) -> Option<(String, Bytes)> {
+    pub(super) fn copy_of(&self, name: &str) -> Option<(String, Bytes)> {
         self.world.lock().machines[machines::<1>()[0]].volume.copy_of(name)
     }
 }

@@ -8,6 +8,7 @@ mod files;
 mod flags;
 mod locks;
 mod maintenance;
+mod rescue;
 mod signing;
 
 use super::Body;
@@ -41,4 +42,9 @@ pub(super) const DRILLS: &[(&str, Body)] = drills![
     files::live_copy,
     accounts::declared_users,
     certificates::shared_ca,
+    rescue::undelete,
+    rescue::migration,
+    rescue::reconcile,
+    rescue::newest_directory,
+    rescue::database_copy,
 ];
