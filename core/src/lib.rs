@@ -12,10 +12,12 @@
 
 #[doc(hidden)]
 pub mod accounts;
+#[doc(hidden)]
 pub mod activity;
 pub mod api;
 #[doc(hidden)]
 pub mod archive;
+#[doc(hidden)]
 pub mod backup;
 pub mod config;
 mod consensus;
@@ -49,10 +51,13 @@ pub mod seed;
 pub mod snapshot;
 #[doc(hidden)]
 pub mod start;
+#[doc(hidden)]
 pub mod state_machine;
+#[doc(hidden)]
 pub mod testing;
 pub mod time;
 pub mod types;
+#[doc(hidden)]
 pub mod voters;
 #[doc(hidden)]
 pub mod wal;

@@ -14,8 +14,11 @@ mod follow;
 mod lease;
 mod released;
 
+#[doc(hidden)]
 pub use follow::{Pairs, follow};
+#[doc(hidden)]
 pub use lease::Lease;
+#[doc(hidden)]
 pub use released::*;
 
 /// The delay before a failed request is retried.
@@ -23,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The `--endpoints` flag that every example has.
 #[derive(clap::Args)]
+#[doc(hidden)]
 pub struct Cluster {
     /// Comma-separated client endpoints of the cluster; defaults to ETCDCTL_ENDPOINTS if that is set.
     #[arg(long, global = true, default_value_t = endpoints())]
@@ -44,6 +48,7 @@ impl Cluster {
 }
 
 /// Returns the options with which a client leaves a member that is unreachable, hangs or has no leader.
+#[doc(hidden)]
 pub fn connect_options() -> ConnectOptions {
     ConnectOptions::new()
         .with_connect_timeout(Duration::from_secs(1))
@@ -61,6 +66,7 @@ pub fn connect_options() -> ConnectOptions {
 ///
 /// # Errors
 /// Returns the first error that is not transient, or the last one when `may_retry` returns `false`.
+#[doc(hidden)]
 pub async fn retry_while<T>(
     mut may_retry: impl FnMut() -> bool,
     mut call: impl AsyncFnMut() -> Result<T, Error>,
@@ -80,6 +86,7 @@ pub async fn retry_while<T>(
 }
 
 /// Returns a retry policy for [`retry_while`] that allows ten retries, which suits interactive commands.
+#[doc(hidden)]
 pub fn a_few_times() -> impl FnMut() -> bool {
     let mut tries = 0..10;
     move || tries.next().is_some()
@@ -103,6 +110,7 @@ fn is_transient(status: &tonic::Status) -> bool {
 ///
 /// # Errors
 /// Fails if the signals cannot be registered.
+#[doc(hidden)]
 pub async fn stopped() -> std::io::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
@@ -113,6 +121,7 @@ pub async fn stopped() -> std::io::Result<()> {
 }
 
 /// Prints a line to stdout. Exits the program if stdout is closed, as after `| head`.
+#[doc(hidden)]
 pub fn print_line(line: impl fmt::Display) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);
@@ -120,6 +129,7 @@ pub fn print_line(line: impl fmt::Display) {
 }
 
 /// An error message for the user. Its `Debug` output, which `main` prints, is the plain message.
+#[doc(hidden)]
 pub struct AppError(pub String);
 
 impl fmt::Debug for AppError {

@@ -8,6 +8,7 @@
 
 #[doc(hidden)]
 pub mod args;
+#[doc(hidden)]
 pub mod bisect;
 #[doc(hidden)]
 pub mod diff;
@@ -28,11 +29,15 @@ mod pair;
 #[doc(hidden)]
 pub mod program;
 mod released;
+#[doc(hidden)]
 pub mod replay;
+#[doc(hidden)]
 pub mod report;
+#[doc(hidden)]
 pub mod reseed;
 #[doc(hidden)]
 pub mod short_ids;
+#[doc(hidden)]
 pub mod shrink;
 mod story;
 #[doc(hidden)]
@@ -43,4 +48,5 @@ pub mod trace;
 #[doc(hidden)]
 pub mod tui;
 
+#[doc(hidden)]
 pub use released::*;

@@ -12,14 +12,18 @@
 //! that records real clusters, are in `detcd-history`; this crate provides their subcommands (`check`, `export`,
 //! `record`). Replaying, shrinking and viewing a failed run is the job of `detcd-replay`.
 
+#[doc(hidden)]
 pub mod campaign;
 pub mod catalogue;
+#[doc(hidden)]
 pub mod cli;
 #[doc(hidden)]
 pub mod coverage_marks;
 #[doc(hidden)]
 pub mod doc_tables;
+#[doc(hidden)]
 pub mod extension;
+#[doc(hidden)]
 pub mod failure;
 #[doc(hidden)]
 pub mod interrupt;
@@ -31,6 +35,8 @@ mod sibling;
 pub mod size;
 #[doc(hidden)]
 pub mod usage;
+#[doc(hidden)]
 pub mod zoo;
 
+#[doc(hidden)]
 pub use released::*;

@@ -34,6 +34,7 @@ mod commands;
 pub mod config;
 #[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
 pub mod driver;
 #[doc(hidden)]
 pub mod encryption;
@@ -58,9 +59,8 @@ pub mod users;
 #[doc(hidden)]
 pub mod version;
 
-pub use config::{config_file, etcd_flags, flags, urls};
+pub use config::{config_file, flags, urls};
 pub use driver::{End, Published};
-pub use os::environment;
 #[doc(hidden)]
 pub use released::*;
 
@@ -77,6 +77,7 @@ pub mod usual_limits {
 }
 
 #[cfg(feature = "rpc")]
+#[doc(hidden)]
 pub mod rpc {
     //! Clients of the gRPC services of the client contract, generated; their messages are [`detcd_core::proto`]'s.
     #![allow(missing_docs, reason = "generated")]

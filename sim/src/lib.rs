@@ -34,16 +34,21 @@ mod index_key;
 #[doc(hidden)]
 pub mod key_file;
 pub mod machine;
+#[doc(hidden)]
 pub mod mark;
 #[doc(hidden)]
 pub mod members;
+#[doc(hidden)]
 pub mod network;
 pub mod observe;
 mod options;
+#[doc(hidden)]
 pub mod plan;
+#[doc(hidden)]
 pub mod prng;
 #[doc(hidden)]
 pub mod queue;
+#[doc(hidden)]
 pub mod record;
 #[doc(hidden)]
 pub mod release;

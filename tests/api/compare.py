@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from api.crates import Crates
-from api.promises import IMPL, Promises
+from api.promises import AUTO_IMPLS, IMPL, Promises
 
 HIDDEN = ": hidden, so that later breaks would go unnoticed"
 
@@ -61,7 +61,7 @@ def short(text: str) -> str:
 
 
 class Comparison:
-    """The covered items of the release, each against its successor."""
+    """The covered items of the release, each against its successor, which may be hidden by now."""
 
     def __init__(self, released: Crates, current: Crates) -> None:
         self.released, self.current = released, current
@@ -89,13 +89,17 @@ class Comparison:
                 shown = [name.path for name in paths[key] if name in self.released.visible]
                 path = min(shown or [key.split()[1]], key=lambda path: (len(path), path))
                 found.update(path + change for change in self._changes(released))
-                if shown and self.successors[key] not in self.still_shown:
-                    found.add(path + HIDDEN)
         return sorted(found)
 
     def _changes(self, released: Promises) -> Iterator[str]:
         current = Promises(self.current, {}, self.successors[released.key])
+        is_hidden = current.key not in self.still_shown
+        # rustdoc lists no members for an instance of a generic type. `tests/api/uses.rs` has the released ones.
+        if is_hidden and current.key.startswith("type_alias ") and released.key.startswith("struct "):
+            return
         for label, before in released.by_label.items():
+            if is_hidden and label.startswith(AUTO_IMPLS):
+                continue
             if before.is_hidden or not before.mentions <= self.covered.keys():
                 continue
             if (after := current.by_label.get(label)) is None:

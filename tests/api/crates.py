@@ -68,10 +68,9 @@ class Item:
 
 
 class Crates:
-    """The crates of one commit. `hidden` are paths to treat as if they had `#[doc(hidden)]`."""
+    """The crates of one commit."""
 
-    def __init__(self, directory: Path, hidden: frozenset[str] = frozenset()) -> None:
-        self.hidden = hidden
+    def __init__(self, directory: Path) -> None:
         self.items: dict[str, Item] = {}
         # The key of the item behind each path, and the paths that the documentation shows.
         self.names: dict[Name, str] = {}
@@ -81,8 +80,6 @@ class Crates:
             raise SystemExit(f"{directory} has no JSON files")
         for root in roots:
             self._add(root.json["name"], root.key(root.json["id"]), True, ())
-        if unknown := hidden - {name.path for name in self.names}:
-            raise SystemExit(f"hidden paths that the release does not have: {', '.join(sorted(unknown))}")
 
     def _load(self, file: Path) -> Item:
         crate = json.loads(file.read_text())
@@ -98,7 +95,7 @@ class Crates:
 
     def _add(self, path: str, key: str, is_visible: bool, parents: tuple[str, ...]) -> None:
         item = self.items.get(key)
-        is_visible = is_visible and path not in self.hidden and not (item and item.is_hidden)
+        is_visible = is_visible and not (item and item.is_hidden)
         names = [Name(path, is_value(key))]
         # A type alias does not stand in for the constructor of a tuple or unit struct.
         if item and item.kind == "struct" and "plain" not in item.inner["kind"] and item.fields()[1]:

@@ -15,6 +15,8 @@ UNSTABLE_TRAITS = ("::StructuralPartialEq", "::TrivialClone")
 CONSTRUCTING_TRAITS = ("core::default::Default", "clap_builder::derive::FromArgMatches")
 # How the label of a trait implementation starts.
 IMPL = ": impl"
+# rustdoc omits these for a hidden type.
+AUTO_IMPLS = tuple(f"{IMPL} {trait} " for trait in AUTO_TRAITS)
 
 
 @dataclass
@@ -46,10 +48,9 @@ class Promises:
             self.by_label[""] = Promise(key)
 
     def make_opaque(self) -> None:
-        """Keeps only the type itself and its traits, except the auto traits, which rustdoc omits for hidden types."""
-        auto = tuple(f"{IMPL} {trait} " for trait in AUTO_TRAITS)
+        """Keeps only the type itself and its traits, except the auto traits."""
         kept = [
-            label for label in self.by_label if not label or (label.startswith(IMPL) and not label.startswith(auto))
+            label for label in self.by_label if not label or (label.startswith(IMPL) and not label.startswith(AUTO_IMPLS))
         ]
         self.by_label = {label: self.by_label[label] for label in kept}
         self.takes, self.contains, self.creates, self.is_opaque = set(), set(), set(), True

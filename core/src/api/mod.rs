@@ -9,6 +9,6 @@ pub mod read;
 #[doc(hidden)]
 pub mod read_stream;
 
-pub use crate::contract::{
-    Caller, Code, ReadRequest, Request, Response, STORAGE_VERSION, Status, VERSION, quota, validate,
-};
+pub use crate::contract::{Caller, Code, ReadRequest, Request, Response, STORAGE_VERSION, Status, VERSION};
+#[doc(hidden)]
+pub use crate::contract::{quota, validate};

@@ -21,13 +21,20 @@ mod recorder;
 mod store;
 mod watchers;
 
+#[doc(hidden)]
 pub use file::segments;
 /// The former name of [`segments`].
 #[doc(hidden)]
 pub use file::segments as stretches;
+#[doc(hidden)]
 pub use keys::{PrivateKey, PublicKey};
+#[doc(hidden)]
 pub use outcome::{Done, Outcome, fingerprint};
+#[doc(hidden)]
 pub use player::{Happening, Player, Step, Stop, caught};
+#[doc(hidden)]
 pub use record::{Beginning, SOURCE};
+#[doc(hidden)]
 pub use recorder::{Recorder, Settings};
+#[doc(hidden)]
 pub use watchers::Watchers;

@@ -7,6 +7,7 @@ pub(crate) mod cipher_suites;
 pub mod config_file;
 pub(crate) mod durations;
 pub(crate) mod encryption;
+#[doc(hidden)]
 pub mod etcd_flags;
 pub(crate) mod existing_data;
 pub mod flags;
@@ -16,6 +17,7 @@ mod implied;
 pub(crate) mod jwt;
 pub(crate) mod location;
 pub(crate) mod logging;
+#[doc(hidden)]
 pub mod peering;
 #[doc(hidden)]
 pub mod recording;

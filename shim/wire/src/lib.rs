@@ -10,12 +10,15 @@
 //!
 //! This crate knows nothing about etcd, and does not interpret messages.
 
+#[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod grpc;
 #[doc(hidden)]
 pub mod hpack;
+#[doc(hidden)]
 pub mod limits;
 mod memory;
 mod messages;
@@ -27,14 +30,21 @@ mod responses;
 mod service;
 mod serving;
 
+#[doc(hidden)]
 pub use limits::ConnectionConfig;
+#[doc(hidden)]
 pub use memory::Memory;
+#[doc(hidden)]
 pub use messages::Messages;
+#[doc(hidden)]
 pub use request::Request;
+#[doc(hidden)]
 pub use responses::{IntoPart, Many, Part, Pieces, Reply};
+#[doc(hidden)]
 pub use service::{
     Beginning, Body, Call, CallResponse, Method, Peer, ReplyResult, Report, RequestCount, Service, Transport,
 };
+#[doc(hidden)]
 pub use serving::{Protocol, Server, Socket, Upgrade, catching_panics};
 
 // Former names, which keep working.

@@ -21,14 +21,18 @@
 pub mod check;
 #[doc(hidden)]
 pub mod client;
+#[doc(hidden)]
 pub mod export;
 pub mod format;
+#[doc(hidden)]
 pub mod import;
 #[doc(hidden)]
 pub mod input;
 mod lease_times;
+#[doc(hidden)]
 pub mod linearizability;
 #[cfg(feature = "endpoints")]
+#[doc(hidden)]
 pub mod recorder;
 pub mod streaming;
 pub mod verdict;

@@ -14,6 +14,7 @@ pub mod comparison;
 mod counters;
 mod cpu;
 mod fan_out;
+#[doc(hidden)]
 pub mod kube;
 mod lease;
 #[doc(hidden)]
@@ -28,9 +29,15 @@ pub mod shapes;
 mod tls;
 mod watcher;
 
+#[doc(hidden)]
 pub use counters::Counts;
+#[doc(hidden)]
 pub use cpu::CpuMeter;
+#[doc(hidden)]
 pub use operation::Operation;
+#[doc(hidden)]
 pub use report::{Latency, Preloaded, Report};
+#[doc(hidden)]
 pub use run::{LoadError, LoadOptions, preload, run};
+#[doc(hidden)]
 pub use shape::{Shape, TooFewKeys};

@@ -23,19 +23,19 @@ def document(source: str, directory: Path) -> None:
         subprocess.run(list(map(str, command)), input=text, text=True, cwd=ROOT, check=True)
 
 
-def compare(released: str, current: str, hidden: str = "") -> subprocess.CompletedProcess[str]:
+def compare(released: str, current: str, names: str = "") -> subprocess.CompletedProcess[str]:
     with tempfile.TemporaryDirectory() as temporary:
-        old, new, listed = (Path(temporary, name) for name in ("old", "new", "hidden.txt"))
+        old, new, listed = (Path(temporary, name) for name in ("old", "new", "listed.txt"))
         document(released, old)
         document(current, new)
-        listed.write_text(hidden)
-        command = [sys.executable, "-m", "api", str(old), str(new), "--hidden", str(listed)]
+        listed.write_text(names)
+        command = [sys.executable, "-m", "api", str(old), str(new), *(["--listed", str(listed)] if names else [])]
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
 class Changes(unittest.TestCase):
-    def expect(self, released: str, current: str, *breaks: str, hidden: str = "") -> None:
-        result = compare(released, current, hidden)
+    def expect(self, released: str, current: str, *breaks: str, names: str = "") -> None:
+        result = compare(released, current, names)
         found = [line for line in result.stdout.splitlines()[:-1] if not line.startswith(" ")]
         self.assertEqual((result.stderr, found, result.returncode), ("", sorted(breaks), int(bool(breaks))))
 
@@ -43,7 +43,7 @@ class Changes(unittest.TestCase):
         source = "pub struct Node; impl Node { pub fn open(id: u64%s) -> Self { Node } }"
         result = compare(source % "", source % ", key: &str")
         message = "a::Node::open: changed\n    was fn(u64) -> Node\n    now fn(u64, &str) -> Node\n"
-        self.assertEqual((result.returncode, result.stdout), (1, message + "2 released items compared, 1 breaks\n"))
+        self.assertEqual((result.returncode, result.stdout), (1, message + "2 released items compared, 2 documented, 1 breaks\n"))
 
     def test_any_change_of_a_signature_breaks(self) -> None:
         pairs = [
@@ -130,14 +130,16 @@ class Changes(unittest.TestCase):
         source = "mod M { pub struct U { pub x: %s } } pub fn f() -> M::U { loop {} }"
         self.expect(source.replace("M", "m") % "u8", source.replace("M", "n") % "i8", "a::m::U.x: changed")
 
-    def test_hiding_excuses_a_break_only_if_it_is_listed(self) -> None:
-        old, new = "pub mod m { pub fn f() {} }", "#[doc(hidden)] pub mod m { pub fn f(x: u8) {} }"
+    def test_exactly_the_listed_items_are_documented(self) -> None:
+        source = "pub mod m { pub fn f() {} pub fn g() {} } pub use m::f; #[doc(hidden)] pub fn h() {}"
+        self.expect("", source, names="# why\n\na::m *\n")
+        self.expect("", source, "a::h: listed, but not documented", "a::m::g: documented, but not listed", names="a f h")
+
+    def test_hiding_excuses_no_break(self) -> None:
+        self.expect("pub mod m { pub fn f() {} }", "#[doc(hidden)] pub mod m { pub fn f(x: u8) {} }", "a::m::f: changed")
         hidden = ": hidden, so that later breaks would go unnoticed"
-        self.expect(old, new, "a::m::f: changed", "a::m::f" + hidden)
-        self.expect(old, new, hidden="# why\na::m\n")
-        self.assertIn("the release does not have: a::n", compare(old, new, "a::n").stderr)
         source = "%s pub struct H {} pub fn f(x: H) {}"
-        self.expect(source % "", source % "#[doc(hidden)]", hidden="a::H")
+        self.expect(source % "", source % "#[doc(hidden)]")
         source = "pub struct S; impl S { %s pub fn f() {} }"
         self.expect(source % "", source % "#[doc(hidden)]", "a::S::f" + hidden)
 
