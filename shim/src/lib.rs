@@ -1,30 +1,16 @@
 //! The detcd server: runs a [`detcd_core::Node`] as a real member of an etcd v3 cluster.
 //!
 //! The node is a deterministic state machine that does no I/O. One thread owns it, feeds it inputs and performs the
-//! effects it returns ([`driver`]). This crate supplies the sockets, TLS, files, threads and clock around it. Raft,
+//! effects it returns. This crate supplies the sockets, TLS, files, threads and clock around it. Raft,
 //! MVCC, leases and the formats of the WAL and checkpoints belong to `detcd-core`. This crate creates and locks the
 //! data directory, and keeps a few files of its own there: `member/introduction` (the member list saved when joining),
 //! `member/forced` (`--force-new-cluster` has been applied), `wal.id` and `segment.reserve` (for `--wal-dir`), and the
 //! auto-TLS certificates in `fixtures/`.
 //!
 //! To embed a member, parse flags with [`flags::parse`], validate them with [`config::Config::new`], and call
-//! [`member::Member::start`].
+//! [`member::Member::start`] with `detcd::host::Host::start()`.
 //!
-//! The source directories are:
-//!
-//! - `config/`: flags, the configuration file, and their validation.
-//! - `commands/`: the subcommands. `client.rs` is their gRPC client.
-//! - `archive/`: continuous backup, and the stores of archives.
-//! - `bootstrap/`: member and cluster IDs, joining a cluster, `--force-new-cluster`.
-//! - `runtime/`: the node's event loop, its input queue and its I/O backend, and the seam for a simulated
-//!   [`environment`].
-//! - `net/`: listeners, TLS and CORS.
-//! - `grpc/`: the client services, the JSON gateway and the console.
-//! - `peers/`: the transport between members.
-//! - `disk/`: the data directory and file I/O.
-//! - `encryption/`: the master keys of encryption at rest.
-//! - `users/`: authentication and audit logging.
-//! - `observe/`: health endpoints, metrics, logging and systemd notifications.
+//! ARCHITECTURE.md describes the layers of the modules.
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS"))]
 
 mod archive;
