@@ -162,8 +162,11 @@ pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Su
     let names = words(&ending.detail).filter(|word| word.starts_with('m'));
     let accused: Vec<MachineId> = names.filter_map(|word| word.parse().ok()).collect();
     // File names are the same on all members, so follow files only on the members that the message names.
-    let (is_local, is_about_entry) = (!wanted.files.is_empty() && !accused.is_empty(), !wanted.indexes.is_empty());
-    let (mut flow, mut related, mut rows) = (Flow::new(wanted), Related::new(timeline, ending, named), Vec::new());
+    let is_local = !wanted.files.is_empty() && !accused.is_empty();
+    let is_about_entry = !wanted.indexes.is_empty();
+    let mut flow = Flow::new(wanted);
+    let mut related = Related::new(timeline, ending, named);
+    let mut rows = Vec::new();
     for (event, line) in timeline.lines.iter().enumerate() {
         let is_accused = line.machine.iter().chain(&line.facts.died).any(|it| accused.contains(it));
         let mut found = Vec::new();

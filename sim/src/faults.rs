@@ -90,7 +90,8 @@ pub fn draw(prng: Prng, specs: &[FaultSpec], from: u64, until: u64) -> Vec<Episo
         };
         for (ordinal, (start, after)) in (0u64..).zip(times) {
             let draw = prng.draw(Domain::Fault, &[template, ordinal, 1]);
-            let end = start + spec.duration_ms.map_or(0, |span| span.pick(nth(draw, 0))) * MS;
+            let duration_ms = spec.duration_ms.map_or(0, |span| span.pick(nth(draw, 0)));
+            let end = start + duration_ms * MS;
             episodes.push(Episode {
                 id: template << 32 | ordinal,
                 kind: spec.kind,
@@ -140,7 +141,8 @@ fn starts(prng: Prng, template: u64, spec: &FaultSpec, from: u64, until: u64) ->
     // Half a fault on average is one fault in every other run.
     let expected = u128::from(per_minute) * u128::from(until - from) * 1_000 / (60_000 * u128::from(MS));
     let expected = u64::try_from(expected).unwrap_or(u64::MAX);
-    let count = (expected + below(nth(draw, 1), 1_000)) / 1_000;
+    let rounding = below(nth(draw, 1), 1_000);
+    let count = (expected + rounding) / 1_000;
     let start = |n| from + below(prng.draw(Domain::Fault, &[template, n]), until - from);
     (0..count).map(start).collect()
 }

@@ -38,8 +38,10 @@ pub struct LinkOdds {
 impl LinkOdds {
     /// Maps the random number `draw` to a latency.
     pub fn delay_ns(&self, draw: u64) -> u64 {
-        let tail = if permille(nth(draw, 0), self.tail_permille) { below(nth(draw, 1), self.tail_ns) } else { 0 };
-        self.delay_min_ns + below(nth(draw, 2), self.delay_spread_ns) + tail
+        let is_in_tail = permille(nth(draw, 0), self.tail_permille);
+        let tail = if is_in_tail { below(nth(draw, 1), self.tail_ns) } else { 0 };
+        let jitter = below(nth(draw, 2), self.delay_spread_ns);
+        self.delay_min_ns + jitter + tail
     }
 
     /// Returns the longest time that a message or its duplicate can be in flight if faults add up to `extra_ns` of
@@ -140,7 +142,8 @@ impl Network {
         if self.is_cut(from, to) {
             return Some(0);
         }
-        let (link, done_at) = (self.link(from, to), self.transmitted_at(from, to, now, bytes));
+        let link = self.link(from, to);
+        let done_at = self.transmitted_at(from, to, now, bytes);
         (done_at - now <= QUEUE_NS_MAX).then(|| {
             self.busy_until[link] = done_at;
             done_at - now
@@ -248,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_fate_depends_on_link_millisecond_and_position_only() {
-        let (mut one, mut other) = (network(), network());
+        let mut one = network();
+        let mut other = network();
         other.fate(M2, M3, 4_000_000);
         other.fate(M1, M2, 4_999_999);
         assert_eq!(one.fate(M1, M2, 5_000_000), other.fate(M1, M2, 5_900_000));

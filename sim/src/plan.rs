@@ -141,10 +141,15 @@ impl Plan {
         let settled = scenario.settled(seed);
         let Scenario { nodes, network, disk, clock, knobs, workload: load, faults: specs, members, users, .. } =
             settled;
-        let (network, disk, clock) = (network.unwrap_or_default(), disk.unwrap_or_default(), clock.unwrap_or_default());
-        let (knobs, load, specs) = (knobs.unwrap_or_default(), &load.unwrap_or_default(), specs.unwrap_or_default());
+        let network = network.unwrap_or_default();
+        let disk = disk.unwrap_or_default();
+        let clock = clock.unwrap_or_default();
+        let knobs = knobs.unwrap_or_default();
+        let load = &load.unwrap_or_default();
+        let specs = specs.unwrap_or_default();
         let pick = |choice: Choice, span: Span| span.pick(prng.choose(choice, []));
-        let (nodes, begin) = (nodes.min, pick(Choice::Warmup, scenario.phases.warmup_ms) * MS);
+        let nodes = nodes.min;
+        let begin = pick(Choice::Warmup, scenario.phases.warmup_ms) * MS;
         let heal_at = begin + pick(Choice::FaultTime, scenario.phases.faults_ms) * MS;
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(prng.choose(Choice::Changes, [2])));
 
@@ -227,7 +232,8 @@ fn narrow(only: &Only, ops: &mut Vec<PlannedOp>, faults: &mut Vec<Episode>, heal
     }
     faults.retain(|fault| fault.start < end && only.faults.contains(&fault.id));
     for fault in faults {
-        (fault.start, fault.end) = (moved(fault.start), moved(fault.end));
+        fault.start = moved(fault.start);
+        fault.end = moved(fault.end);
     }
     moved(end)
 }
@@ -254,8 +260,10 @@ fn disk_odds(prng: Prng, spec: &DiskSpec, nodes: u64) -> DiskOdds {
 
 fn clock_rate(prng: Prng, spec: &ClockSpec, node: u64) -> u64 {
     let draw = prng.choose(Choice::ClockRate, [node]);
-    let skew = below(nth(draw, 0), spec.skew_ppm.pick(nth(draw, 1)) + 1);
-    if permille(nth(draw, 2), 500) { 1_000_000 + skew } else { 1_000_000 - skew }
+    let skew_max = spec.skew_ppm.pick(nth(draw, 1));
+    let skew = below(nth(draw, 0), skew_max + 1);
+    let is_fast = permille(nth(draw, 2), 500);
+    if is_fast { 1_000_000 + skew } else { 1_000_000 - skew }
 }
 
 /// Draws the members that stay connected after the faults: all of them, or at least a quorum.
@@ -299,7 +307,8 @@ fn node_configs(
                 config.seeks_promotion = permille(draw, spec.seeking_permille.into());
             }
             // A member that joins gets its real member list when it is added.
-            (config.joins, config.may_found) = (n > nodes, n <= nodes);
+            config.joins = n > nodes;
+            config.may_found = n <= nodes;
             config
         })
         .collect()

@@ -110,7 +110,8 @@ impl Outbox {
     /// Completes all writes up to and including `write`, and returns their held messages.
     pub(super) fn complete(&mut self, write: WriteId) -> Completed {
         let mut messages = Vec::new();
-        let (mut done_last, mut last_term) = (None, None);
+        let mut done_last = None;
+        let mut last_term = None;
         while self.in_flight.front().is_some_and(|oldest| oldest.write <= write) {
             let done = self.in_flight.pop_front().expect("looked at");
             messages.extend(done.messages);
@@ -120,7 +121,8 @@ impl Outbox {
             if let Some((first, last)) = done.entries {
                 assert!(first <= self.durable_last.next(), "the durable log has no gap");
                 self.durable_last = last;
-                (done_last, last_term) = (Some(last), done.last_term);
+                done_last = Some(last);
+                last_term = done.last_term;
             }
             self.unreported = Some(done.ready);
         }
@@ -142,7 +144,8 @@ impl Outbox {
         assert!(state.term >= self.durable_term, "the durable term does not go back");
         let has_voted = state.term == self.durable_term && self.durable_vote != NodeId(0);
         assert!(!has_voted || state.vote == self.durable_vote, "a durable vote does not change within its term");
-        (self.durable_term, self.durable_vote) = (state.term, state.vote);
+        self.durable_term = state.term;
+        self.durable_vote = state.vote;
     }
 
     /// Returns the `Ready` that may be reported as persisted, unless an outstanding write overlaps its entries.

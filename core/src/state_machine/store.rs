@@ -57,7 +57,8 @@ impl Store {
     /// Applies the entry at `index`, which follows the last one.
     pub(crate) fn apply(&mut self, index: LogIndex, command: &Command<'_>, asker: Asker) -> Applied {
         assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
-        let (mut leases, mut scanned_keys) = (Vec::new(), 0);
+        let mut leases = Vec::new();
+        let mut scanned_keys = 0;
         let result = match command {
             _ if let Err(refusal) = self.permits_entry(command) => Err(refusal),
             Command::Empty => Ok(self.member_list()),
@@ -204,7 +205,8 @@ impl Store {
     }
 
     fn grant(&mut self, request: &pb::LeaseGrantRequest, changes: &mut Vec<LeaseChange>) -> Result<Response, Status> {
-        let (id, ttl_s) = (LeaseId(request.id), request.ttl);
+        let id = LeaseId(request.id);
+        let ttl_s = request.ttl;
         self.leases.grant(id, ttl_s, self.applied.next())?;
         changes.push(LeaseChange::Granted { id, ttl_s });
         let header = header(self.mvcc.revision());
@@ -251,7 +253,8 @@ impl Store {
 
     fn change_member(&mut self, change: &MemberChange) -> Result<Response, Status> {
         self.members.apply(change, self.binds())?;
-        let (header, members) = (header(0), self.member_vec());
+        let header = header(0);
+        let members = self.member_vec();
         Ok(match change.action {
             MemberAction::AddVoter(_) | MemberAction::AddLearner(_) => {
                 let member = members.iter().find(|member| member.id == change.node_id.0).cloned();

@@ -86,7 +86,8 @@ impl WatchHub {
         out: &mut Outputs,
         batch: &mut Vec<WatchMessage>,
     ) -> bool {
-        let (has_arrived, unmatched) = (self.has_arrived(), self.first_unmatched());
+        let has_arrived = self.has_arrived();
+        let unmatched = self.first_unmatched();
         let mut turn_bytes = 0;
         let mut moved = false;
         while turn_bytes < self.batch_bytes && !budget.is_spent() && self.streams[&stream].credit > 0 {
@@ -219,7 +220,8 @@ impl WatchHub {
         };
         // A stream may exceed its credit only to finish the current revision.
         let bytes_max = self.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(0));
-        let (before, last) = (gathered.events.len(), last_of(window));
+        let before = gathered.events.len();
+        let last = last_of(window);
         gathered.through = last.clamp(from.revision, matched);
         let examined = gather(watcher, window, from..end, bytes_max, view, &mut gathered);
         budget.spend_events(1 + examined.max(before.min(1)));
@@ -275,7 +277,8 @@ fn gather(
 ) -> usize {
     let from = positions.start;
     assert!(window.covers(from), "the window has the watcher's next position");
-    let (mut examined, mut current) = (0, from.revision);
+    let mut examined = 0;
+    let mut current = from.revision;
     for cached in window.since(from) {
         let revision = cached.at.revision;
         if revision > gathered.through || cached.at >= positions.end {

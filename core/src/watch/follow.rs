@@ -77,7 +77,8 @@ impl WatchHub {
     fn find(&mut self, index: usize) {
         let WatchHub { live, interests, announced, .. } = self;
         let event = &live.events()[index];
-        let (revision, is_delete) = (event.at.revision, event.is_delete);
+        let revision = event.at.revision;
+        let is_delete = event.is_delete;
         interests.match_event(event.record.key(), event.at, is_delete, &mut |watcher| {
             announced.push_back(Announced { revision, is_delete, watcher });
         });

@@ -432,7 +432,8 @@ impl WatchHub {
         if self.watchers.is_empty() {
             self.cursor = self.head;
             self.announced.clear();
-            (self.unmatched, self.continues_at) = (0..0, None);
+            self.unmatched = 0..0;
+            self.continues_at = None;
         }
     }
 

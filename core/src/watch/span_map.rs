@@ -108,7 +108,8 @@ fn rotate_left<T>(mut node: Box<Node<T>>) -> Box<Node<T>> {
 
 /// Updates a node one of whose subtrees changed its height by at most one, and restores the balance.
 fn balanced<T>(mut node: Box<Node<T>>) -> Box<Node<T>> {
-    let (left, right) = (height(&node.left), height(&node.right));
+    let left = height(&node.left);
+    let right = height(&node.right);
     let top = if left > right + 1 {
         let child = node.left.take().expect("it is the higher one");
         let leans_right = height(&child.right) > height(&child.left);
@@ -200,7 +201,8 @@ mod tests {
 
     fn check<T>(link: &Link<T>) -> u8 {
         let Some(node) = link else { return 0 };
-        let (left, right) = (check(&node.left), check(&node.right));
+        let left = check(&node.left);
+        let right = check(&node.right);
         assert!(left.abs_diff(right) <= 1, "balanced");
         assert_eq!(node.height, 1 + left.max(right));
         node.height

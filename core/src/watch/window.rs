@@ -115,7 +115,10 @@ impl Window {
         self.events.clear();
         self.previous_bytes.set(0);
         self.positions = first..wanted.end.min(Position::first_of(view.revision() + 1));
-        let (mut current, mut current_start, mut revisions, mut bytes) = (0, 0, 0, 0);
+        let mut current = 0;
+        let mut current_start = 0;
+        let mut revisions = 0;
+        let mut bytes = 0;
         for record in records.take_while(|record| record.at() < wanted.end) {
             let at = record.at();
             assert!(at >= first && at.revision >= current, "events come in order");
@@ -124,13 +127,15 @@ impl Window {
                     self.positions.end = Position::first_of(at.revision);
                     break;
                 }
-                (current, current_start) = (at.revision, self.events.len());
+                current = at.revision;
+                current_start = self.events.len();
                 revisions += 1;
             } else if self.events.len() - current_start >= part_events {
                 self.positions.end = at;
                 break;
             }
-            let (bare, with_previous) = (SharedEvent::of_record(record, None), OnceCell::new());
+            let bare = SharedEvent::of_record(record, None);
+            let with_previous = OnceCell::new();
             bytes += bare.field_len();
             let is_delete = record.is_tombstone();
             self.events.push(WindowEvent { record: record.clone(), at, is_delete, bare, with_previous });

@@ -207,7 +207,7 @@ impl Start {
 
 /// `wanted` are the ordinals of `--statefulset`.
 fn flags(config: &Config, wanted: &Range<u32>) -> Flags {
-    let id_of = |url: Url| ids::member_id([url.to_string().as_str()].into_iter(), &config.cluster_token);
+    let id_of = |url: Url| ids::member_id([url.to_string().as_str()], &config.cluster_token);
     let (cluster, founders) = config.members();
     Flags {
         name: config.name.clone(),

@@ -139,6 +139,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::os::urls::Url;
 
     async fn free() -> (TcpListener, Url) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -148,7 +149,8 @@ mod tests {
 
     #[tokio::test]
     async fn discovered_endpoints_need_tls_and_are_used_by_priority() {
-        let ((plain, plain_url), (secure, secure_url)) = (free().await, free().await);
+        let (plain, plain_url) = free().await;
+        let (secure, secure_url) = free().await;
         let record = |priority: u16, url: &Url| format!("{priority} member.test {}", url.port());
         let (host, _) = crate::os::dns::mock::Zone::host(&[
             ("_etcd-client._tcp.test", &[record(1, &plain_url).as_str()]),
@@ -158,7 +160,8 @@ mod tests {
         for (insecure_discovery, expected) in [(false, &secure), (true, &plain)] {
             let mut args = Gateway { discovery_domain: Some("test".into()), insecure_discovery, ..Gateway::default() };
             let priorities = args.discover(&host).await.expect("records");
-            let (turn, unreached) = (AtomicUsize::new(0), Mutex::new(vec![None; priorities.len()]));
+            let turn = AtomicUsize::new(0);
+            let unreached = Mutex::new(vec![None; priorities.len()]);
             let log_limiter = LogRateLimiter::default();
             let members = Members { host: host.clone(), args, priorities, turn, unreached, log_limiter };
             for _ in 0..2 {

@@ -315,6 +315,8 @@ pub struct FlagValues {
 }
 
 /// The former name of [`FlagValues`].
+#[doc(hidden)]
+pub use self::FlagValues as Given;
 
 /// The action that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]

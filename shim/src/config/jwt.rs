@@ -49,7 +49,10 @@ impl JwtConfig {
     /// # Errors
     /// Returns a message that names the invalid option and what it accepts.
     pub fn parse(options: &str) -> Result<JwtConfig, String> {
-        let (mut method, mut private, mut public, mut ttl) = (None, None, None, Duration::from_secs(300));
+        let mut method = None;
+        let mut private = None;
+        let mut public = None;
+        let mut ttl = Duration::from_secs(300);
         let mut warnings = Vec::new();
         for option in options.split(',').filter(|option| !option.is_empty()) {
             match option.split_once('=') {

@@ -377,7 +377,8 @@ mod tests {
             let mut call = Box::pin(fake.calls.call(Caller::Nobody, Request::Range(range.clone())));
             assert!(poll_once(&mut call).is_none());
             let Some(Item::Call { waiting, .. }) = fake.take().pop() else { panic!("a call is expected") };
-            let (request, view) = (ReadRequest::Range(range), StoreView::default());
+            let request = ReadRequest::Range(range);
+            let view = StoreView::default();
             waiting.answer(Answer::Read { request, view, header: Default::default() });
             assert!(poll_once(&mut call).is_none(), "it waits for a thread");
             drop(call);

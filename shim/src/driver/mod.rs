@@ -95,6 +95,7 @@ pub trait IoBackend {
 }
 
 /// The former name of [`IoBackend`].
+pub use self::IoBackend as Body;
 
 /// The reason why a node exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,10 +236,12 @@ impl<B: IoBackend> Driver<B> {
         backend: B,
         recorder: Option<(Recorder, u64)>,
     ) -> Driver<B> {
-        let (now, mut outputs) = (backend.now(), Outputs::default());
+        let now = backend.now();
+        let mut outputs = Outputs::default();
         let recorder = recorder.map(|(mut recorder, epoch_ns)| {
             config.notes_entries = true;
-            let (config, files) = (config.clone(), listing.files.clone());
+            let config = config.clone();
+            let files = listing.files.clone();
             recorder.opens(Beginning {
                 config,
                 epoch_ns,
@@ -254,7 +257,8 @@ impl<B: IoBackend> Driver<B> {
         });
         let calls = Pending::new(config.calls_waiting_max, QueueLimits::default());
         let node = Node::open_encrypted(config, encryption, listing, now, &mut outputs);
-        let (view, status) = (node.view(), node.status());
+        let view = node.view();
+        let status = node.status();
         Driver {
             published: Arc::new(Published::new(view.clone(), status)),
             view,
@@ -292,7 +296,8 @@ impl<B: IoBackend> Driver<B> {
     /// After a clean stop no disk action is in flight. After a halt some may be.
     pub async fn run(&mut self) -> End {
         self.perform(self.backend.now());
-        let (mut items, mut woken_at) = (Vec::new(), self.backend.now());
+        let mut items = Vec::new();
+        let mut woken_at = self.backend.now();
         let end = loop {
             if let Some(end) = self.end.clone() {
                 break end;
@@ -353,7 +358,8 @@ impl<B: IoBackend> Driver<B> {
                 drop(permit);
             }
             Item::Call { call, caller, deadline, request, waiting } => {
-                let (call, auth) = (Call { call, caller, deadline, request }, self.view.auth());
+                let call = Call { call, caller, deadline, request };
+                let auth = self.view.auth();
                 let user = |caller: &Caller| match auth.identify(caller) {
                     Caller::User { name, .. } if auth.is_enabled() => Some(Client::User(name)),
                     _ => None,
@@ -384,7 +390,8 @@ impl<B: IoBackend> Driver<B> {
     /// Publishes the view and status of the last step, and then performs its effects. In this order, a client that has
     /// its response also sees its write in the published view.
     fn perform(&mut self, began: Instant) {
-        let (view, status) = (self.node.view(), self.node.status());
+        let view = self.node.view();
+        let status = self.node.status();
         if let Some(recorder) = &mut self.recorder {
             recorder.gave(&self.outputs, &status, &view);
         }

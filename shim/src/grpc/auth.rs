@@ -176,7 +176,8 @@ impl Services {
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, grpc::Status> {
         self.admit(&metadata).await?;
-        let (mut name, password) = (request.name, Password::from(request.password));
+        let mut name = request.name;
+        let password = Password::from(request.password);
         let mut result = Err(Status::AuthOldRevision);
         for _ in 0..ATTEMPTS_MAX {
             if result == Err(Status::AuthOldRevision) {

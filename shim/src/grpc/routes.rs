@@ -269,9 +269,10 @@ impl Routes {
         metrics: &Metrics,
     ) -> Routes {
         let methods = METHODS.iter().map(|row| {
-            let (many, is_stream) =
-                (row.asks() == RequestCount::Often, matches!(row.implementation, Implementation::Stream(_)));
-            let (streams, writes) = ((many, many || is_stream), WRITES.contains(&row.gateway));
+            let many = row.asks() == RequestCount::Often;
+            let is_stream = matches!(row.implementation, Implementation::Stream(_));
+            let streams = (many, many || is_stream);
+            let writes = WRITES.contains(&row.gateway);
             MethodInfo { path: row.path, streams, writes }
         });
         let stats = Arc::new(CallStats {
@@ -283,16 +284,19 @@ impl Routes {
         });
         services.stats.get_or_init(|| Arc::clone(&stats));
         let gateway = Gateway::new(Arc::clone(&services), Arc::clone(&stats), config.grpc_receive_bytes_max());
-        let (serves_gateway, access) = (config.has_gateway, config.access.clone());
+        let serves_gateway = config.has_gateway;
+        let access = config.access.clone();
         Routes { services, gateway, serves_gateway, console: None, plain, access, refusing, stats }
     }
 
     /// Adds the console, and returns the task that keeps its statistics.
     pub fn start_console(&mut self, config: &Config, dialer: Dialer, metrics: &Metrics) -> Task {
         let load = Arc::clone(self.services.load.get_or_init(|| Load::new(&self.services.calls)));
-        let (services, gateway) = (Arc::clone(&self.services), Arc::clone(&self.gateway));
+        let services = Arc::clone(&self.services);
+        let gateway = Arc::clone(&self.gateway);
         self.console = Some(Arc::new(Console::new(config, services, gateway, Arc::clone(&load), dialer)));
-        let (stats, fsyncs) = (Arc::clone(&self.stats), metrics.disk.wal_fsync.clone());
+        let stats = Arc::clone(&self.stats);
+        let fsyncs = metrics.disk.wal_fsync.clone();
         let histograms = move || {
             let writes = stats.requests.histograms(&["put", "txn", "delete_range", "lease_grant", "lease_revoke"]);
             [stats.requests.histograms(&["range", READ_ONLY_TXN]), writes, vec![fsyncs.clone()]]

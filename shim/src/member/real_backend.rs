@@ -156,7 +156,8 @@ mod tests {
         let observer = NodeObserver::new(Host::start(), crate::metrics::Metrics::new(&config).node, &config);
         let config = config.node_config(1);
         let listing = dir.listing().expect("a listing");
-        let (host, inbox) = (Host::start(), Arc::new(Inbox::default()));
+        let host = Host::start();
+        let inbox = Arc::new(Inbox::default());
         // The first disk action fails, and the next one hangs.
         let (release, released) = std::sync::mpsc::channel::<()>();
         let released = Mutex::new(released);

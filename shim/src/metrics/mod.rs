@@ -244,7 +244,8 @@ impl Metrics {
 
     /// Updates the gauges, and returns all metrics in the Prometheus text format.
     pub fn text(&self, calls: &Calls) -> Vec<u8> {
-        let (status, view) = (calls.status(), calls.view());
+        let status = calls.status();
+        let view = calls.view();
         let NodeStatus { role, leader, commit, applied, .. } = status;
         let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (size, _) = view.logical_bytes();

@@ -104,9 +104,11 @@ impl<S: Service> Serving<S> {
         address: Option<SocketAddr>,
         permit: OwnedSemaphorePermit,
     ) {
-        let (serving, slot) = (Arc::clone(self), self.handshakes.enter().await);
+        let serving = Arc::clone(self);
+        let slot = self.handshakes.enter().await;
         self.host.spawn_detached(async move {
-            let (server, end) = (&serving.server, wait_for_end(serving.stopping.clone()));
+            let server = &serving.server;
+            let end = wait_for_end(serving.stopping.clone());
             // Until gRPC is served, HTTP/2 connections are closed so that clients fail over. Prefer HTTP/1 then, so
             // that probes, which speak both, get a response.
             let preferred = if server.service().takes_calls() { Http::Two } else { Http::One };

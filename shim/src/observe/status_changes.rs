@@ -40,7 +40,8 @@ pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: boo
                 );
             }
         }
-        (logged_version, logged_rejection) = (version, rejection);
+        logged_version = version;
+        logged_rejection = rejection;
         if phase == Phase::Halted {
             return;
         }

@@ -131,7 +131,8 @@ pub(crate) fn save(file: &Path, view: &StoreView, term: Term) -> io::Result<()> 
     let write = || {
         let mut backup = BackupWriter::new(view.clone(), term);
         let mut progress = Progress::new(&Host::start(), "writing the backup", backup.file_bytes());
-        let (mut checksum, mut offset) = (Sha256::new(), 0);
+        let mut checksum = Sha256::new();
+        let mut offset = 0;
         while let Some(piece) = backup.next_piece(PIECE_BYTES) {
             checksum.update(&piece);
             written.write_all_at(&piece, offset)?;

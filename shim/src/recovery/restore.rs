@@ -325,7 +325,8 @@ pub(crate) fn check_checksum(file: &File, length: u64) -> io::Result<()> {
         return Err(io::Error::other(what));
     }
     let mut checksum = Sha256::new();
-    let (end, mut buffer) = (length - CHECKSUM_BYTES, vec![0; READ_BYTES]);
+    let end = length - CHECKSUM_BYTES;
+    let mut buffer = vec![0; READ_BYTES];
     for offset in (0..end).step_by(READ_BYTES) {
         let piece = &mut buffer[..(end - offset).min(READ_BYTES as u64) as usize];
         file.read_exact_at(piece, offset)?;

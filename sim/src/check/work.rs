@@ -166,8 +166,8 @@ mod tests {
         let applied = || Note::Applied { index: LogIndex(1), term: Default::default(), state: Default::default() };
         for (reported, is_allowed) in [(2, true), (1, false)] {
             let mut work = Work::new(&CheckConfig::new(1));
-            assert_eq!(work.check_deletions(M1, &[Note::Deleted { keys: reported }], 5), Ok(()));
-            assert_eq!(work.check_deletions(M1, &[applied()], 3).is_ok(), is_allowed);
+            assert_eq!(work.checker.check_deletions(M1, &[Note::Deleted { keys: reported }], 5), Ok(()));
+            assert_eq!(work.checker.check_deletions(M1, &[applied()], 3).is_ok(), is_allowed);
         }
     }
 

@@ -16,7 +16,8 @@ pub(super) fn links_to_cut(machines: usize, machine: MachineId, fault: &Episode)
         return Links::new();
     }
     let side = |member: MachineId| permille(nth(fault.draw, 100 + member.word()), 500);
-    let (outgoing, one_peer) = (permille(nth(fault.draw, 1), 500), permille(nth(fault.draw, 2), 300));
+    let outgoing = permille(nth(fault.draw, 1), 500);
+    let one_peer = permille(nth(fault.draw, 2), 300);
     let peer = MachineId::drawn(nth(fault.draw, 3), machines);
     let ring = ring(machines, fault.draw);
     let cuts = |from: MachineId, to: MachineId| match fault.kind {

@@ -219,8 +219,10 @@ impl Schedule {
             if start >= self.heal_at {
                 continue;
             }
-            (fault.start, fault.end) = (start, (start + fault.duration_ns()).min(self.heal_at));
-            if nth(fault.draw, 9).is_multiple_of(2) {
+            fault.end = (start + fault.duration_ns()).min(self.heal_at);
+            fault.start = start;
+            let hits_the_trigger = nth(fault.draw, 9).is_multiple_of(2);
+            if hits_the_trigger {
                 self.preferred.insert(index, machine);
             }
             actions.push(Action::SetTimer(start, Timer::Start(index)));
@@ -272,13 +274,15 @@ impl Schedule {
     }
 
     fn targets(&self, spec: &FaultSpec, cluster: &dyn ClusterView) -> Targets<'_> {
-        let (members, leader) = (cluster.candidates(spec), cluster.leader());
+        let members = cluster.candidates(spec);
+        let leader = cluster.leader();
         Targets { members, leader, racks: &self.racks, chosen: &self.chosen }
     }
 
     /// Chooses the one target of a fault that is not scripted.
     fn plain_strike(&self, index: usize, cluster: &dyn ClusterView) -> Option<Strike> {
-        let (fault, spec) = (self.planned[index], self.template_of(index));
+        let fault = self.planned[index];
+        let spec = self.template_of(index);
         let fitting = self.targets(spec, cluster).fitting(&spec.place, &[]);
         let preferred = self.preferred.get(&index).copied().filter(|machine| fitting.contains(machine));
         let machine = preferred.or_else(|| some_of(fitting, Count::One, nth(fault.draw, 0)).pop())?;
@@ -287,7 +291,8 @@ impl Schedule {
     }
 
     fn start_script(&mut self, index: usize, now: u64, cluster: &dyn ClusterView) -> Vec<Action> {
-        let (fault, spec) = (self.planned[index], self.template_of(index).clone());
+        let fault = self.planned[index];
+        let spec = self.template_of(index).clone();
         let (remaining, via) = self.choose(&spec, fault.draw, cluster);
         let mut actions = self.trigger_followers(index, Cue::Starts, now);
         actions.extend(self.strike_next(index, Script { remaining, via, ..Script::default() }, now, cluster));
@@ -311,9 +316,11 @@ impl Schedule {
         if now >= self.heal_at {
             return Vec::new();
         }
-        let (fault, spec) = (self.planned[index], self.template_of(index).clone());
+        let fault = self.planned[index];
+        let spec = self.template_of(index).clone();
         let later = if spec.place.count == Count::Each { script.remaining.len().saturating_sub(1) } else { 0 };
-        (script.struck, script.commit_at_end) = (script.remaining.split_off(later), None);
+        script.struck = script.remaining.split_off(later);
+        script.commit_at_end = None;
         let end = if script.struck.is_empty() { now } else { (now + fault.duration_ns()).min(self.heal_at) };
         let strikes = self.strikes(&spec, Episode { start: now, end, ..fault }, &script.struck, &script.via, cluster);
         self.scripts.insert(index, script);
@@ -330,7 +337,8 @@ impl Schedule {
         via: &[MachineId],
         cluster: &dyn ClusterView,
     ) -> Vec<Strike> {
-        let (affects_all, mut strikes) = (spec.affects_all(), Vec::new());
+        let affects_all = spec.affects_all();
+        let mut strikes = Vec::new();
         for &machine in machines.iter().take(if affects_all || spec.names_sides() { 1 } else { usize::MAX }) {
             let fault = Episode { draw: nth(fault.draw, 300 + machine.word()), ..fault };
             let links = match spec.names_sides() {

@@ -321,7 +321,8 @@ impl FaultSpec {
 
     fn check_places(&self) -> Result<(), (&'static str, String)> {
         use FaultKind::Bridge;
-        let (name, is_of_all) = (self.kind.name(), self.takes_no_place());
+        let name = self.kind.name();
+        let is_of_all = self.takes_no_place();
         // Released versions accepted these three, so they only get a warning.
         if is_of_all && ![Group::Any, Group::Leader, Group::Follower].map(FaultTarget::one_of).contains(&self.place) {
             return Err(("place", format!("fault `{name}` affects all members, so it takes no `place`")));
@@ -348,7 +349,8 @@ impl FaultSpec {
     }
 
     pub(super) fn problems(&self) -> Vec<Broken> {
-        let (name, mut errors) = (self.kind.name(), Vec::from_iter(self.check_places().err()));
+        let name = self.kind.name();
+        let mut errors = Vec::from_iter(self.check_places().err());
         if self.after.is_some() && self.when.is_some() {
             errors.push(("when", "a fault cannot have both `after` and `when`".into()));
         }

@@ -53,10 +53,12 @@ pub(crate) struct Settings {
 impl Settings {
     pub fn draw(scenario: &Scenario, seed: u64) -> Settings {
         let prng = Prng::new(scenario.only.as_ref().map_or(seed, |only| only.seed));
-        let (is_for_program, draw) = (scenario.program.is_some(), prng.choose(Choice::Server, []));
+        let is_for_program = scenario.program.is_some();
+        let draw = prng.choose(Choice::Server, []);
         let mut spec = scenario.server.clone().unwrap_or_default();
         if is_for_program {
-            (spec.short_io_permille, spec.socket_buffer_bytes) = (Span::fixed(0), Span::fixed(1 << 20));
+            spec.short_io_permille = Span::fixed(0);
+            spec.socket_buffer_bytes = Span::fixed(1 << 20);
             spec.interrupted_starts_permille = 0;
         }
         let has = |number, odds: u32| !is_for_program && permille(nth(draw, number), odds.into());

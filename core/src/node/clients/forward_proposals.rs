@@ -179,7 +179,8 @@ impl Clients {
         out: &mut Outputs,
     ) {
         let Some(What::Propose(pb::Proposals { proposals })) = &asked.what else { return };
-        let (peer, leads) = (sender.member, log.leads_in(ctx, Term(asked.term)));
+        let peer = sender.member;
+        let leads = log.leads_in(ctx, Term(asked.term));
         for proposal in proposals {
             match self.dedup.record(Term(asked.term), (peer, sender.directory), asked.boot, proposal.sequence) {
                 DedupResult::New => {

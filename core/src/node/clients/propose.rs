@@ -107,13 +107,15 @@ impl Clients {
         if self.proposals.none_queued() || !log.consensus.is_leader() || log.consensus.is_transferring_leadership() {
             return;
         }
-        let (term, spent_keys) = (log.consensus.soft_state().term, ctx.budget.spent(Scan::Propose));
+        let term = log.consensus.soft_state().term;
+        let spent_keys = ctx.budget.spent(Scan::Propose);
         for sequence in self.proposals.all_queued() {
             let proposal = self.proposals.get(sequence).expect("listed");
             if proposal.delay.is_some() && proposal.delay == log.admission_delay(ctx, store.state.as_view()) {
                 continue;
             }
-            let (data, changes_members) = (proposal.data.clone(), proposal.changes_members);
+            let data = proposal.data.clone();
+            let changes_members = proposal.changes_members;
             let taken = if changes_members {
                 self.try_change(ctx, log, store, peers, (&data, ctx.config.strict_reconfiguration))
             } else {

@@ -160,7 +160,8 @@ impl Log {
 
     fn check_space(&mut self, kind: EntryKind, data: &bytes::Bytes) -> Result<(), ProposeError> {
         if !self.has_space_to_propose(kind, data) {
-            (self.lacked_space, self.has_refused_for_space) = (true, true);
+            self.lacked_space = true;
+            self.has_refused_for_space = true;
             return Err(ProposeError::NoSpace);
         }
         if self.full_peers.blocks_quorum && !disk_space::is_relief(kind, data) {

@@ -157,7 +157,8 @@ impl Member {
     /// The compares of a transaction may scan only so many keys. Counting those is limited per step, because an alarm,
     /// a ReadIndex round or the initial corruption check may release many transactions at once.
     fn check_scans(&mut self, footprint: &Footprint<'_>) -> Result<(), Blocked> {
-        let (budget, view) = (&mut self.ctx.budget, self.store.state.as_view());
+        let budget = &mut self.ctx.budget;
+        let view = self.store.state.as_view();
         wait_if(footprint.scans.len() > 1 && budget.is_spent(Scan::Admit), Reason::ScanBudget)?;
         fail_if(budget.check_scans(Scan::Admit, footprint, view, Growth::default()).is_none(), Status::TooManyOps)
     }

@@ -41,7 +41,8 @@ impl Member {
     }
 
     fn list_leases(&mut self, call: CallId, _: pb::LeaseLeasesRequest, out: &mut Outputs) {
-        let (by_deadline, caller) = (self.store.leases.by_deadline(), self.clients.calls.caller(call));
+        let by_deadline = self.store.leases.by_deadline();
+        let caller = self.clients.calls.caller(call);
         let request = ReadRequest::LeaseLeases { by_deadline, caller };
         self.clients.read_now(&self.ctx, &self.log, &self.store, call, request, out);
     }

@@ -113,7 +113,8 @@ impl Member {
         out.activity.checkpointed = start.checkpointed;
         // At cluster version 1, a frame identifies its sender only by the cluster and member IDs.
         let (version, directory) = if config.version > 1 { (config.version, directory) } else { (0, 0) };
-        let (cluster, member) = (config.cluster_id, config.node_id);
+        let cluster = config.cluster_id;
+        let member = config.node_id;
         let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
         let mut member = Member {
             clients: Clients::new(DeferredQueue::new(start.read_barrier, config.compares_itself)),

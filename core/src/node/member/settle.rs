@@ -197,7 +197,9 @@ impl Member {
 
     fn send_outgoing(&mut self, out: &mut Outputs) {
         self.take_outgoing(out);
-        let (peers, now, lately) = (&self.peers, self.ctx.now, self.ctx.config.election_timeout);
+        let peers = &self.peers;
+        let now = self.ctx.now;
+        let lately = self.ctx.config.election_timeout;
         let is_accepted = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
         for Outgoing { to, kind, frame, .. } in self.log.outgoing.drain(..).filter(is_accepted) {
             out.effects.push(Effect::Send { to, kind, frame });

@@ -129,9 +129,11 @@ impl Store {
         if ctx.config.notes_entries {
             out.notes.push(Note::Applying(entry.clone()));
         }
-        let (keys_before, swept_before) = (self.state.as_view().key_count(), self.state.as_view().swept_bytes());
+        let keys_before = self.state.as_view().key_count();
+        let swept_before = self.state.as_view().swept_bytes();
         self.begin_lease_clock(ctx, entry);
-        let (keys_max, is_sliced) = (ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP, self.state.is_applying());
+        let keys_max = ctx.config.scan_keys_max / SHORT_TXNS_PER_STEP;
+        let is_sliced = self.state.is_applying();
         let read = if is_awaited { long_read(command, self.state.as_view(), keys_max, is_sliced) } else { None };
         let read = read.map(|request| (request, self.state.view()));
         let asker = if is_awaited && read.is_none() { Asker::Waits } else { Asker::IsElsewhere };

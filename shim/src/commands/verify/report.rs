@@ -221,6 +221,9 @@ mod tests {
     use detcd_core::backup::inspect;
     use detcd_core::{DiskError, Listing};
 
+    use detcd_core::HaltReason;
+    use detcd_core::types::LogIndex;
+
     use super::*;
 
     #[test]

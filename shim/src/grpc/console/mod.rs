@@ -170,7 +170,8 @@ impl Console {
     }
 
     async fn query(&self, call: &str, metadata: &CallMetadata, body: Body) -> Result<Value, Status> {
-        let (services, calls) = (&self.services, &self.services.calls);
+        let services = &self.services;
+        let calls = &self.services.calls;
         let caller = services.users.caller(&metadata.credentials);
         // This also counts as a use of the token, which would otherwise expire on an open page.
         services.catch_up(&caller).await;

@@ -206,7 +206,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     }
 
     fn receive_bytes(&mut self, mut input: &[u8]) {
-        (self.received_at, self.pinged_at) = (self.now, None);
+        self.received_at = self.now;
+        self.pinged_at = None;
         while self.end.is_none() {
             match self.connection.receive(self.now, &mut input) {
                 Ok(Some(event)) => self.on_event(event),
@@ -251,8 +252,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             }
         };
         call_waker.reuse(number);
-        let (path, head_bytes) = (request.path.clone(), request.held_bytes());
-        let (is_call, is_head) = (grpc::is_call(request.field("content-type")), request.method == "HEAD");
+        let path = request.path.clone();
+        let head_bytes = request.held_bytes();
+        let is_call = grpc::is_call(request.field("content-type"));
+        let is_head = request.method == "HEAD";
         let timeout = request.field("grpc-timeout").filter(|_| is_call).and_then(grpc::timeout);
         let method = if is_call { Some(self.server.service.find(&path)) } else { None };
         let (intake, work) = match &method {
@@ -386,7 +389,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
             running.deadline = None;
             return;
         }
-        let (has_begun, code) = (running.has_begun(), status.code);
+        let has_begun = running.has_begun();
+        let code = status.code;
         match running.is_call {
             true => running::end(&mut self.connection, number, has_begun, &Err(status)),
             false if has_begun => self.connection.reset(number, Reason::Cancel),
@@ -451,7 +455,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     /// sent, and returns whether there was one.
     fn send(&mut self) -> bool {
         let before = self.ready_calls.len();
-        let (running, ready_calls) = (&self.running, &mut self.ready_calls);
+        let running = &self.running;
+        let ready_calls = &mut self.ready_calls;
         self.connection
             .send(|number| ready_calls.extend(running.get(&number).map(|running| Arc::clone(&running.call_waker))));
         ready_calls.len() > before
@@ -559,7 +564,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         }
         self.batched_bytes = 0;
         let was_full = self.connection.is_full();
-        let (io, out) = (&mut *self.io, self.connection.unsent());
+        let io = &mut *self.io;
+        let out = self.connection.unsent();
         let written = out.write(|pieces| {
             let written = match pieces {
                 [piece] => Pin::new(&mut *io).poll_write(cx, piece),

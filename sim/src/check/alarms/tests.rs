@@ -11,7 +11,7 @@ use crate::observe::IoEvent;
 fn judge(has_quota: bool, events: &[HistoryEvent]) -> Result<(), String> {
     let mut alarms = Alarms::new(&CheckConfig { has_quota, ..CheckConfig::new(3) });
     // Time goes on with every event.
-    (1..).zip(events).try_for_each(|(at, event)| alarms.take(at, event))
+    (1..).zip(events).try_for_each(|(at, event)| alarms.checker.take(at, event))
 }
 
 fn ask(op: u64, action: AlarmAction, kind: pb::AlarmType) -> HistoryEvent {
@@ -118,7 +118,7 @@ fn a_disk_is_full_only_where_one_may_be() {
     let refused = [put(1), failed(1, Status::DiskFull)];
     assert_eq!(judge(true, &refused), Err("\"etcdserver: no space left on device\", but no disk was full".into()));
     let mut alarms = Alarms::new(&CheckConfig { has_full_disks: true, ..CheckConfig::new(3) });
-    assert_eq!(refused.iter().try_for_each(|event| alarms.take(1, event)), Ok(()));
+    assert_eq!(refused.iter().try_for_each(|event| alarms.checker.take(1, event)), Ok(()));
 }
 
 #[test]

@@ -26,7 +26,7 @@ impl PermissionsCheck {
     }
 
     /// A range begins, at a member that has applied so much.
-    fn reads(&mut self, range: pb::RangeRequest, applied: LogIndex) -> &mut Permissions {
+    fn reads(&mut self, range: pb::RangeRequest, applied: LogIndex) -> &mut PermissionsCheck {
         self.take(&invoke(1, 1, Request::Range(range))).expect("it may be asked");
         self.asks(&Caller::certified("app"), CallerRequest::Call { op: OpId(1), applied });
         self
@@ -34,9 +34,9 @@ impl PermissionsCheck {
 }
 
 /// The user app may read from a before c, and c.
-fn checker() -> Permissions {
+fn checker() -> PermissionsCheck {
     let mut checker =
-        Permissions::new(&CheckConfig { token_ttl: Some(5 * SECOND), ..CheckConfig::new(1) }).expect("users");
+        Permissions::new(&CheckConfig { token_ttl: Some(5 * SECOND), ..CheckConfig::new(1) }).expect("users").checker;
     let mut edits = vec![AuthChange::RoleAdd(pb::AuthRoleAddRequest { name: "app".into() })];
     for name in ["root", "app"] {
         edits.push(AuthChange::UserAdd(pb::AuthUserAddRequest { name: name.into(), ..Default::default() }));
@@ -117,14 +117,18 @@ fn only_root_edits_and_a_token_has_its_time() {
 }
 
 /// A token is issued at 0 s and used at 3 s. Its member steps every 100 ms until 6 s, except during `paused_ms`.
-fn token_used(paused_ms: Range<u64>) -> Permissions {
+fn token_used(paused_ms: Range<u64>) -> PermissionsCheck {
     let mut checker = checker();
     checker.edit(0, "app", AuthChange::Login(pb::LoginRequest { token_hash: "t".into() })).expect("a user may");
     let mut config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
     config.token_ttl = std::time::Duration::from_secs(5);
     let (serving, view) = (NodeStatus::of_phase(Phase::Serving), StoreView::default());
     let status = NodeStatus { leader: NodeId(1), readiness: Readiness::Ready, applied: LogIndex(9), ..serving };
-    let mut see = |ms: u64, what| checker.observe(&Observed { at: ms * 1_000_000, what }).expect("no violation");
+    let mut cluster = ClusterModel::new(&CheckConfig::new(1).members);
+    let mut see = |ms: u64, what| {
+        cluster.update(&what);
+        checker.check(&Observed { at: ms * 1_000_000, what }, &cluster).expect("no violation");
+    };
     let (caller, request, call) = (Caller::Token("t".into()), Request::Range(range("a", "")), CallId(1));
     see(0, Observation::Io { machine: M1, event: IoEvent::Recovered(&config) });
     for ms in (0..6_000).step_by(100).filter(|ms| !paused_ms.contains(ms)) {

@@ -44,7 +44,7 @@ fn a_forced_cluster_must_keep_what_was_durable() {
 
 #[test]
 fn only_committed_entries_that_are_still_on_the_disk_count() {
-    let mut checker = Recovery::new(&CheckConfig::new(3));
+    let mut checker = RecoveryCheck::new(&CheckConfig::new(3));
     checker.committed.extend([(4, 1), (5, 1), (6, 3)].map(|(index, term)| (LogIndex(index), Term(term), index as i64)));
     let (mut cluster, config) = (ClusterModel::new(&CheckConfig::new(3).members), config());
     let wal = [entry_record(4, 1), entry_record(5, 1), entry_record(6, 1)];

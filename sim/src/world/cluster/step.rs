@@ -108,7 +108,8 @@ impl World<'_> {
     pub(in crate::world) fn stepped(&mut self, machine: MachineId, out: &mut Outputs) {
         let host = &mut self.cluster[machine];
         let node = host.process.node.as_ref().expect("only a living node steps");
-        let (view, status) = (node.view(), node.status());
+        let view = node.view();
+        let status = node.status();
         let is_idle = out.notes.is_empty() && host.process.is_unchanged(&status, &view);
         self.run.record.status(&status);
         self.run.record.fact(|facts| facts.store = [view.revision(), view.compacted()]);
@@ -131,8 +132,9 @@ impl World<'_> {
     fn report_output(&mut self, machine: MachineId, out: &Outputs, view: &StoreView) {
         let host = &self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
-        let (now, wakeup, has_watchers) =
-            (host.clock.local(self.run.now()), node.next_wakeup().at, node.watcher_count() > 0);
+        let now = host.clock.local(self.run.now());
+        let wakeup = node.next_wakeup().at;
+        let has_watchers = node.watcher_count() > 0;
         self.run.report(KernelEvent::Output(&StepOutput { machine, now, wakeup, out, view, has_watchers }));
     }
 
@@ -147,8 +149,11 @@ impl World<'_> {
     ) {
         let host = &self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
-        let (now, (log_base, log_bytes)) = (host.clock.local(self.run.now()), node.log_in_memory());
-        let (notes, events, disk) = (&out.notes[..], &out.activity.events[..], &host.drive.disk);
+        let now = host.clock.local(self.run.now());
+        let (log_base, log_bytes) = node.log_in_memory();
+        let notes = &out.notes[..];
+        let events = &out.activity.events[..];
+        let disk = &host.drive.disk;
         let step = StepEnd { now, wakeup, notes, events, status, view, log_base, log_bytes, disk };
         self.run.observe_io(machine, IoEvent::StepEnded(&step));
     }
@@ -157,7 +162,8 @@ impl World<'_> {
     /// has ended, because only then is the WAL free of torn records.
     fn report_fsyncs(&mut self, machine: MachineId, phase: Phase) {
         let host = &mut self.cluster.hosts[machine];
-        let (boot, drive) = (host.process.boot, &mut host.drive);
+        let boot = host.process.boot;
+        let drive = &mut host.drive;
         if phase.takes_part() && drive.wal.as_ref().is_none_or(|(since, _)| *since != boot) {
             drive.wal = Some((boot, WalReader::default()));
             let config = self.run.plan.nodes[machine].clone();
@@ -191,7 +197,8 @@ impl World<'_> {
         self.run.report_revisions(view);
         self.run.report_compactions(notes.with_rare());
         self.run.report_users(notes.with_rare(), view);
-        let (now, calls) = (self.run.now(), &self.cluster[machine].service.calls);
+        let now = self.run.now();
+        let calls = &self.cluster[machine].service.calls;
         self.run.stats.coverage.learn_notes(now, notes.with_rare(), calls);
         self.run.record.notes(notes.all(), &self.cluster.members);
     }

@@ -65,7 +65,8 @@ impl ClusterView for Cluster {
     }
 
     fn has_recovered(&self, machine: MachineId, index: LogIndex) -> bool {
-        let (host, status) = (&self[machine], &self[machine].process.status);
+        let host = &self[machine];
+        let status = &self[machine].process.status;
         let is_serving = host.is_up() && status.phase == Phase::Serving && status.leader != NodeId(0);
         (is_serving && status.applied >= index) || !self.membership.lists(machine)
     }
@@ -134,7 +135,8 @@ impl World<'_> {
     /// Applies a strike. Returns false if it changes nothing.
     fn apply_strike(&mut self, strike: &Strike) -> bool {
         let Strike { fault, machine, .. } = *strike;
-        let (host, coin) = (&mut self.cluster[machine], permille(nth(fault.draw, 1), 500));
+        let host = &mut self.cluster[machine];
+        let coin = permille(nth(fault.draw, 1), 500);
         match fault.kind {
             _ if strike.cuts_nothing() => return false,
             kind if kind.cuts_links() => {
@@ -223,7 +225,8 @@ impl World<'_> {
     }
 
     fn revert_strike(&mut self, strike: &Strike) {
-        let (kind, machine) = (strike.fault.kind, strike.machine);
+        let kind = strike.fault.kind;
+        let machine = strike.machine;
         let host = &mut self.cluster[machine];
         match kind {
             _ if kind.cuts_links() => self.cluster.network.set_cut(&strike.links, false),

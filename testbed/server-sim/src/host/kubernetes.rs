@@ -79,7 +79,7 @@ impl Socket for Connection {
 
     fn peek(&self) -> Option<u8> {
         let Exchange { response, is_asked, .. } = &*self.lock();
-        response.get_ref().bytes().nth(response.position() as usize).filter(|_| *is_asked)
+        response.get_ref().as_bytes().get(response.position() as usize).copied().filter(|_| *is_asked)
     }
 }
 

@@ -238,7 +238,8 @@ impl Environment for Process {
         let planned = &self.world.plan.nodes[self.owner.machine];
         macro_rules! check {
             ($($field:ident)+) => { $(if config.$field != planned.$field {
-                let (field, machine) = (stringify!($field), self.owner.machine);
+                let field = stringify!($field);
+                let machine = self.owner.machine;
                 let detail = format!("{machine} has {field} {:?} instead of {:?}", config.$field, planned.$field);
                 self.world.fail(ViolationKind::Safety, "flags", detail);
             })+ };

@@ -215,7 +215,8 @@ impl World {
             api: Api::default(),
             frames: FrameAudit::default(),
         };
-        let (began, state) = (tokio::time::Instant::now(), Mutex::new(state));
+        let began = tokio::time::Instant::now();
+        let state = Mutex::new(state);
         let (tap, is_over, events) = Default::default();
         Arc::new(World { plan, settings, scheduler, tap, scratch, is_over, began, state, events })
     }

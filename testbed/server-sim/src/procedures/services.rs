@@ -167,7 +167,8 @@ impl Operator {
         }
         let arguments = flags::in_any_form(world, machine, flags);
         let host = &mut world.lock().machines[machine];
-        (host.cluster, host.version) = (unit.token, unit.version);
+        host.cluster = unit.token;
+        host.version = unit.version;
         arguments
     }
 

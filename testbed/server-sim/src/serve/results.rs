@@ -25,7 +25,8 @@ pub(super) struct Case {
 
 impl Case {
     pub fn of(run: &Run<'_>) -> Case {
-        let (verdict, trial) = (run.verdict(), &run.trial);
+        let verdict = run.verdict();
+        let trial = &run.trial;
         let met = run.account.tally.named().map(|(name, count)| (name.replace(' ', "_"), json!(count)));
         let json = json!({
             "scenario": trial.source.scenario.name, "seed": trial.seed,
@@ -36,7 +37,9 @@ impl Case {
             "story": Vec::from_iter(run.account.story.iter().map(|it| &it.text)), "shrunk": null, "again": null,
         });
         let is_recording = trial.args.each_call.is_some() && !trial.is_rerun;
-        let (title, status, seconds) = (run.title(), run.status(), run.elapsed.as_secs_f32());
+        let title = run.title();
+        let status = run.status();
+        let seconds = run.elapsed.as_secs_f32();
         Case { title, verdict, status, is_recording, seconds, json, explanation: Vec::new(), report: None }
     }
 }

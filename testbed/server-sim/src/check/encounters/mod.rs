@@ -167,7 +167,8 @@ impl Encounters {
     /// Notes that the fault with this index has hit an operation.
     pub fn strike(&mut self, index: usize, op: OpId) {
         let Some((fault, call)) = self.faults.get_mut(&index).zip(self.served.calls.get_mut(&op)) else { return };
-        (fault.has_struck, call.struck_by) = (true, Some(index));
+        fault.has_struck = true;
+        call.struck_by = Some(index);
         self.tally.replies_lost += u64::from(fault.episode.kind == LostReply);
         self.tally.requests_lost += u64::from(fault.episode.kind == LostRequest);
     }
@@ -215,7 +216,8 @@ impl Encounters {
         let (Request::Range(range), Some((end, Outcome::Ok(response)))) = (&call.request, &call.end) else {
             return None;
         };
-        let (keys, seen) = (KeyRange::new(&range.key, &range.range_end), response.header()?.revision);
+        let keys = KeyRange::new(&range.key, &range.range_end);
+        let seen = response.header()?.revision;
         let is_stale = range.serializable && range.revision == 0 && seen < call.after;
         self.cluster_fault_near(call.at, *end).filter(|_| is_stale)?;
         let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));

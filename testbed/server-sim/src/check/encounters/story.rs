@@ -123,7 +123,8 @@ impl Encounters {
         let fault = call.struck_by.or_else(|| self.cluster_fault_near(call.at, ended_at));
         let sentence =
             |harm, text| Some(Sentence { at: call.at, text: format!("{} {text}", call.subject()), harm, fault });
-        let (kind, cause) = (call.struck_by.map(|index| self.faults[&index].episode.kind), self.cause(fault));
+        let kind = call.struck_by.map(|index| self.faults[&index].episode.kind);
+        let cause = self.cause(fault);
         if let Some((revision, key)) = self.missed_by(call) {
             let text = format!("was stale{cause}: it missed the change of {} at revision {revision}", quoted(&key));
             return sentence(Harm::Likely, text);
@@ -183,7 +184,8 @@ impl Encounters {
         let end = compacted.map_or("was cut".into(), cancelled);
         let mut text =
             format!("watcher {} on {} {end} at {}{}", id.0, named(&first.keys), seconds(at), self.cause(fault));
-        let (mut since, mut harm) = (at, if compacted.is_some() { Harm::Possible } else { Harm::Unlikely });
+        let mut since = at;
+        let mut harm = if compacted.is_some() { Harm::Possible } else { Harm::Unlikely };
         // A client that gave up on a stalled member has resumed the watch before that member saw it end.
         let mut earlier = self.served.watches.range(id..).skip(1).map(|(_, it)| it).take_while(|it| it.at < at);
         if earlier.any(|it| it.keys == first.keys && it.from == first.next && it.next > it.from) {
@@ -202,7 +204,8 @@ impl Encounters {
                 None => text += "; it was never resumed",
             }
             if let Some((at, Some(revision))) = next.and_then(|(_, it)| it.broken) {
-                (since, harm) = (at, Harm::Possible);
+                since = at;
+                harm = Harm::Possible;
                 text += &format!(", but {}", cancelled(revision));
                 continue;
             }
@@ -241,7 +244,8 @@ impl Encounters {
         match refused[..] {
             [] => text += "; no keepalive has reported that to its holder",
             [first, .., last] if last - first >= crate::check::mistakes::REACT_WITHIN => {
-                let (first, last) = (seconds(first), seconds(last));
+                let first = seconds(first);
+                let last = seconds(last);
                 text += &format!(
                     "; a keepalive reported the expiry at {first}, but its holder kept renewing it until {last}"
                 );

@@ -32,7 +32,9 @@ impl RepeatedWrites {
             !self.explained.contains(revision) && effect(events).eq(effect(repeated))
         })?;
         self.explained.insert(first);
-        let (retry, attempt, key) = (call.op.0, attempt.op.0, first_key(revisions, second)?);
+        let retry = call.op.0;
+        let attempt = attempt.op.0;
+        let key = first_key(revisions, second)?;
         Some(format!(
             "repeated write: operation {retry} repeats operation {attempt}, which had committed; {key} was written at \
              revisions {first} and {second}"

@@ -120,8 +120,10 @@ impl UnfencedWrites {
         }
         let index = self.locks.iter().position(|lock| is_own(lock) && lock.lost_at < Some(revision))?;
         let lock = self.locks.remove(index);
-        let (op, key, name, lost_at) =
-            (call.op.0, first_key(revisions, revision)?, lock.key.escape_ascii(), lock.lost_at?);
+        let op = call.op.0;
+        let key = first_key(revisions, revision)?;
+        let name = lock.key.escape_ascii();
+        let lost_at = lock.lost_at?;
         Some(format!(
             "unfenced write: operation {op} wrote {key} at revision {revision}, but the lease of its client's lock \
              {name} had ended at revision {lost_at}"

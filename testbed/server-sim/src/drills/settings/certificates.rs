@@ -198,9 +198,11 @@ pub(super) async fn cipher_suites(drill: &Drill) -> DrillResult {
         CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
         CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ];
-    let (members, [machine]) = (Members::with_tls(drill), machines());
+    let members = Members::with_tls(drill);
+    let [machine] = machines();
     let (key, suites) = if drill.flip(0) { (KeyKind::Rsa, RSA) } else { (KeyKind::Ed25519, ECDSA) };
-    let (ca, listed) = (&members.clients.cluster.ca, suites[drill.pick(1, suites.len())]);
+    let ca = &members.clients.cluster.ca;
+    let listed = suites[drill.pick(1, suites.len())];
     let identity = ca.issue(&Subject { number: 77, key, host: host_name(machine), user: None }, None);
     members.provision(machine, "own.crt", identity.chain_pem());
     members.provision(machine, "own.key", identity.key.pem());

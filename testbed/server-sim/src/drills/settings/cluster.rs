@@ -75,7 +75,8 @@ impl Members {
 
     fn create(drill: &Drill, has_tls: bool) -> Members {
         let world = Scratch::world(&drill.world, nth(drill.draw, drill.world.now()), has_tls);
-        let ((_network, dropped), own) = (oneshot::channel(), Arc::clone(&world));
+        let (_network, dropped) = oneshot::channel();
+        let own = Arc::clone(&world);
         spawn(async move {
             let network = futures_util::future::select(dropped, Box::pin(socket::pump(Arc::clone(&own))));
             if within(DRILL_TIME_MAX, network).await.is_none() {

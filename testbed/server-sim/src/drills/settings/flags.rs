@@ -11,7 +11,8 @@ use crate::host::world::address;
 
 /// With the gate `SetMemberLocalAddr`, a member dials from its advertised address.
 pub(super) async fn source_address(drill: &Drill) -> DrillResult {
-    let (members, [machine, peer]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine, peer] = machines();
     let own = address(machine, 0);
     let urls = [format!("http://127.0.0.1:{PEER_PORT}"), format!("http://{own}:{PEER_PORT}")];
     let advertised = format!("--initial-advertise-peer-urls={}", urls.join(","));
@@ -30,7 +31,8 @@ pub(super) async fn source_address(drill: &Drill) -> DrillResult {
 
 /// A member's HTTP URLs serve gRPC, too.
 pub(super) async fn client_urls(drill: &Drill) -> DrillResult {
-    let (members, [machine]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine] = machines();
     let urls = format!("--listen-client-urls=http://0.0.0.0:1 --listen-client-http-urls=http://0.0.0.0:{CLIENT_PORT}");
     members.start(machine, &urls).await?;
     Ok(members.client(machine).await?.put("k", "", None).await.map(drop)?)

@@ -26,7 +26,8 @@ fn put(key: &str, value: impl Into<bytes::Bytes>) -> pb::PutRequest {
 
 /// 0 selects the default quota, a negative value none, and any other value is the quota.
 pub(super) async fn quota_flag(drill: &Drill) -> DrillResult {
-    let (members, [machine]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine] = machines();
     for (given, quota) in [(0, 2 << 30), (-1, -1), (1_000, 1_000)] {
         members.start(machine, &format!("--quota-backend-bytes={given}")).await?;
         check_equal("the quota", members.status(machine).await?.db_size_quota, quota)?;
@@ -41,9 +42,11 @@ pub(super) async fn quota_flag(drill: &Drill) -> DrillResult {
 
 /// A member compacts after its retention, and not before.
 pub(super) async fn compaction_flags(drill: &Drill) -> DrillResult {
-    let (members, [machine]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine] = machines();
     members.start(machine, "--auto-compaction-retention=1s").await?;
-    let (began, mut client) = (members.world.now(), members.client(machine).await?);
+    let began = members.world.now();
+    let mut client = members.client(machine).await?;
     client.put("k", "", None).await?;
     members.wait("a member does not compact", || members.view(machine).compacted() >= 2).await?;
     let took_ms = (members.world.now() - began) / MS;

@@ -132,7 +132,8 @@ pub(super) async fn jwt_methods(drill: &Drill) -> DrillResult {
 
 /// An unknown option is ignored. A missing key, a weak one, or one on another curve stops the start.
 pub(super) async fn jwt_options(drill: &Drill) -> DrillResult {
-    let (members, [machine]) = (Members::new(drill), machines());
+    let members = Members::new(drill);
+    let [machine] = machines();
     // An RSAPublicKey of PKCS #1 whose modulus has 2,047 bits.
     let weak = [&[0x30, 0x82, 1, 9, 2, 0x82, 1, 0][..], &[0x7f; 256], &[2, 3, 1, 0, 1]].concat();
     members.provision(machine, "weak", pki::pem("RSA PUBLIC KEY", &weak));
