@@ -26,7 +26,11 @@ def main() -> int:
     if arguments.program:
         arguments.program.write_text(program(comparison.released))
     documented = len(comparison.still_shown)
-    print(*breaks, f"{len(comparison.covered)} released items compared, {documented} documented, {len(breaks)} breaks", sep="\n")
+    print(
+        *breaks,
+        f"{len(comparison.covered)} released items compared, {documented} documented, {len(breaks)} breaks",
+        sep="\n",
+    )
     return 1 if breaks else 0
 
 

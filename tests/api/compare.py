@@ -68,6 +68,13 @@ class Comparison:
         self.successors = successors(released, current)
         self.covered = covered_items(released, self.successors)
         self.still_shown = {current.names[name] for name in current.visible}
+        # Structs that have become hidden instances of a generic type. rustdoc lists no members or implementations for
+        # them, so `tests/api/uses.rs` uses the released ones.
+        self.instances = {
+            old
+            for old, new in self.successors.items()
+            if old.startswith("struct ") and new.startswith("type_alias ") and new not in self.still_shown
+        }
         # The types that a user has to create, and those for which there is another way than a literal.
         taken = (key for item in self.covered.values() for key in item.takes)
         self.inputs = closure(taken, lambda key: self.covered[key].contains if key in self.covered else ())
@@ -94,11 +101,12 @@ class Comparison:
     def _changes(self, released: Promises) -> Iterator[str]:
         current = Promises(self.current, {}, self.successors[released.key])
         is_hidden = current.key not in self.still_shown
-        # rustdoc lists no members for an instance of a generic type. `tests/api/uses.rs` has the released ones.
-        if is_hidden and current.key.startswith("type_alias ") and released.key.startswith("struct "):
+        if released.key in self.instances:
             return
         for label, before in released.by_label.items():
             if is_hidden and label.startswith(AUTO_IMPLS):
+                continue
+            if label.startswith(IMPL) and before.mentions & self.instances:
                 continue
             if before.is_hidden or not before.mentions <= self.covered.keys():
                 continue

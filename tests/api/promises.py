@@ -50,7 +50,9 @@ class Promises:
     def make_opaque(self) -> None:
         """Keeps only the type itself and its traits, except the auto traits."""
         kept = [
-            label for label in self.by_label if not label or (label.startswith(IMPL) and not label.startswith(AUTO_IMPLS))
+            label
+            for label in self.by_label
+            if not label or (label.startswith(IMPL) and not label.startswith(AUTO_IMPLS))
         ]
         self.by_label = {label: self.by_label[label] for label in kept}
         self.takes, self.contains, self.creates, self.is_opaque = set(), set(), set(), True

@@ -43,7 +43,9 @@ class Changes(unittest.TestCase):
         source = "pub struct Node; impl Node { pub fn open(id: u64%s) -> Self { Node } }"
         result = compare(source % "", source % ", key: &str")
         message = "a::Node::open: changed\n    was fn(u64) -> Node\n    now fn(u64, &str) -> Node\n"
-        self.assertEqual((result.returncode, result.stdout), (1, message + "2 released items compared, 2 documented, 1 breaks\n"))
+        self.assertEqual(
+            (result.returncode, result.stdout), (1, message + "2 released items compared, 2 documented, 1 breaks\n")
+        )
 
     def test_any_change_of_a_signature_breaks(self) -> None:
         pairs = [
@@ -133,10 +135,14 @@ class Changes(unittest.TestCase):
     def test_exactly_the_listed_items_are_documented(self) -> None:
         source = "pub mod m { pub fn f() {} pub fn g() {} } pub use m::f; #[doc(hidden)] pub fn h() {}"
         self.expect("", source, names="# why\n\na::m *\n")
-        self.expect("", source, "a::h: listed, but not documented", "a::m::g: documented, but not listed", names="a f h")
+        self.expect(
+            "", source, "a::h: listed, but not documented", "a::m::g: documented, but not listed", names="a f h"
+        )
 
     def test_hiding_excuses_no_break(self) -> None:
-        self.expect("pub mod m { pub fn f() {} }", "#[doc(hidden)] pub mod m { pub fn f(x: u8) {} }", "a::m::f: changed")
+        self.expect(
+            "pub mod m { pub fn f() {} }", "#[doc(hidden)] pub mod m { pub fn f(x: u8) {} }", "a::m::f: changed"
+        )
         hidden = ": hidden, so that later breaks would go unnoticed"
         source = "%s pub struct H {} pub fn f(x: H) {}"
         self.expect(source % "", source % "#[doc(hidden)]")
