@@ -13,7 +13,7 @@ from cluster import Object, certify, eventually, fetch, run
 from kubelet import Kubelet, Pod
 
 HELM = Path(__file__).resolve().parent.with_name("helm")
-# Argo CD renders the chart without the cluster, applies it, and prunes.
+# Argo CD renders the chart without the cluster, and can apply it on the server side.
 DEPLOYERS = ("helm", "kubectl", "argo")
 SELECTOR = "--selector=app.kubernetes.io/name=detcd"
 
@@ -67,7 +67,7 @@ class Release:
             return
         rendered = self.with_chart("template")
         assert "helm.sh/hook" not in rendered, "each deployer runs hooks in its own way"
-        options = f"--server-side --force-conflicts --prune {SELECTOR}" if self.deployer == "argo" else ""
+        options = "--server-side --force-conflicts" if self.deployer == "argo" else ""
         self.kubectl(f"apply {options} --filename=-", text=rendered)
 
     def scale(self, replicas: int) -> None:
