@@ -145,6 +145,6 @@ mod tests {
         assert_eq!(line["peer"], "a\"b");
         assert_eq!(line["count"], 3);
         assert!(line["ts"].as_str().is_some_and(|time| time.ends_with('Z')), "{text}");
-        assert!(line["caller"].as_str().is_some_and(|caller| caller.starts_with("observe::log_format::")), "{text}");
+        assert!(line["caller"].as_str().is_some_and(|caller| caller.starts_with("logging::log_format::")), "{text}");
     }
 }

@@ -11,9 +11,7 @@ use axum::routing::{any, get};
 use detcd_core::Phase;
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_core::types::NodeId;
-use http_body_util::BodyExt;
 use serde_json::json;
-use tower::ServiceExt;
 
 use crate::driver::calls::Calls;
 use crate::driver::health::read;
