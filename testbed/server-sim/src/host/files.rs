@@ -118,7 +118,11 @@ impl FileSystem for Process {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (self.resolve(from, false)?, self.resolve(to, false)?);
+        let from = self.resolve(from, false)?;
+        let to = self.resolve(to, false)?;
+        if self.on_volume(|volume| Ok(volume.kind(&from)))? == Some(FileKind::Dir) {
+            return self.on_volume(|volume| volume.rename_dir(&from, &to));
+        }
         self.issue(DiskAction::Rename { from: from.as_str().into(), to: to.as_str().into() })?;
         self.rename_handles(&to, None)?;
         self.rename_handles(&from, Some(&to))

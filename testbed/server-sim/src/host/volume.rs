@@ -154,6 +154,23 @@ impl Volume {
         }
     }
 
+    /// Renames a directory that has no open files. The disk renames one file at a time, so this is made atomic by
+    /// making all the new names durable at once.
+    pub(super) fn rename_dir(&mut self, from: &str, to: &str) -> io::Result<()> {
+        let names = self.names();
+        if names.iter().any(|name| parent(name) == to) {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        for name in names {
+            let Some(rest) = name.strip_prefix(from).filter(|it| *it == DIR || it.starts_with('/')) else { continue };
+            let renamed = format!("{to}{rest}");
+            self.durably(DiskAction::SyncDir { dir: parent(&name).into() });
+            self.durably(DiskAction::Rename { from: name.as_str().into(), to: renamed.as_str().into() });
+            self.durably(DiskAction::SyncDir { dir: parent(&renamed).into() });
+        }
+        Ok(())
+    }
+
     /// Flips the lowest bit of a byte of a file.
     pub fn flip_bit(&mut self, name: &str, offset: u64) {
         let bytes = self.drive.disk.peek(name, offset, 1).iter().map(|byte| byte ^ 1).collect();

@@ -26,8 +26,8 @@ struct Gap {
 
 #[derive(Default)]
 pub(super) struct WatchGaps {
-    /// For each open watcher, whether a newer one has taken over since its last event. A stalled member sees a watch end
-    /// only later.
+    /// For each open watcher, whether a newer one has taken over since its last event. A stalled member sees a watch
+    /// end only later.
     open: BTreeMap<WatcherId, bool>,
     /// The watchers that a fault or a compaction has ended, with [`WatchGaps::calm`] then, until they are resumed.
     broken: Vec<(WatcherId, Nanos)>,
