@@ -87,7 +87,8 @@ const SERVER_SIM_FLOORS: &[&[&str]] = &[
     &["check", "cluster"],
     &["clients"],
     &["ending", "nemesis"],
-    &["disaster", "drills", "overload", "procedures", "program"],
+    &["disaster"],
+    &["drills", "overload", "procedures", "program"],
     &["run"],
     &["testing"],
     &["bin", "serve"],
@@ -254,7 +255,8 @@ fn passed_on(folder: &str, tree: &[Source]) -> BTreeMap<String, String> {
     let root = format!("{folder}/src/lib.rs");
     let Some(root) = tree.iter().find(|source| source.path == root) else { return names };
     let code = root.code();
-    for (at, _) in code.match_indices("pub use ") {
+    // An indented one belongs to an inline module.
+    for (at, _) in code.match_indices("pub use ").filter(|(at, _)| !code[..*at].ends_with(' ')) {
         let statement = code[at + 8..].split(';').next().unwrap_or_default();
         if let Some((module, rest)) = statement.split_once("::") {
             for [name, _] in heads(rest) {
