@@ -124,12 +124,12 @@ mod tests {
             Found { roles: Some(vec!["app".into()]), permissions: Some(vec![permission]) }
         };
         for (found, has_password, expected) in [
-            (Found::default(), false, "RoleAdd RoleGrantPermission UserAdd UserGrantRole"),
-            (Found::default(), true, "RoleAdd RoleGrantPermission"),
+            (Found::default(), false, "role_add role_grant_permission user_add user_grant_role"),
+            (Found::default(), true, "role_add role_grant_permission"),
             (with(Readwrite, "a"), true, ""),
-            (with(Readwrite, "a"), false, "UserChangePassword"),
-            (with(Read, "a"), true, "RoleGrantPermission"),
-            (with(Readwrite, ""), true, "RoleGrantPermission RoleRevokePermission"),
+            (with(Readwrite, "a"), false, "user_change_password"),
+            (with(Read, "a"), true, "role_grant_permission"),
+            (with(Readwrite, ""), true, "role_grant_permission role_revoke_permission"),
         ] {
             let changes = account.changes(&found, (!has_password).then(|| NewPassword::Plain("p".into())));
             assert_eq!(changes.iter().map(Request::name).collect::<Vec<_>>().join(" "), expected);

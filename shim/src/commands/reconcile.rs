@@ -119,17 +119,16 @@ async fn ensure(client: &Client, account: &Account, password: &str) -> Result<()
         && unless(&[Status::AuthFailed, Status::AuthNotEnabled], change(client, "Authenticate", &login).await)?
             .is_some();
     for request in account.changes(&found, (!has_password).then_some(NewPassword::Plain(login.password))) {
-        let method = request.name();
         match &request {
-            Request::UserAdd(it) => change(client, method, it).await.map(|()| say(format!("added the user {name}"))),
+            Request::UserAdd(it) => change(client, "UserAdd", it).await.map(|()| say(format!("added the user {name}"))),
             Request::UserChangePassword(it) => {
-                change(client, method, it).await.map(|()| say(format!("set the password of {name}")))
+                change(client, "UserChangePassword", it).await.map(|()| say(format!("set the password of {name}")))
             }
-            Request::UserGrantRole(it) => change(client, method, it).await,
-            Request::RoleAdd(it) => change(client, method, it).await,
-            Request::RoleGrantPermission(it) => change(client, method, it).await,
-            Request::RoleRevokePermission(it) => change(client, method, it).await,
-            _ => unreachable!("an account needs no {method}"),
+            Request::UserGrantRole(it) => change(client, "UserGrantRole", it).await,
+            Request::RoleAdd(it) => change(client, "RoleAdd", it).await,
+            Request::RoleGrantPermission(it) => change(client, "RoleGrantPermission", it).await,
+            Request::RoleRevokePermission(it) => change(client, "RoleRevokePermission", it).await,
+            _ => unreachable!("an account needs no {}", request.name()),
         }?;
     }
     Ok(())
