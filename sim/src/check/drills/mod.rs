@@ -162,7 +162,7 @@ mod tests {
             Some(check::all(&config).iter().any(|checker| checker.name() == NAME))
         };
         assert_eq!(["", "swarm = true", "drills = true"].map(has_drills), [Some(false), Some(false), Some(true)]);
-        for other in ["swarm = true", "faults = []", "[server]"] {
+        for other in ["swarm = true", "faults = []", "[server.operator]"] {
             assert!(has_drills(other).is_some(), "{other}");
             assert_eq!(has_drills(&format!("drills = true\n{other}")), None, "{other}");
         }
