@@ -12,8 +12,9 @@
 use detcd_core::api::{Code, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_sim::history::Nanos;
+use futures_util::future::join;
 
-use super::{KEYS, expect, refused};
+use super::{DELAY_MAX, KEYS, expect, refused};
 use crate::clients::probes;
 use crate::clients::raw::{Call, DELETE, End, Protocol, RANGE, RANGE_STREAM, Session, Stalled, TXN};
 use crate::drills::connections::STALL_TIMEOUT;
@@ -227,8 +228,8 @@ pub(super) async fn oversized_responses(drill: &Drill) -> DrillResult {
     drill.clean_up().await
 }
 
-/// Unread responses may fill the budget for any time. Beyond it, a connection above its share has its requests
-/// rejected, and is closed after 30 s. One within its share is not affected.
+/// Unread responses may fill the budget for any time. Beyond it, a connection above its share is paused, and is
+/// closed after 30 s. One within its share is not affected.
 pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
     drill.once_in(1)?;
     drill.skip_on_slow_links()?;
@@ -244,7 +245,15 @@ pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
     if exceeds {
         let end = loop {
             let sent_at = drill.world.now();
-            match greedy.stall(RANGE, &read).await {
+            let within_share = async {
+                modest.unary::<pb::RangeResponse>(RANGE, &drill.one_key("none")).await?;
+                retry_unless!(!greedy.is_closed(), "a connection within its share waits for one above it");
+                DrillResult::Ok(())
+            };
+            let limit = (began + STALL_TIMEOUT + DELAY_MAX).saturating_sub(sent_at);
+            let (response, served) = join(within(limit, greedy.stall(RANGE, &read)), within_share).await;
+            served?;
+            match or_retry(response, "closing a connection above its share")? {
                 Ok(response) => unread.push(response),
                 Err(end) => break end,
             }
@@ -252,8 +261,7 @@ pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
             let held = (unread.len() - 1) * (LARGE_BYTES - WINDOW_BYTES as usize);
             ensure!(held <= budget, "a request is served beside {held} bytes of unread responses");
         };
-        retry_unless!(end.has_code(Code::ResourceExhausted), "a request beyond the budget ends with {end:?}");
-        modest.unary::<pb::RangeResponse>(RANGE, &drill.one_key("none")).await?;
+        retry_unless!(end == End::Broken, "a request beyond the budget ends with {end:?}");
         drill.check_end("a connection above its share", began, STALL_TIMEOUT, || greedy.is_closed()).await?;
         unread.truncate(1);
     } else {
