@@ -61,9 +61,12 @@ impl DeclaredUsers {
     /// permissions.
     async fn apply_all(&mut self) -> Vec<String> {
         let mut errors = Vec::new();
-        let users = self.config.read_users().map_err(|error| errors.push(error)).unwrap_or_default();
+        let config = self.config.clone();
+        let users = self.calls.host().spawn_blocking(move || config.read_users()).await;
+        let users = users.map_err(|error| errors.push(error)).unwrap_or_default();
         for account in users.into_iter().chain([Account::root()]) {
-            let password = read_password(&self.config.passwords.join(&account.name));
+            let path = self.config.passwords.join(&account.name);
+            let password = self.calls.host().spawn_blocking(move || read_password(&path)).await;
             let password = password.map_err(|error| errors.push(error)).ok();
             let may_enable = account == Account::root() && password.is_some();
             if let Err(status) = self.apply(&account, password).await {
