@@ -153,6 +153,10 @@ pub struct NodeConfig {
     /// A checkpoint is not due until the entries applied since the last one reach this percentage of the state's size
     /// at that checkpoint. At 100, the total written to checkpoints stays below twice the total written to the WAL.
     pub checkpoint_growth_percent: u64,
+    /// Members wait for up to this percentage more of that growth, evenly spaced in the order of their IDs, so that they
+    /// do not all write a checkpoint at once.
+    #[serde(default)]
+    pub checkpoint_stagger_percent: u64,
     /// The approximate size of the chunks in which checkpoints are written and snapshots are sent, in bytes.
     pub checkpoint_chunk_bytes: usize,
     /// The size of the in-memory log at which applied entries are dropped from it, in bytes. A follower drops
@@ -172,9 +176,19 @@ pub struct NodeConfig {
     /// waits for compression.
     #[serde(default)]
     pub compress_hot_bytes: u64,
-    /// The approximate size of the records that one step compresses.
+    /// The approximate size of the records that one step compresses. A background job takes several times as much.
     #[serde(default)]
     pub compress_step_bytes: u64,
+
+    /// The number of threads on which the driver runs [`crate::Outputs::jobs`]. With 0, the node does that work in its
+    /// steps.
+    #[serde(default)]
+    pub background_threads: usize,
+    /// Whether a step for a client's call only admits it, and requests an immediate wakeup for the rest. The calls that
+    /// the driver delivers until then share their messages, WAL write and ReadIndex round. A busy leader also lets a
+    /// batch wait for the commit of the one before it, for at most a twentieth of the heartbeat interval.
+    #[serde(default)]
+    pub batches_calls: bool,
 
     /// The approximate maximum size of the entries in one Raft append message, in bytes.
     pub append_bytes_max: u64,
@@ -200,7 +214,7 @@ pub struct NodeConfig {
     pub lease_checkpoint_interval: Duration,
     /// A simple token expires when it has been unused for this long (contract, section 1.6).
     pub token_ttl: Duration,
-    /// The number of records per batch that the leader proposes to sweep (physically remove) after a compaction. At
+    /// The number of records per batch that a member proposes to sweep (physically remove) after a compaction. At
     /// most [`crate::state_machine::SWEEP_RECORDS_MAX`].
     pub sweep_records: u32,
     /// The minimum delay between two sweep batches.
@@ -239,7 +253,7 @@ pub struct NodeConfig {
     /// The approximate size of the entries that one step applies, in bytes. It applies at least one.
     #[serde(default = "slice_bytes")]
     pub apply_step_bytes: usize,
-    /// The size of each read from a checkpoint file at startup, in bytes.
+    /// The size of each read from a checkpoint file at startup, in bytes. Reads from the WAL are at least as large.
     #[serde(default = "slice_bytes")]
     pub checkpoint_read_bytes: usize,
     /// The maximum number of leases that one step loads or frees after a leader change.
@@ -324,6 +338,7 @@ impl NodeConfig {
             wal_terms_ahead: wal_terms_ahead(),
             checkpoint_entries: 10_000,
             checkpoint_growth_percent: 100,
+            checkpoint_stagger_percent: 25,
             checkpoint_chunk_bytes: 256 << 10,
             log_bytes_max: 32 << 20,
             catchup_entries: 5_000,
@@ -331,6 +346,8 @@ impl NodeConfig {
             compress_value_bytes_min: 1 << 10,
             compress_hot_bytes: 16 << 20,
             compress_step_bytes: 128 << 10,
+            background_threads: 0,
+            batches_calls: false,
             append_bytes_max: 1 << 20,
             appends_in_flight_max: 512,
             forwards_in_flight_max: 16,

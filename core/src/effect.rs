@@ -12,6 +12,7 @@ use crate::activity::Activity;
 use crate::contract::{ReadRequest, Response, Status};
 use crate::digest::Digest;
 use crate::input::{DiskError, Input};
+use crate::job::Job;
 use crate::log::{ConfState, Entry};
 use crate::mark::Mark;
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -321,6 +322,9 @@ impl fmt::Display for HaltReason {
 pub struct Outputs {
     /// The effects to perform, in order.
     pub effects: Vec<Effect>,
+    /// The work for background threads, in any order. It is empty unless [`crate::NodeConfig::background_threads`] is
+    /// set.
+    pub jobs: Vec<Job>,
     /// Events inside the node. They are informational, and a driver may ignore them.
     pub notes: Vec<Note>,
     /// Counts and events for metrics and the log. A driver may ignore them.
@@ -331,6 +335,7 @@ impl Outputs {
     /// Clears everything, and keeps the capacity of the lists.
     pub fn clear(&mut self) {
         self.effects.clear();
+        self.jobs.clear();
         self.notes.clear();
         self.activity.clear();
     }

@@ -6,7 +6,7 @@ use crate::contract::{Caller, Request};
 use crate::encryption::MasterKey;
 use crate::proto::etcdserverpb::WatchRequest;
 use crate::time::Instant;
-use crate::types::{CallId, DiskOp, HashId, NodeId, StreamId};
+use crate::types::{CallId, DiskOp, HashId, JobId, NodeId, StreamId};
 
 /// One event that the driver delivers to a node.
 #[derive(Clone, Debug)]
@@ -78,6 +78,11 @@ pub enum Input {
         id: HashId,
         /// The computed hash.
         hash: u32,
+    },
+    /// A background job has finished. [`crate::Job::completion`] returns this input.
+    JobDone {
+        /// The ID of the job.
+        id: JobId,
     },
     /// The driver has measured the member's memory. A member that never gets this input raises no NOMEMORY alarm.
     Memory(MemoryUse),

@@ -32,6 +32,7 @@ mod fields;
 pub mod in_order;
 mod incarnation;
 pub mod input;
+mod job;
 mod key_range;
 #[doc(hidden)]
 pub mod locks;
@@ -69,6 +70,7 @@ mod lease_clock;
 pub use config::{Member, NodeConfig};
 pub use effect::{DiskAction, Effect, HaltReason, Note, Outputs};
 pub use input::{DiskError, DiskReply, Input, Listing, MemoryUse, StreamOp};
+pub use job::Job;
 pub use key_range::KeyRange;
 pub use mark::Mark;
 pub use node::{Node, RecoveryOutcome};

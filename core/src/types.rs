@@ -64,6 +64,11 @@ id!(
     "{}"
 );
 id!(
+    /// The ID of a [`crate::Job`] that the node waits for. It counts these from 1 after each start.
+    JobId(u64),
+    "{}"
+);
+id!(
     /// The ID of a batch appended to the WAL. IDs count from 1 after each start, and 0 is always durable.
     WriteId(u64),
     "{}"

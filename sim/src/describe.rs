@@ -130,6 +130,7 @@ pub fn input(input: &Input, members: &Members) -> String {
         Input::Stream { stream, op: StreamOp::Close } => format!("stream {stream} closes"),
         Input::DiskDone { op, result: Ok(_) } => format!("disk {op} is done"),
         Input::DiskDone { op, result: Err(error) } => format!("disk {op} failed: {}", terse(error)),
+        Input::JobDone { id } => format!("background job {id} is done"),
         Input::Hashed { id, hash } => format!("hash {id} is {hash:08x}"),
         Input::ActiveKey(Some(key)) => format!("gets the encryption key {}", key.id()),
         Input::ActiveKey(None) => "turns encryption off".into(),

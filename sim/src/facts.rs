@@ -36,7 +36,7 @@ pub const KINDS: [(&str, &[u8]); 10] = [
     ("stream", &[tag::STREAM_CLOSE, tag::STREAM_INPUT]),
     ("message", &[tag::FRAME, tag::LINK, tag::REMOVED]),
     ("disk", &[tag::DISK_DONE, tag::ARCHIVE]),
-    ("timer", &[tag::WAKEUP, tag::MEMORY]),
+    ("timer", &[tag::WAKEUP, tag::MEMORY, tag::JOB]),
     ("start", &[tag::START]),
     ("fault", &[tag::FAULT_START, tag::FAULT_END, tag::HEAL, tag::FLAP, tag::KEY_RELOAD]),
     ("program", &[tag::PROGRAM]),

@@ -135,6 +135,10 @@ pub enum IoEvent<'a> {
         /// The disk before the operation.
         disk: &'a Disk,
     },
+    /// The member starts a background job, and waits for its completion.
+    JobStarted,
+    /// The member gets such a completion.
+    JobDone,
     /// The member learns that a disk operation has completed.
     DiskDone {
         /// The ID of the operation.

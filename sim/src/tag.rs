@@ -66,5 +66,7 @@ pub const MEMORY: u8 = 31;
 pub const KEY_RELOAD: u8 = 32;
 /// A request reaches the object store.
 pub const ARCHIVE: u8 = 33;
+/// A background job is run.
+pub const JOB: u8 = 34;
 /// A user's program prints something, or makes a mistake.
 pub const PROGRAM: u8 = 40;

@@ -72,6 +72,8 @@ pub(crate) struct Outgoing {
     pub(crate) to: NodeId,
     /// The name of the message type, such as `append`.
     pub(crate) kind: &'static str,
+    /// Whether it has no entries.
+    pub(crate) is_empty: bool,
     /// The encoded frame.
     pub(crate) frame: Bytes,
     /// The snapshot's metadata, if this is a snapshot message.

@@ -116,6 +116,7 @@ impl Consensus {
         Some(Outgoing {
             to,
             kind: convert::kind_name(message.msg_type),
+            is_empty: message.entries.is_empty(),
             frame: peer::encode_raft(&self.speaker, recipient, &[head.bytes(), &encoded.bytes[entries], &tail]),
             snapshot: (message.msg_type == MessageType::MsgSnapshot as i32)
                 .then(|| Box::new(convert::meta_from_raft(message.get_snapshot().get_metadata()))),

@@ -26,6 +26,7 @@ impl Node {
     ///
     /// This runs the real recovery code, with `read` serving its reads, and stops before the first write.
     pub fn try_open(config: NodeConfig, keyring: &Keyring, listing: Listing, read: ReadFile<'_>) -> RecoveryOutcome {
+        let config = NodeConfig { background_threads: 0, ..config };
         let now = Instant::default();
         let mut out = Outputs::default();
         // No write is performed, so the data keys need not be random.

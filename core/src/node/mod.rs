@@ -36,6 +36,7 @@ mod marker_file;
 mod member;
 mod opening;
 mod peers;
+mod read_ahead;
 mod replay;
 mod snapshots;
 mod store;
@@ -101,7 +102,8 @@ impl Node {
     }
 
     /// Processes one input at time `now`, and appends the resulting effects and notes to `out`. A step does a bounded
-    /// amount of work, never blocks, and returns no error: a fatal error is reported as [`Effect::Halt`].
+    /// amount of work, and returns no error: a fatal error is reported as [`Effect::Halt`]. It blocks only for a running
+    /// [`crate::Job`] without a completion.
     ///
     /// # Panics
     /// Panics if `now` is earlier than in the previous step.
@@ -267,6 +269,7 @@ fn refuse(input: Input, out: &mut Outputs) {
         | Input::Cancel { .. }
         | Input::DiskDone { .. }
         | Input::Hashed { .. }
+        | Input::JobDone { .. }
         | Input::Memory(_)
         | Input::ActiveKey(_)
         | Input::HandOn

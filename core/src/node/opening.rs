@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::activity::Event;
 use crate::config::{Member, NodeConfig};
 use crate::consensus::Start;
@@ -22,7 +24,7 @@ use crate::types::{DiskOp, LogIndex, NodeId, Term};
 use crate::voters::BINDINGS_SINCE;
 use crate::wal::{
     CutTail, Membership, Rebuild, Recovered, Recovery, WAL_DIR, WalConfig, WriteId, Writer, directory_ids,
-    draw_directory_id, read_failed,
+    draw_directory_id,
 };
 
 use crate::node::clients::deferred::ReadBarrier;
@@ -31,6 +33,7 @@ use crate::node::directory_owner;
 use crate::node::member::MemberStart;
 use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::{Rekeying, check_hold};
+use crate::node::read_ahead::ReadAhead;
 use crate::node::replay::{Loaded, Replay};
 use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node_status::Phase;
@@ -60,8 +63,7 @@ struct Reading {
     segment_files: Vec<FileName>,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     damaged_files: Vec<FileName>,
-    pending_read: DiskOp,
-    pending_file: FileName,
+    reads: ReadAhead,
     read_bytes: u64,
     total_bytes: u64,
 }
@@ -131,7 +133,7 @@ impl Opening {
         config.name.get_or_insert_with(|| listed_name.clone());
         let rekeying = encryption.as_ref().map(|it| Rekeying::to(it.keyring.active.clone())).unwrap_or_default();
         let (keyring, entropy) = encryption.map(|it| (it.keyring, Some(it.entropy))).unwrap_or_default();
-        let recovery = Recovery::new(WalConfig::with_keyring(&config, &keyring), listing);
+        let recovery = wal_recovery(&config, &keyring, listing);
         let in_dir = |name: &str| name.strip_prefix(CHECKPOINT_DIR).is_some_and(|rest| rest.starts_with('/'));
         let checkpoint_files = listing.files.iter().filter(|(name, _)| in_dir(name));
         let segments = listing.files.iter().filter(|(name, _)| name.starts_with(WAL_DIR) && name.ends_with(".wal"));
@@ -142,8 +144,7 @@ impl Opening {
             damaged_files: Vec::new(),
             listing: listing.clone(),
             disk: DiskQueue::default(),
-            pending_read: DiskOp(0),
-            pending_file: "".into(),
+            reads: ReadAhead::new(&config),
             read_bytes,
             total_bytes,
             config,
@@ -171,32 +172,33 @@ impl Opening {
         out: &mut Outputs,
     ) -> Result<Opened, HaltReason> {
         if let Stage::Writer(opening) = &mut self.stage {
-            if opening.directory_id.disk_done(op, &result, &mut self.reading.disk)? {
-                return self.advance(out);
+            if self.reading.reads.has(op) {
+                self.reading.reads.disk_done(op, result)?;
+            } else if !opening.directory_id.disk_done(op, &result, &mut self.reading.disk)? {
+                opening.writer.on_disk_done(op, &result, &mut self.reading.disk)?;
             }
-            opening.writer.on_disk_done(op, &result, &mut self.reading.disk)?;
             return self.advance(out);
         }
-        assert_eq!(op, self.reading.pending_read, "one read at a time");
-        let file = &self.reading.pending_file;
-        let bytes = match result {
-            Ok(DiskReply::Data(bytes)) => bytes,
-            Ok(DiskReply::Done) => unreachable!("a read gives data"),
-            Err(error) => return Err(read_failed(file, error)),
-        };
+        self.reading.reads.disk_done(op, result)?;
+        if self.feed(out)? { self.advance(out) } else { Ok(Opened::NotYet(self)) }
+    }
+
+    /// Passes the requested read to the current stage. Returns false if it has not completed yet.
+    fn feed(&mut self, out: &mut Outputs) -> Result<bool, HaltReason> {
+        let Some((file, bytes)) = self.reading.reads.take() else { return Ok(false) };
         self.reading.read_bytes += bytes.len() as u64;
         let fed = match &mut self.stage {
             Stage::Log(recovery) => {
                 recovery.feed(bytes).map(|()| recovery.evict(self.reading.config.log_bytes_max / 2))
             }
-            Stage::Replay(replay) => replay.feed(&self.reading.config, bytes),
-            Stage::Checkpoint(loading) => loading.feed(&bytes, file),
-            Stage::Writer(_) => unreachable!("handled above"),
+            Stage::Replay(replay) => replay.feed(bytes, out),
+            Stage::Checkpoint(loading) => loading.feed(bytes, &file, out),
+            Stage::Writer(_) => unreachable!("it reads nothing"),
         };
         if let Err(reason) = fed {
             self.stage = self.reading.begin_rebuild(self.stage.rebuild(), reason, out)?;
         }
-        self.advance(out)
+        Ok(true)
     }
 
     /// Returns how long to wait before retrying a WAL allocation that found the disk full, or `None` if none did.
@@ -224,7 +226,7 @@ impl Opening {
                 Stage::Replay(replay) => replay.next_read(),
                 Stage::Writer(opening) => {
                     opening.writer.flush(&mut reading.disk);
-                    if opening.is_ready() {
+                    if opening.is_ready() && reading.reads.is_idle() {
                         for file in opening.superseded.drain(..) {
                             reading.disk.issue(DiskAction::Remove { file });
                         }
@@ -235,9 +237,11 @@ impl Opening {
                 }
             };
             if let Some(DiskAction::Read { file, offset, len }) = read {
-                reading.pending_file = file.clone();
-                reading.pending_read = reading.disk.issue(DiskAction::Read { file, offset, len });
+                reading.reads.request(file, offset, len, &reading.listing, &mut reading.disk);
                 reading.disk.drain(out);
+                if self.feed(out)? {
+                    continue;
+                }
                 return Ok(Opened::NotYet(self));
             }
             let Opening { mut reading, stage } = *self;
@@ -268,6 +272,12 @@ impl Opening {
     }
 }
 
+fn wal_recovery(config: &NodeConfig, keyring: &Keyring, listing: &Listing) -> Recovery {
+    let mut wal = WalConfig::with_keyring(config, keyring);
+    wal.read_bytes_max = wal.read_bytes_max.max(config.checkpoint_read_bytes as u64);
+    Recovery::new(wal, listing)
+}
+
 impl LoadingCheckpoint {
     fn next_read(&self, read_bytes: usize) -> Option<DiskAction> {
         let file = checkpoint_name(self.meta.term, self.meta.index).into();
@@ -275,12 +285,12 @@ impl LoadingCheckpoint {
         (self.offset < self.size_bytes).then_some(read)
     }
 
-    fn feed(&mut self, bytes: &[u8], file: &FileName) -> Result<(), HaltReason> {
+    fn feed(&mut self, bytes: Bytes, file: &FileName, out: &mut Outputs) -> Result<(), HaltReason> {
         self.offset += bytes.len() as u64;
         if bytes.is_empty() {
             return Err(SnapshotError::Incomplete.in_file(file));
         }
-        self.loader.feed(bytes).map_err(|error| error.in_file(file))
+        self.loader.feed_shared(bytes, &mut out.jobs).map_err(|error| error.in_file(file))
     }
 }
 
@@ -358,7 +368,7 @@ impl Reading {
         if let Some(meta) = recovered.newest_checkpoint(|meta| size_of(meta).is_some()).cloned() {
             let size_bytes = size_of(&meta).expect("its file is there");
             self.total_bytes += size_bytes;
-            let loader = CheckpointLoader::new(SnapshotLoader::for_member(&self.config), &self.keyring);
+            let loader = CheckpointLoader::new(SnapshotLoader::for_recovery(&self.config), &self.keyring);
             let loading = LoadingCheckpoint { recovered, meta, size_bytes, offset: 0, loader };
             return Ok(Stage::Checkpoint(Box::new(loading)));
         }
@@ -381,9 +391,9 @@ impl Reading {
     /// Replays the entries after `loaded` that are not in memory, or opens the WAL if there are none.
     fn after_state(&mut self, recovered: Recovered, loaded: Loaded) -> Result<Stage, HaltReason> {
         if loaded.is_behind(&recovered) {
-            let reader = Recovery::new(WalConfig::with_keyring(&self.config, &self.keyring), &self.listing);
+            let reader = wal_recovery(&self.config, &self.keyring, &self.listing);
             self.total_bytes += reader.progress().1;
-            return Ok(Stage::Replay(Box::new(Replay::new(recovered, reader, loaded))));
+            return Ok(Stage::Replay(Box::new(Replay::new(&self.config, recovered, reader, loaded))));
         }
         if loaded.applied.is_some() {
             self.config.members = loaded.state.as_view().members().map(Member::from).collect();

@@ -1,12 +1,13 @@
 //! The second pass over a long WAL at startup. It applies the entries that the first pass has evicted, one read at a
-//! time, so that the WAL is never in memory beside the store.
+//! time, so that the WAL is never in memory beside the store. A job applies the entries of one read during the next.
 
 use bytes::Bytes;
 
 use crate::activity::Event;
 use crate::config::NodeConfig;
 use crate::effect::{DiskAction, HaltReason, Outputs};
-use crate::log::SnapshotMeta;
+use crate::job::Pending;
+use crate::log::{Entry, SnapshotMeta};
 use crate::mark::Mark;
 use crate::node::store::apply::decode_supported;
 use crate::node::store::compression::backlog_bytes;
@@ -43,49 +44,81 @@ pub(super) struct Replay {
     /// The result of the first pass.
     pub(super) recovered: Recovered,
     reader: Recovery,
-    loaded: Loaded,
-    compressor: Option<Compressor>,
+    has_threads: bool,
+    /// The job for the last read, which is absent only after an error.
+    applying: Option<Pending<Result<Applier, HaltReason>>>,
+    /// The index of the first entry that no job has.
+    next: LogIndex,
     /// The applied index at the start, and the size of the data that has been applied since.
     after: LogIndex,
     bytes: u64,
 }
 
+/// What each job passes on to the next.
+struct Applier {
+    config: NodeConfig,
+    loaded: Loaded,
+    compressor: Compressor,
+}
+
+impl Applier {
+    /// Applies entries, and compresses the values that have become cold.
+    fn apply(mut self, entries: &[Entry]) -> Result<Applier, HaltReason> {
+        let state = &mut self.loaded.state;
+        let bytes_before = state.as_view().unexamined_bytes();
+        for entry in entries {
+            let command = decode_supported(entry, state.as_view(), self.config.version)?;
+            state.apply_for(entry.index, &command, Asker::IsElsewhere);
+        }
+        if let Some(bytes) = backlog_bytes(&self.config, state) {
+            // A backlog that the checkpoint already had is left to the running member.
+            let added_bytes = state.as_view().unexamined_bytes().saturating_sub(bytes_before);
+            state.compress(&mut self.compressor, bytes.min(added_bytes));
+        }
+        Ok(self)
+    }
+}
+
 impl Replay {
     /// Starts to bring `loaded` up to the entries of `recovered`. `reader` is a new recovery of the same WAL.
-    pub(super) fn new(recovered: Recovered, reader: Recovery, loaded: Loaded) -> Replay {
-        Replay { recovered, reader, after: loaded.state.applied(), loaded, compressor: None, bytes: 0 }
+    pub(super) fn new(config: &NodeConfig, recovered: Recovered, reader: Recovery, loaded: Loaded) -> Replay {
+        let after = loaded.state.applied();
+        let compressor = Compressor::new(config.compress_value_bytes_min);
+        let applier = Applier { config: config.clone(), loaded, compressor };
+        let applying = Some(Pending::new(|| Ok(applier)));
+        let has_threads = config.background_threads > 0;
+        Replay { recovered, reader, has_threads, applying, next: after.next(), after, bytes: 0 }
     }
 
     /// Returns the next read, or `None` if it is time to call [`Replay::finish`].
     pub(super) fn next_read(&mut self) -> Option<DiskAction> {
-        if self.loaded.is_behind(&self.recovered) { self.reader.next_read() } else { None }
+        if self.next < self.recovered.first_index { self.reader.next_read() } else { None }
     }
 
-    /// Applies the evicted entries that a read completes, and compresses the values that have become cold.
-    pub(super) fn feed(&mut self, config: &NodeConfig, bytes: Bytes) -> Result<(), HaltReason> {
-        self.reader.feed(bytes)?;
-        let bytes_before = self.loaded.state.as_view().unexamined_bytes();
+    /// Starts to apply the evicted entries that a read completes.
+    pub(super) fn feed(&mut self, bytes: Bytes, out: &mut Outputs) -> Result<(), HaltReason> {
+        let fed = self.reader.feed(bytes);
+        let applier = self.applying.take().expect("an error ends the pass").finish()?;
+        fed?;
+        let mut entries = Vec::new();
         for entry in self.reader.take_entries() {
-            let is_next = entry.index == self.loaded.state.applied().next() && self.loaded.is_behind(&self.recovered);
+            let is_next = entry.index == self.next && self.next < self.recovered.first_index;
             // An entry of another term is overwritten later in the WAL.
             if is_next && self.recovered.term_of(entry.index) == Some(entry.term) {
-                let command = decode_supported(&entry, self.loaded.state.as_view(), config.version)?;
-                self.loaded.state.apply_for(entry.index, &command, Asker::IsElsewhere);
+                self.next = entry.index.next();
                 self.bytes += entry.data.len() as u64;
+                entries.push(entry);
             }
         }
-        if let Some(bytes) = backlog_bytes(config, &self.loaded.state) {
-            let compressor = self.compressor.get_or_insert_with(|| Compressor::new(config.compress_value_bytes_min));
-            // A backlog that the checkpoint already had is left to the running member.
-            let added_bytes = self.loaded.state.as_view().unexamined_bytes().saturating_sub(bytes_before);
-            self.loaded.state.compress(compressor, bytes.min(added_bytes));
-        }
+        let applying = self.applying.insert(Pending::new(move || applier.apply(&entries)));
+        out.jobs.extend(self.has_threads.then(|| applying.job()));
         Ok(())
     }
 
     /// Returns the WAL and the state from which its entries in memory continue.
     pub(super) fn finish(self, out: &mut Outputs) -> Result<(Recovered, Loaded), HaltReason> {
-        let Replay { recovered, mut loaded, after, bytes, .. } = self;
+        let Replay { recovered, applying, after, bytes, .. } = self;
+        let mut loaded = applying.expect("an error ends the pass").finish()?.loaded;
         let index = loaded.state.applied();
         if loaded.is_behind(&recovered) {
             let what = format!("entry {} is missing on the second read", index.next());

@@ -1,11 +1,14 @@
 //! Loads a state from snapshot bytes. The input is untrusted and is fully validated.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use im::OrdMap;
 use prost::Message;
 
 use super::codec::Decoder;
+use super::prepare::{KnownBases, prepare, prepare_form};
 use super::records::{Form, decode_position, decode_record};
 use super::{
     CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
@@ -13,19 +16,29 @@ use super::{
 };
 use crate::config::{Member, NodeConfig};
 use crate::digest::Digest;
+use crate::job::{Job, Pending};
 use crate::log::{ConfState, SnapshotMeta};
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::alarm::Alarms;
 use crate::state_machine::lease::{LEASE_TTL_MAX_S, Leases};
 use crate::state_machine::members::Members;
 use crate::state_machine::mvcc::{Mvcc, ReadAt};
-use crate::state_machine::record::{Contents, Frame, Lineage, Position, Record};
+use crate::state_machine::record::{Contents, Lineage, Position, Prepared, Record};
 use crate::state_machine::store::{Settled, Store};
 use crate::state_machine::{Auth, Compressor, StateMachine, StoreView};
 use crate::types::{ClusterId, LeaseId, LogIndex, NodeId, Revision, Term};
 
 /// The highest valid revision in a snapshot. It is low enough that later writes cannot overflow.
 const REVISION_MAX: Revision = Revision::MAX / 2;
+
+/// This many chunks of a peer's snapshot are prepared ahead for each background thread. One step may load them all.
+const CHUNKS_AHEAD_PER_THREAD: usize = 2;
+
+/// At startup, the chunks of this many reads are prepared ahead, so that no thread runs out of work.
+const READS_AHEAD: usize = 8;
+
+/// Up to this much is allocated for a chunk before its length is verified.
+const CHUNK_BYTES_USUAL: usize = 512 << 10;
 
 /// The header in the first chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +72,19 @@ pub struct SnapshotLoader {
     failed: Option<SnapshotError>,
     /// Whether to decompress values as they are loaded.
     expands: bool,
+    /// The chunks of records that have a valid checksum, and are not in the state yet.
+    ahead: VecDeque<RecordsAhead>,
+    ahead_bytes: usize,
+    ahead_bytes_max: usize,
+}
+
+/// A chunk of records that a job prepares.
+#[derive(Clone, Debug)]
+struct RecordsAhead {
+    records: Bytes,
+    prepared: Pending<Vec<Option<Prepared>>>,
+    /// The error to report if a record is invalid.
+    error: SnapshotError,
 }
 
 /// The state loaded so far. It exists once the header is read.
@@ -73,7 +99,7 @@ struct Progress {
     /// since, but the count must be 0 once all records are loaded.
     dangling: u64,
     /// The retained bases that no record in `store` depends on yet.
-    unused_bases: BTreeMap<Position, Record>,
+    unused_bases: OrdMap<Position, Record>,
 }
 
 impl SnapshotLoader {
@@ -84,7 +110,14 @@ impl SnapshotLoader {
 
     /// Creates an empty loader for a member, which decompresses all values if it has compression turned off.
     pub fn for_member(config: &NodeConfig) -> SnapshotLoader {
-        SnapshotLoader { expands: !config.compresses_values, ..SnapshotLoader::default() }
+        let ahead_bytes_max = config.background_threads * CHUNKS_AHEAD_PER_THREAD * config.checkpoint_chunk_bytes;
+        SnapshotLoader { expands: !config.compresses_values, ahead_bytes_max, ..SnapshotLoader::default() }
+    }
+
+    /// Like [`SnapshotLoader::for_member`], for a member that has nothing else to do yet.
+    pub(crate) fn for_recovery(config: &NodeConfig) -> SnapshotLoader {
+        let reads = if config.background_threads > 0 { READS_AHEAD } else { 0 };
+        SnapshotLoader { ahead_bytes_max: reads * config.checkpoint_read_bytes, ..SnapshotLoader::for_member(config) }
     }
 
     /// Returns the header, once the first chunk has been fed.
@@ -115,33 +148,47 @@ impl SnapshotLoader {
 
     /// Parses the next bytes. After an error, every further call returns that error.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        self.feed_shared(Bytes::copy_from_slice(bytes), &mut Vec::new())
+    }
+
+    /// Like [`SnapshotLoader::feed`], but adds work for background threads to `jobs`. With those, an invalid record in
+    /// a chunk with a valid checksum is reported some chunks later.
+    pub(crate) fn feed_shared(&mut self, bytes: Bytes, jobs: &mut Vec<Job>) -> Result<(), SnapshotError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        self.take(bytes).inspect_err(|error| {
+        self.take(bytes, jobs).inspect_err(|error| {
             self.failed = Some(error.clone());
         })
     }
 
-    fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        if self.is_complete() && !bytes.is_empty() {
-            return Err(self.damaged("unexpected data after the trailer"));
-        }
-        self.pending.extend_from_slice(bytes);
-        let pending = std::mem::take(&mut self.pending);
-        let mut used = 0;
-        while let Some(chunk) = split_chunk(&pending[used..], self.chunk, self.offset)? {
-            self.chunk(chunk.payload)?;
-            self.chunk += 1;
-            self.offset += chunk.len as u64;
-            used += chunk.len;
-            if self.is_complete() && used < pending.len() {
+    fn take(&mut self, mut bytes: Bytes, jobs: &mut Vec<Job>) -> Result<(), SnapshotError> {
+        while !bytes.is_empty() {
+            if self.is_complete() {
                 return Err(self.damaged("unexpected data after the trailer"));
             }
+            let Some(chunk) = self.cut_chunk(&mut bytes)? else { continue };
+            self.chunk(chunk.slice(CHUNK_HEAD_BYTES..chunk.len() - CHUNK_TAIL_BYTES), jobs)?;
+            self.chunk += 1;
+            self.offset += chunk.len() as u64;
         }
-        self.pending = pending;
-        self.pending.drain(..used);
         Ok(())
+    }
+
+    /// Consumes some of `bytes`, and returns the chunk that they complete. Only one that spans two calls is copied.
+    fn cut_chunk(&mut self, bytes: &mut Bytes) -> Result<Option<Bytes>, SnapshotError> {
+        if self.pending.is_empty()
+            && let Some(Chunk { len, .. }) = split_chunk(bytes, self.chunk, self.offset)?
+        {
+            return Ok(Some(bytes.split_to(len)));
+        }
+        // A length in `pending` has been validated below.
+        let length = Decoder::new(&self.pending).u32();
+        let missing = CHUNK_HEAD_BYTES + length.map_or(0, |it| it as usize + CHUNK_TAIL_BYTES) - self.pending.len();
+        self.pending.reserve(missing.min(CHUNK_BYTES_USUAL));
+        self.pending.extend_from_slice(&bytes.split_to(missing.min(bytes.len())));
+        let is_whole = split_chunk(&self.pending, self.chunk, self.offset)?.is_some();
+        Ok(is_whole.then(|| std::mem::take(&mut self.pending).into()))
     }
 
     fn is_complete(&self) -> bool {
@@ -152,7 +199,9 @@ impl SnapshotLoader {
         SnapshotError::Damaged { chunk: self.chunk, offset: self.offset, what }
     }
 
-    fn chunk(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
+    fn chunk(&mut self, shared: Bytes, jobs: &mut Vec<Job>) -> Result<(), SnapshotError> {
+        let payload = &shared[..];
+        let error = self.damaged("invalid chunk contents");
         let Some(progress) = &mut self.progress else {
             let (header, store) = decode_header(payload).ok_or_else(|| unknown_header(payload))?;
             self.progress = Some(Progress::new(header, store));
@@ -164,15 +213,33 @@ impl SnapshotLoader {
             return Err(self.damaged("unexpected section type"));
         };
         progress.section = section;
+        let bytes_max = if section == ChunkKind::Records { self.ahead_bytes_max } else { 0 };
+        while self.ahead_bytes >= bytes_max
+            && let Some(RecordsAhead { records, prepared, error }) = self.ahead.pop_front()
+        {
+            self.ahead_bytes -= records.len();
+            let prepared = prepared.try_finish().unwrap_or_default();
+            progress.records(Decoder::new(&records), prepared, self.expands).ok_or(error)?;
+        }
         let loaded = match section {
             ChunkKind::Auth => auth::load(decoder, Arc::make_mut(&mut progress.store.auth)),
             ChunkKind::Leases => progress.leases(decoder),
-            ChunkKind::Records => progress.records(decoder, self.expands),
+            ChunkKind::Records if bytes_max == 0 || self.expands && progress.has_forms() => {
+                progress.records(decoder, Vec::new(), self.expands)
+            }
+            ChunkKind::Records => {
+                let records = shared.slice(size_of::<ChunkKind>()..);
+                let prepared = progress.prepare(records.clone());
+                jobs.push(prepared.job());
+                self.ahead_bytes += records.len();
+                self.ahead.push_back(RecordsAhead { records, prepared, error });
+                return Ok(());
+            }
             ChunkKind::Trailer if !self.expands && !progress.unused_bases.is_empty() => None,
             ChunkKind::Trailer => return progress.trailer(decoder),
             ChunkKind::Header => unreachable!("nothing follows into the header"),
         };
-        loaded.ok_or_else(|| self.damaged("invalid chunk contents"))
+        loaded.ok_or(error)
     }
 
     /// Finishes loading, and returns the snapshot's metadata and its state, whose digest has been verified.
@@ -259,7 +326,7 @@ impl Assembly {
 
 impl Progress {
     fn new(header: SnapshotHeader, store: Store) -> Progress {
-        let (section, unused_bases) = (ChunkKind::Header, BTreeMap::new());
+        let (section, unused_bases) = (ChunkKind::Header, OrdMap::new());
         Progress { header, store, section, last_lease: None, last_record: None, dangling: 0, unused_bases }
     }
 
@@ -304,43 +371,59 @@ impl Progress {
         self.store.mvcc.history.compress_next != Position::default()
     }
 
-    fn records(&mut self, mut decoder: Decoder<'_>, expands: bool) -> Option<()> {
-        let has_forms = self.has_forms();
+    fn prepare(&self, records: Bytes) -> Pending<Vec<Option<Prepared>>> {
+        let history = &self.store.mvcc.history;
+        let bases =
+            self.has_forms().then(|| KnownBases { history: history.clone(), unused: self.unused_bases.clone() });
+        Pending::new(move || prepare(&records, bases.as_ref()))
+    }
+
+    fn records(&mut self, mut decoder: Decoder<'_>, prepared: Vec<Option<Prepared>>, expands: bool) -> Option<()> {
+        let mut all_prepared = prepared.into_iter();
         while !decoder.is_empty() {
             let stored = decode_record(&mut decoder)?;
-            if has_forms { self.record_with_form(&stored, &mut decoder, expands)? } else { self.record(&stored, None)? }
+            let prepared = all_prepared.next().flatten();
+            if self.has_forms() {
+                self.record_with_form(&stored, &mut decoder, prepared, expands)?;
+            } else {
+                self.record(&stored, prepared)?;
+            }
         }
         Some(())
     }
 
     /// Adds a record of `detcdck6`. Its value is always decompressed, so that the state digest verifies it.
-    fn record_with_form(&mut self, stored: &Contents<'_>, decoder: &mut Decoder<'_>, expands: bool) -> Option<()> {
+    fn record_with_form(
+        &mut self,
+        stored: &Contents<'_>,
+        decoder: &mut Decoder<'_>,
+        prepared: Option<Prepared>,
+        expands: bool,
+    ) -> Option<()> {
         let history = &mut self.store.mvcc.history;
         let form = Form::decode(decoder, |at| history.base_at(at).or(self.unused_bases.get(&at)).cloned())?;
-        let (value, frame) = form.expand(stored.value)?;
-        if (frame.is_some() || form.is_retained) && stored.at >= history.compress_next {
+        if (form.is_compressed() || form.is_retained) && stored.at >= history.compress_next {
             return None;
         }
+        if expands && !form.is_retained {
+            return self.record(&Contents { value: &form.expand(stored.value)?.0, ..*stored }, None);
+        }
+        let prepared = prepared.or_else(|| prepare_form(stored, &form))?;
         if !expands && let Some(base) = form.base.as_ref().and_then(|base| self.unused_bases.remove(&base.at())) {
             history.bases.acquire(&base);
             history.bases.retain(base);
         }
-        let contents = Contents { value: &value, ..*stored };
         if !form.is_retained {
-            return self.record(&contents, frame.filter(|_| !expands));
+            return self.record(stored, Some(prepared));
         }
-        self.advance_to(&contents)?;
-        let base = match frame {
-            Some(frame) => Record::compressed(&contents, Lineage::default(), frame),
-            None => Record::new(&contents, Lineage::default()),
-        };
-        self.unused_bases.insert(stored.at, base);
+        self.advance_to(stored)?;
+        self.unused_bases.insert(stored.at, prepared.into_record(stored, Lineage::default()).0);
         Some(())
     }
 
-    fn record(&mut self, record: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<()> {
+    fn record(&mut self, record: &Contents<'_>, prepared: Option<Prepared>) -> Option<()> {
         self.advance_to(record)?;
-        let former = self.store.mvcc.append(record, frame).map_or(0, |former| former.lease());
+        let former = self.store.mvcc.append(record, prepared).map_or(0, |former| former.lease());
         self.attach(record.key, former, record.lease);
         Some(())
     }
@@ -556,8 +639,6 @@ fn decode_alarms(decoder: &mut Decoder<'_>) -> Option<Alarms> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::snapshot::SnapshotWriter;
     use crate::state_machine::Command;

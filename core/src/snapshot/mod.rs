@@ -16,6 +16,7 @@ mod auth;
 mod codec;
 mod file_name;
 mod load;
+mod prepare;
 mod records;
 mod sealed;
 mod write;

@@ -84,6 +84,10 @@ impl Form {
         Some(Form { is_retained: flags & RETAINED != 0, len, base })
     }
 
+    pub fn is_compressed(&self) -> bool {
+        self.len.is_some()
+    }
+
     /// Returns the value that `stored` stands for, and its frame if it is compressed, or `None` if that is corrupt.
     pub fn expand<'a>(&'a self, stored: &'a [u8]) -> Option<(Cow<'a, [u8]>, Option<Frame<'a>>)> {
         let Some(len) = self.len else { return Some((stored.into(), None)) };

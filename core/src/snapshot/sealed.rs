@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes};
 use super::load::split_chained_chunk;
 use super::{CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, SnapshotError, SnapshotLoader, SnapshotMeta};
 use crate::encryption::{KeyError, KeyId, Keyring, Position, ReadKey, TAG_BYTES, WriteKey};
+use crate::job::Job;
 use crate::state_machine::StateMachine;
 
 /// The start of the first chunk's payload, and the purpose of the data key.
@@ -83,10 +84,15 @@ impl CheckpointLoader {
 
     /// Parses the next bytes. The loader must not be used after an error.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        self.feed_shared(Bytes::copy_from_slice(bytes), &mut Vec::new())
+    }
+
+    /// See [`SnapshotLoader::feed_shared`].
+    pub(crate) fn feed_shared(&mut self, bytes: Bytes, jobs: &mut Vec<Job>) -> Result<(), SnapshotError> {
         if self.is_plain {
-            return self.loader.feed(bytes);
+            return self.loader.feed_shared(bytes, jobs);
         }
-        self.pending.extend_from_slice(bytes);
+        self.pending.extend_from_slice(&bytes);
         let mut used = 0;
         while let Some(chunk) = split_chained_chunk(&self.pending[used..], self.number, self.at.offset, self.at.crc)? {
             let (offset, len, crc) = (self.at.offset, chunk.len, chunk.crc);
@@ -94,14 +100,14 @@ impl CheckpointLoader {
             let payload = &mut self.pending[used + CHUNK_HEAD_BYTES..used + len - CHUNK_TAIL_BYTES];
             if let Some(key) = &self.key {
                 let length = key.open(self.at, 0, payload).map_err(rejected)?;
-                self.loader.feed(&payload[..length])?;
+                self.loader.feed_shared(Bytes::copy_from_slice(&payload[..length]), jobs)?;
             } else if let Some(envelope) = payload.strip_prefix(SEALED_MAGIC) {
                 self.key = Some(self.keyring.unwrap(envelope, SEALED_MAGIC).map_err(rejected)?);
             } else if self.keyring.rejects_plaintext {
                 return Err(rejected(KeyError::Plaintext));
             } else {
                 self.is_plain = true;
-                return self.loader.feed(&std::mem::take(&mut self.pending));
+                return self.loader.feed_shared(std::mem::take(&mut self.pending).into(), jobs);
             }
             (self.number, self.at) = (self.number + 1, Position { offset: offset + len as u64, crc });
             used += len;

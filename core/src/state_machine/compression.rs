@@ -19,7 +19,7 @@ use self::codec::{Encoder, VALUE_BYTES_MAX};
 use self::similarity::{Sketch, Templates, looks_random, shares_samples};
 use super::history::History;
 use super::mvcc::Mvcc;
-use super::record::{Frame, Record};
+use super::record::{Frame, Position, Record};
 
 /// The maximum number of frames that reading one value decompresses.
 pub(crate) const FRAMES_MAX: usize = 2;
@@ -42,6 +42,45 @@ pub struct Compressed {
     pub as_delta: u64,
 }
 
+impl Compressed {
+    fn count(&mut self, record: &Record) {
+        match record.base() {
+            None => self.alone += 1,
+            Some(base) if base.key() == record.key() => self.as_delta += 1,
+            Some(_) => self.by_template += 1,
+        }
+    }
+}
+
+/// The result of examining the records before `end` in a copy of the history.
+pub(crate) struct CompressedSlice {
+    records: Vec<Record>,
+    end: Position,
+}
+
+impl CompressedSlice {
+    /// Replaces the plain records in `mvcc`, which may have been swept or repacked since the copy was made. Stops at a
+    /// record whose base is gone, which the next slice compresses again.
+    pub(super) fn store(self, mvcc: &mut Mvcc) -> Compressed {
+        let mut compressed = Compressed::default();
+        for record in &self.records {
+            if mvcc.history.get(record.at()).is_none() {
+                continue;
+            }
+            mvcc.history.skip_to(record.at());
+            let is_stored = |base: &Record| mvcc.history.base_at(base.at()).is_some_and(|it| it.is_same(base));
+            if !record.base().is_none_or(is_stored) {
+                return compressed;
+            }
+            mvcc.history.skip_to(record.at().next());
+            mvcc.replace(record);
+            compressed.count(record);
+        }
+        mvcc.history.skip_to(self.end);
+        compressed
+    }
+}
+
 impl Compressor {
     /// Creates a compressor that leaves values shorter than `value_bytes_min` plain.
     pub fn new(value_bytes_min: usize) -> Compressor {
@@ -50,22 +89,37 @@ impl Compressor {
 
     /// Examines the oldest `bytes` of the unexamined records, rounded up to a whole record.
     pub(crate) fn run(&mut self, mvcc: &mut Mvcc, bytes: u64) -> Compressed {
-        let (min, mut compressed) = (self.value_bytes_min, Compressed::default());
-        let is_candidate = |it: &Record| it.encoded_len() >= min && (min..=VALUE_BYTES_MAX).contains(&it.value_len());
+        let mut compressed = Compressed::default();
         let until_bytes = mvcc.history.unexamined_bytes().saturating_sub(bytes);
-        while mvcc.history.unexamined_bytes() > until_bytes {
-            let record = mvcc.history.examine(mvcc.history.unexamined_bytes() - until_bytes, is_candidate);
-            let Some(record) = record.filter(is_candidate).and_then(|it| self.compress(&mvcc.history, &it)) else {
-                continue;
-            };
-            match record.base() {
-                None => compressed.alone += 1,
-                Some(base) if base.key() == record.key() => compressed.as_delta += 1,
-                Some(_) => compressed.by_template += 1,
-            }
+        while let Some(record) = self.next(&mut mvcc.history, until_bytes) {
             mvcc.replace(&record);
+            compressed.count(&record);
         }
         compressed
+    }
+
+    /// Like [`Compressor::run`], on a copy of the history.
+    pub(crate) fn compress_slice(&mut self, mut history: History, bytes: u64) -> CompressedSlice {
+        let mut records = Vec::new();
+        let until_bytes = history.unexamined_bytes().saturating_sub(bytes);
+        while let Some(record) = self.next(&mut history, until_bytes) {
+            history.replace(&record);
+            records.push(record);
+        }
+        CompressedSlice { records, end: history.compress_next }
+    }
+
+    /// Examines records until one has a compressed form, or until only `until_bytes` are unexamined.
+    fn next(&mut self, history: &mut History, until_bytes: u64) -> Option<Record> {
+        let min = self.value_bytes_min;
+        let is_candidate = |it: &Record| it.encoded_len() >= min && (min..=VALUE_BYTES_MAX).contains(&it.value_len());
+        while history.unexamined_bytes() > until_bytes {
+            let record = history.examine(history.unexamined_bytes() - until_bytes, is_candidate);
+            if let Some(record) = record.filter(is_candidate).and_then(|it| self.compress(history, &it)) {
+                return Some(record);
+            }
+        }
+        None
     }
 
     /// Returns the compressed form of a record, or `None` if it stays plain.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use im::OrdMap;
 
 use super::compression::Bases;
-use super::record::{Contents, Frame, Lineage, Position, Record};
+use super::record::{Contents, Lineage, Position, Prepared, Record};
 use crate::digest::Digest;
 use crate::types::Revision;
 
@@ -45,19 +45,14 @@ impl History {
     pub(crate) fn append(
         &mut self,
         contents: &Contents<'_>,
-        frame: Option<Frame<'_>>,
+        prepared: Option<Prepared>,
         previous: Option<&Record>,
     ) -> Record {
         let at = contents.at;
         let lineage = previous.map_or(Lineage::default(), |previous| self.lineage_after(previous));
-        let (record, digest) = match frame {
-            None => (Record::new(contents, lineage), contents.digest()),
-            Some(frame) => {
-                let record = Record::compressed(contents, lineage, frame);
-                self.count_compressed(&record);
-                (record.clone(), record.digest())
-            }
-        };
+        let prepared = prepared.unwrap_or_else(|| Prepared::Digest(contents.digest()));
+        let (record, digest) = prepared.into_record(contents, lineage);
+        self.count_compressed(&record);
         self.digest = self.digest.with(digest);
         self.unexamined_bytes += self.unexamined_bytes_of(&record, at);
         self.logical_bytes += record.logical_bytes();
@@ -108,6 +103,13 @@ impl History {
         self.compress_next = last.at().next();
         self.unexamined_bytes -= passed_bytes;
         Some(last)
+    }
+
+    /// Advances `compress_next` to `end`, and leaves the records before it as they are.
+    pub(super) fn skip_to(&mut self, end: Position) {
+        let passed_bytes: usize = self.range(self.compress_next..end).map(Record::encoded_len).sum();
+        self.unexamined_bytes -= passed_bytes as u64;
+        self.compress_next = end;
     }
 
     /// Returns the examined record at `at`, also if it is compacted and only retained as a base.

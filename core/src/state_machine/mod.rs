@@ -10,7 +10,7 @@ pub(crate) mod compression;
 mod events;
 pub(crate) mod footprint;
 pub(crate) mod hash;
-mod history;
+pub(crate) mod history;
 mod index;
 mod index_key;
 pub(crate) mod lease;
@@ -202,6 +202,12 @@ impl StateMachine {
     pub fn compress(&mut self, compressor: &mut Compressor, bytes: u64) -> Compressed {
         assert!(!self.is_applying(), "the entry's private copy would replace the result");
         compressor.run(&mut Arc::make_mut(&mut self.view.store).mvcc, bytes)
+    }
+
+    /// Stores a slice that was compressed from an earlier copy of the history.
+    pub(crate) fn store_compressed(&mut self, slice: compression::CompressedSlice) -> Compressed {
+        assert!(!self.is_applying(), "the entry's private copy would replace the result");
+        slice.store(&mut Arc::make_mut(&mut self.view.store).mvcc)
     }
 
     /// Copies the first records at `positions` into new allocations, up to `cost` records and KiB together. Returns

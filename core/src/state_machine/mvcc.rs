@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::history::History;
 use super::index::{Index, Scan, Width};
-use super::record::{Contents, Frame, Position, Record};
+use super::record::{Contents, Position, Prepared, Record};
 use crate::contract::Status;
 use crate::digest::Digest;
 use crate::key_range::KeyRange;
@@ -150,10 +150,10 @@ impl Mvcc {
         self.append(&Contents::tombstone(record.key(), at), None);
     }
 
-    /// Adds a record after all others, as `frame` if that is given. Returns the previous record of its key.
-    pub(crate) fn append(&mut self, contents: &Contents<'_>, frame: Option<Frame<'_>>) -> Option<Record> {
+    /// Adds a record after all others. Returns the previous record of its key.
+    pub(crate) fn append(&mut self, contents: &Contents<'_>, prepared: Option<Prepared>) -> Option<Record> {
         self.index.update(contents.key, self.index_width, |newest| {
-            let record = self.history.append(contents, frame, newest);
+            let record = self.history.append(contents, prepared, newest);
             if contents.at < self.dead_until && record.is_tombstone() {
                 self.dead_bytes += record.logical_bytes();
             }

@@ -33,12 +33,25 @@ impl Packed {
         packed.varint(lease as u64);
         packed.varint(lineage.depth.into());
         if lineage != Lineage::default() {
-            for before in [lineage.previous, lineage.jump] {
-                packed.varint(distance(before.revision, revision));
-                packed.varint(before.sub.into());
-            }
+            packed.pointers(lineage, revision);
         }
         packed
+    }
+
+    /// Like [`Packed::new`], but with a length that does not depend on the numbers.
+    pub fn padded(head_bytes: usize, numbers: &Numbers, revision: Revision) -> Packed {
+        let mut packed = Packed::new(head_bytes, numbers, revision);
+        if numbers.lineage == Lineage::default() {
+            packed.pointers(numbers.lineage, revision);
+        }
+        Packed { len: BYTES_MAX, ..packed }
+    }
+
+    fn pointers(&mut self, lineage: Lineage, revision: Revision) {
+        for before in [lineage.previous, lineage.jump] {
+            self.varint(distance(before.revision, revision));
+            self.varint(before.sub.into());
+        }
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -151,6 +164,7 @@ mod tests {
                 let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };
                 let packed = Packed::new(0, &numbers, at.revision);
                 prop_assert_eq!(unpack(packed.as_bytes(), at.revision), numbers);
+                prop_assert_eq!(unpack(Packed::padded(0, &numbers, at.revision).as_bytes(), at.revision), numbers);
                 let visible = Numbers { lineage: Lineage::default(), ..numbers };
                 prop_assert_eq!(unpack_visible(packed.as_bytes(), at.revision).0, visible);
                 prop_assert_eq!(sub(packed.as_bytes()), at.sub);

@@ -77,6 +77,11 @@ impl<'a> Contents<'a> {
         self.version == 0
     }
 
+    fn numbers(&self, lineage: Lineage) -> Numbers {
+        let Contents { at, create_revision, version, lease, .. } = *self;
+        Numbers { sub: at.sub, create_revision, version, lease, lineage }
+    }
+
     /// Returns the digest of all fields.
     pub fn digest(&self) -> Digest {
         let mut bytes = [0u8; 72];
@@ -138,6 +143,59 @@ const HEAD_BYTES: usize = 8 + 4 + 1;
 /// A record of up to this size is assembled on the stack, and then copied into its allocation.
 const SHORT_BYTES_MAX: usize = 512;
 
+/// A value of at least this size is copied before its lineage is known. The padding for that costs it at most 2 %.
+const PREPARED_BYTES_MIN: usize = 3 << 10;
+
+/// What can be computed of a record without the earlier versions of its key.
+#[derive(Clone, Debug)]
+pub(crate) enum Prepared {
+    /// The digest of a plain record.
+    Digest(Digest),
+    /// A plain record with padded metadata, and its digest.
+    Padded(Arc<[u8]>, Digest),
+    /// The fields of a compressed record that need its value.
+    Compressed { base: Option<Record>, value_len: usize, digest: Digest, crc_difference: u32 },
+}
+
+impl Prepared {
+    /// Prepares the record of `contents`, which is stored as `frame` if that is given.
+    pub(crate) fn new(contents: &Contents<'_>, frame: Option<Frame<'_>>) -> Prepared {
+        let digest = contents.digest();
+        match frame {
+            Some(frame) => Prepared::Compressed {
+                base: frame.base.cloned(),
+                value_len: contents.value.len(),
+                digest,
+                crc_difference: crc32c::crc32c(contents.value) ^ crc32c::crc32c(frame.bytes),
+            },
+            None if contents.value.len() < PREPARED_BYTES_MIN => Prepared::Digest(digest),
+            None => {
+                let packed = Packed::padded(HEAD_BYTES, &contents.numbers(Lineage::default()), contents.at.revision);
+                Prepared::Padded(Record::assemble(contents, packed), digest)
+            }
+        }
+    }
+
+    /// Returns the record and its digest. `stored` has the frame in place of a compressed value.
+    #[inline]
+    pub(crate) fn into_record(self, stored: &Contents<'_>, lineage: Lineage) -> (Record, Digest) {
+        match self {
+            Prepared::Digest(digest) => (Record::new(stored, lineage), digest),
+            Prepared::Padded(mut data, digest) => {
+                let packed = Packed::padded(HEAD_BYTES, &stored.numbers(lineage), stored.at.revision);
+                let metadata = &packed.as_bytes()[HEAD_BYTES..];
+                Arc::make_mut(&mut data)[HEAD_BYTES..][..metadata.len()].copy_from_slice(metadata);
+                (Record(Form::Plain(data)), digest)
+            }
+            Prepared::Compressed { base, value_len, digest, crc_difference } => {
+                let data = Record::encode(stored, lineage);
+                let compressed = Compressed { data, base, value_len, digest, crc_difference };
+                (Record(Form::Compressed(Arc::new(compressed))), digest)
+            }
+        }
+    }
+}
+
 impl Frame<'_> {
     /// Returns the value, or `None` if the frame is corrupt or its value is not `len` bytes long.
     pub fn decompress(&self, len: usize) -> Option<Vec<u8>> {
@@ -153,13 +211,7 @@ impl Record {
 
     /// Creates a record that stores `frame`, which must decompress to the value in `contents`.
     pub(crate) fn compressed(contents: &Contents<'_>, lineage: Lineage, frame: Frame<'_>) -> Record {
-        Record(Form::Compressed(Arc::new(Compressed {
-            data: Record::encode(&Contents { value: frame.bytes, ..*contents }, lineage),
-            base: frame.base.cloned(),
-            value_len: contents.value.len(),
-            digest: contents.digest(),
-            crc_difference: crc32c::crc32c(contents.value) ^ crc32c::crc32c(frame.bytes),
-        })))
+        Prepared::new(contents, Some(frame)).into_record(&Contents { value: frame.bytes, ..*contents }, lineage).0
     }
 
     /// Returns a copy that shares no memory with this record, except for its base, unless `base` is a copy of it.
@@ -172,9 +224,11 @@ impl Record {
     }
 
     fn encode(contents: &Contents<'_>, lineage: Lineage) -> Arc<[u8]> {
-        let Contents { key, value, at, create_revision, version, lease } = *contents;
-        let numbers = Numbers { sub: at.sub, create_revision, version, lease, lineage };
-        let mut packed = Packed::new(HEAD_BYTES, &numbers, at.revision);
+        Record::assemble(contents, Packed::new(HEAD_BYTES, &contents.numbers(lineage), contents.at.revision))
+    }
+
+    fn assemble(contents: &Contents<'_>, mut packed: Packed) -> Arc<[u8]> {
+        let Contents { key, value, at, .. } = *contents;
         let head = packed.as_mut_bytes();
         let key_start = head.len();
         let value_start = key_start + key.len();

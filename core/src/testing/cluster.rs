@@ -376,6 +376,10 @@ impl Cluster {
     #[doc(hidden)]
     pub fn perform(&mut self, at: usize, out: Outputs) {
         self.notes[at].extend(out.notes);
+        for job in out.jobs {
+            self.inbox.extend(job.completion().map(|input| (at, input)));
+            job.run();
+        }
         for effect in out.effects {
             match effect {
                 Effect::Send { to, kind, frame } => {

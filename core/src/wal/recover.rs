@@ -242,7 +242,7 @@ impl Recovery {
             RecoveryStage::Watermarks => self.take_watermarks(&bytes),
             RecoveryStage::Segment(at, reader) => {
                 let at = *at;
-                let outcome = reader.feed(&bytes, is_end, &mut self.log);
+                let outcome = reader.feed(bytes, is_end, &mut self.log);
                 let gap = self.gap.take().filter(|_| !matches!(outcome, Err(HaltReason::Encryption { .. })));
                 match gap.map_or(outcome, Err)? {
                     SegmentOutcome::More => Ok(()),

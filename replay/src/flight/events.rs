@@ -167,7 +167,7 @@ impl EventBuilder {
             }
             Input::Stream { .. } => "stream",
             Input::Hashed { .. } => "call",
-            Input::Wakeup | Input::Memory(_) | Input::ActiveKey(_) => "timer",
+            Input::Wakeup | Input::JobDone { .. } | Input::Memory(_) | Input::ActiveKey(_) => "timer",
             Input::HandOn | Input::Stop => "fault",
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request};
-use detcd_core::types::{CallId, DiskOp, HashId, NodeId, StreamId};
+use detcd_core::types::{CallId, DiskOp, HashId, JobId, NodeId, StreamId};
 use detcd_core::{DiskError, DiskReply, Input, Instant, MemoryUse, StreamOp};
 
 use crate::codec::{Put, Take};
@@ -55,6 +55,7 @@ pub(crate) fn put(to: &mut Vec<u8>, input: &Input) {
         Input::HandOn => to.numbers([15]),
         Input::Stop => to.numbers([16]),
         Input::Memory(memory) => to.numbers([17, memory.used_bytes, memory.limit_bytes]),
+        Input::JobDone { id } => to.numbers([18, id.0]),
     }
 }
 
@@ -90,6 +91,7 @@ pub(crate) fn take(from: &mut Bytes) -> Option<Input> {
         15 => Input::HandOn,
         16 => Input::Stop,
         17 => Input::Memory(MemoryUse { used_bytes: from.number()?, limit_bytes: from.number()? }),
+        18 => Input::JobDone { id: JobId(from.number()?) },
         _ => return None,
     })
 }
@@ -136,6 +138,7 @@ mod tests {
             done(Ok(DiskReply::Data("\0a\0\0".into()))),
             Input::Removed { by: NodeId(7) },
             Input::Hashed { id: HashId(1), hash: u32::MAX },
+            Input::JobDone { id: JobId(2) },
         ] {
             let mut bytes = Vec::new();
             put(&mut bytes, &input);

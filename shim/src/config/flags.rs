@@ -145,7 +145,7 @@ flags! {
         "MVCC history that auto-compaction keeps: hours or a duration such as 30m in periodic mode, a number of \
          revisions in revision mode. 0 disables auto-compaction";
     "compaction-batch-limit", "1000", "Maximum number of key versions examined in each compaction batch, at most 10000";
-    "compaction-sleep-interval", "10ms", "Pause between compaction batches; up to 50ms longer under load";
+    "compaction-sleep-interval", "10ms", "Pause between compaction batches. Under load, writes replace the batches";
     "corrupt-check-time", "0s",
         "Interval between corruption checks, which compare a hash of all data across members. 0s disables them";
     "compact-hash-check-time", "1m",

@@ -105,12 +105,22 @@ impl Disk {
             let (done, measure, host) = (Arc::clone(&self.done), Arc::clone(&self.measure), self.host.clone());
             let (name, running) = (format!("disk-{}", self.workers.len()), Arc::clone(&self.running));
             self.host.dedicated(&name, async move {
-                while let Some((op, action)) = issued.recv().await {
-                    let begun = syncs(&action).map(|what| (what, host.now()));
-                    let result = worker.perform(action).await;
-                    host.blocked().await;
-                    begun.into_iter().for_each(|(what, begun)| measure(what, host.now() - begun));
-                    done(op, result);
+                let mut results = Vec::new();
+                while let Some(first) = issued.recv().await {
+                    let mut next = Some(first);
+                    while let Some((op, action)) = next {
+                        let is_append = matches!(action, DiskAction::Append { .. });
+                        let begun = syncs(&action).map(|what| (what, host.now()));
+                        let result = worker.perform(action).await;
+                        host.blocked().await;
+                        begun.into_iter().for_each(|(what, begun)| measure(what, host.now() - begun));
+                        next = (is_append && result.is_ok()).then(|| issued.try_recv().ok()).flatten();
+                        results.push((op, result));
+                        // A write is reported with the fsync that follows it, so that the node wakes up once for both.
+                        if !matches!(next, Some((_, DiskAction::Sync { .. }))) {
+                            results.drain(..).for_each(|(op, result)| done(op, result));
+                        }
+                    }
                 }
                 drop((worker, running));
             })?;

@@ -167,9 +167,7 @@ impl Worker {
     fn read(&mut self, name: &FileName, offset: u64, len: u64) -> io::Result<Bytes> {
         let file = &self.open(name)?.file;
         let rest = file.metadata()?.len.saturating_sub(offset).min(len);
-        let mut bytes = vec![0; usize::try_from(rest).map_err(io::Error::other)?];
-        file.read_exact_at(&mut bytes, offset)?;
-        Ok(bytes.into())
+        file.read_vec_at(usize::try_from(rest).map_err(io::Error::other)?, offset).map(Bytes::from)
     }
 
     fn rename(&mut self, from: &FileName, to: FileName) -> io::Result<()> {

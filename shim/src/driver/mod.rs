@@ -2,11 +2,14 @@
 //!
 //! The loop is the same in every environment; an [`IoBackend`] supplies the clock, the inputs and the I/O. A real
 //! member uses a blocking thread (`real_backend`), and a simulated runtime uses tasks. The loop upholds two invariants,
-//! so that no backend can break them: a step's view is published before its first effect, and effects are dispatched
-//! immediately and in order. Under overload, clients' requests wait for their turn, and all other inputs pass them.
+//! so that no backend can break them: a step's view is published before clients get anything from it, and effects are
+//! dispatched in order. The view is published once for a batch of steps, because apply has to copy whatever it shares
+//! with that view. Under overload, clients' requests wait for their turn, and all other inputs pass them.
 
 pub(crate) mod budgets;
 pub(crate) mod calls;
+#[cfg(test)]
+mod cost_tests;
 pub(crate) mod fair_queue;
 #[cfg(test)]
 pub(crate) mod fake_node;
@@ -18,12 +21,13 @@ pub(crate) mod lanes;
 pub(crate) mod meetings;
 pub(crate) mod member_status;
 mod pending;
+mod published;
 pub(crate) mod require_leader;
 pub(crate) mod slowed;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,23 +36,25 @@ use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::encryption::Encryption;
 use detcd_core::types::{DiskOp, NodeId, StreamId};
 use detcd_core::{
-    DiskAction, Effect, HaltReason, Input, Instant, Listing, MemoryUse, Node, NodeConfig, NodeStatus, Note, Outputs,
+    DiskAction, Effect, HaltReason, Input, Instant, Job, Listing, Node, NodeConfig, NodeStatus, Note, Outputs, Phase,
     StoreView, StreamOp,
 };
 use detcd_recording::{Beginning, Recorder, SOURCE};
-use tokio::sync::watch;
 
 use self::fair_queue::{Client, QueueLimits};
-use self::inbox::{Answer, Item, Pushed};
-use self::member_status::{MemoryStatus, Usage};
+use self::inbox::{Answer, Item, Pushed, Waiting};
 use self::pending::{Call, Pending};
-use self::slowed::Slowed;
+pub use self::published::Published;
 pub use crate::os::environment::Step;
 
+/// The phase that is published before the node is opened.
+pub(crate) const BEFORE_START: Phase = Phase::Loading { read_bytes: 0, total_bytes: 0 };
 /// The longest that the loop waits for an input, even if the node has requested no wake-up.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Within a batch of inputs, the node's timer is checked once per this many, so that a long batch cannot delay it.
-const ITEMS_BETWEEN_WAKEUPS: usize = 32;
+const ITEMS_BETWEEN_WAKEUPS: usize = 64;
+/// The responses of a batch are released early once its steps have taken this long.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The environment of the event loop: its only source of time and inputs, and the destination of its I/O.
 ///
@@ -60,6 +66,12 @@ pub trait IoBackend {
     /// Moves all queued items to the empty vector `into`, in arrival order, waiting at most `timeout` for the first. A
     /// backend with a dedicated thread may block instead of returning `Pending`.
     fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) -> impl Future<Output = ()>;
+
+    /// Returns whether the tasks that serve clients run on the node's thread. They then cannot miss the published view
+    /// during a batch, so the driver withdraws it. Such a backend must not read that view itself.
+    fn shares_thread(&self) -> bool {
+        false
+    }
 
     /// Ends a batch of steps, before each [`IoBackend::take`]. In a simulation, their CPU time passes here.
     fn end_batch(&mut self) -> impl Future<Output = ()> {
@@ -75,6 +87,12 @@ pub trait IoBackend {
 
     /// Computes a hash of the store in the background. The result must come back as an input.
     fn hash(&mut self, work: HashWork);
+
+    /// Runs a job in the background. Its completion must come back as an input. A backend without background threads
+    /// returns the job, and the driver runs it.
+    fn run_job(&mut self, job: Job) -> Option<Job> {
+        Some(job)
+    }
 
     /// Drops a large value in the background, so that freeing it does not stall the node.
     fn discard(&mut self, garbage: Garbage);
@@ -112,97 +130,12 @@ pub enum End {
     Failed(String),
 }
 
-/// The node's latest store view and status, readable from any thread.
-#[derive(Debug)]
-pub struct Published {
-    view: Mutex<StoreView>,
-    status: watch::Sender<NodeStatus>,
-    auth_enabled: CachePadded<AtomicBool>,
-    watchers: AtomicUsize,
-    is_hash_urgent: AtomicBool,
-    /// The totals of the console's statistics, if it is enabled.
-    pub(crate) usage: Mutex<Option<Usage>>,
-    /// The last measurement of the memory.
-    pub(crate) memory: Mutex<Option<MemoryStatus>>,
-    /// The clients that had to wait for their turn.
-    pub(crate) slowed: Slowed,
-    /// The meetings with other clusters.
-    pub(crate) meetings: meetings::Meetings,
-}
-
-/// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
-#[derive(Debug)]
-#[repr(align(128))]
-struct CachePadded<T>(T);
-
-impl Published {
-    pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
-        let auth_enabled = CachePadded(AtomicBool::new(view.auth().is_enabled()));
-        Published {
-            auth_enabled,
-            watchers: AtomicUsize::new(0),
-            is_hash_urgent: AtomicBool::new(false),
-            usage: Mutex::default(),
-            memory: Mutex::default(),
-            slowed: Slowed::default(),
-            meetings: Default::default(),
-            view: Mutex::new(view),
-            status: watch::Sender::new(status),
-        }
-    }
-
-    /// Returns an immutable view of the store as of the last step.
-    pub fn view(&self) -> StoreView {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Returns whether auth is enabled. Every request checks this, so it does not take the view's lock.
-    pub(crate) fn auth_enabled(&self) -> bool {
-        self.auth_enabled.0.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of watchers on this node.
-    pub(crate) fn watchers(&self) -> usize {
-        self.watchers.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether the last measurement of the memory reached the warning level.
-    pub(crate) fn is_memory_scarce(&self) -> bool {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|status| {
-            let used_bytes = status.used_bytes + status.reserved_bytes;
-            MemoryUse { used_bytes, limit_bytes: status.limit_bytes }.reaches(MemoryUse::WARNING_PERCENT)
-        })
-    }
-
-    /// See [`Node::is_hash_urgent`].
-    pub(crate) fn is_hash_urgent(&self) -> bool {
-        self.is_hash_urgent.load(Ordering::Relaxed)
-    }
-
-    /// Subscribes to the node's status. The receiver always holds the latest value, but is not woken when only the log
-    /// indexes, the state digest or the disk-full flag change.
-    pub fn status(&self) -> watch::Receiver<NodeStatus> {
-        self.status.subscribe()
-    }
-
-    pub(crate) fn publish_view(&self, view: StoreView) {
-        if self.auth_enabled() != view.auth().is_enabled() {
-            self.auth_enabled.0.store(view.auth().is_enabled(), Ordering::Relaxed);
-        }
-        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
-    }
-
-    pub(crate) fn publish_status(&self, new: NodeStatus) {
-        self.status.send_if_modified(|old| {
-            let soft_state = |status: &NodeStatus| {
-                let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
-                (phase, role, term, leader, unheard, version, readiness, members, status.encryption)
-            };
-            let changed = soft_state(old) != soft_state(&new);
-            *old = new;
-            changed
-        });
-    }
+/// An effect that waits until the view is published.
+enum Held {
+    Answer(Waiting, Answer),
+    Push(tokio::sync::mpsc::UnboundedSender<Pushed>, Pushed),
+    /// Until then, the published view may share it, and so be the one that frees it.
+    Garbage(Garbage),
 }
 
 /// The event loop that runs a node on an I/O backend.
@@ -210,9 +143,11 @@ pub struct Driver<B> {
     node: Node,
     backend: B,
     published: Arc<Published>,
-    /// Copies of the published view and status, so that a step that changes neither takes no lock.
-    view: StoreView,
+    /// A copy of the published status, so that a batch that does not change it takes no lock.
     status: NodeStatus,
+    held: Vec<Held>,
+    /// The start of the first step whose view is not published yet.
+    unpublished_since: Option<Instant>,
     calls: Pending,
     /// Ordered: when the node exits, the channels must close in a deterministic order for the simulator.
     streams: BTreeMap<StreamId, tokio::sync::mpsc::UnboundedSender<Pushed>>,
@@ -257,14 +192,14 @@ impl<B: IoBackend> Driver<B> {
         });
         let calls = Pending::new(config.calls_waiting_max, QueueLimits::default());
         let node = Node::open_encrypted(config, encryption, listing, now, &mut outputs);
-        let view = node.view();
         let status = node.status();
         Driver {
-            published: Arc::new(Published::new(view.clone(), status)),
-            view,
+            published: Arc::new(Published::new(node.view(), status)),
             status,
             node,
             backend,
+            held: Vec::new(),
+            unpublished_since: None,
             calls,
             streams: BTreeMap::new(),
             outputs,
@@ -280,7 +215,7 @@ impl<B: IoBackend> Driver<B> {
 
     /// Makes the driver publish to a handle that is older than its node, before it runs.
     pub(crate) fn publishing_to(self, published: Arc<Published>) -> Driver<B> {
-        published.publish_view(self.view.clone());
+        published.publish_view(self.node.view());
         published.publish_status(self.status);
         Driver { published, ..self }
     }
@@ -298,6 +233,7 @@ impl<B: IoBackend> Driver<B> {
         self.perform(self.backend.now());
         let mut items = Vec::new();
         let mut woken_at = self.backend.now();
+        self.publish();
         let end = loop {
             if let Some(end) = self.end.clone() {
                 break end;
@@ -308,14 +244,13 @@ impl<B: IoBackend> Driver<B> {
             let timeout = self.node.next_wakeup().at.since(now).min(self.calls.due_in(now));
             self.backend.take(timeout.min(WAIT_MAX), &mut items).await;
             woken_at = self.backend.now();
-            for (number, item) in items.drain(..).enumerate() {
-                if number % ITEMS_BETWEEN_WAKEUPS == 0 {
-                    self.wake_if_due();
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.process(&mut items))) {
+                if self.backend.shares_thread() {
+                    // Readers would wait forever, and the process could not exit.
+                    self.published.publish_view(self.node.view());
                 }
-                self.accept(item);
+                resume_unwind(panic);
             }
-            self.wake_if_due();
-            self.admit_queued();
         };
         self.backend.close();
         self.calls = Pending::new(0, QueueLimits::default());
@@ -329,6 +264,21 @@ impl<B: IoBackend> Driver<B> {
         (self.backend, self.node)
     }
 
+    /// Steps the node with `items` and with whatever else is due, and publishes the result.
+    fn process(&mut self, items: &mut Vec<Item>) {
+        for (number, item) in items.drain(..).enumerate() {
+            if number % ITEMS_BETWEEN_WAKEUPS == 0 {
+                self.wake_if_due();
+            }
+            self.accept(item);
+        }
+        self.admit_queued();
+        self.wake_if_due();
+        // That step may have ended requests, and so given others their turn.
+        self.admit_queued();
+        self.publish();
+    }
+
     fn wake_if_due(&mut self) {
         let now = self.backend.now();
         if self.node.next_wakeup().at <= now {
@@ -338,10 +288,15 @@ impl<B: IoBackend> Driver<B> {
 
     /// Passes the node the requests whose turn has come.
     fn admit_queued(&mut self) {
+        let mut admitted = 0;
         while self.end.is_none() && self.calls.has_queued() {
             let now = self.backend.now();
             let Some(input) = self.calls.next(&self.published, now) else { break };
             self.step(now, input);
+            admitted += 1;
+            if admitted % ITEMS_BETWEEN_WAKEUPS == 0 {
+                self.wake_if_due();
+            }
         }
     }
 
@@ -359,10 +314,12 @@ impl<B: IoBackend> Driver<B> {
             }
             Item::Call { call, caller, deadline, request, waiting } => {
                 let call = Call { call, caller, deadline, request };
-                let auth = self.view.auth();
-                let user = |caller: &Caller| match auth.identify(caller) {
-                    Caller::User { name, .. } if auth.is_enabled() => Some(Client::User(name)),
-                    _ => None,
+                let user = |caller: &Caller| {
+                    let view = self.node.view();
+                    match view.auth().identify(caller) {
+                        Caller::User { name, .. } if view.auth().is_enabled() => Some(Client::User(name)),
+                        _ => None,
+                    }
                 };
                 if let Some(input) = self.calls.begin(call, waiting, user, &self.published, now) {
                     self.step(now, input);
@@ -380,6 +337,12 @@ impl<B: IoBackend> Driver<B> {
         if self.end.is_some() {
             return;
         }
+        if self.unpublished_since.is_some_and(|since| now.since(since) >= HOLD_TIME_MAX) {
+            self.publish();
+        }
+        if self.unpublished_since.is_none() && self.backend.shares_thread() {
+            self.published.withdraw_view();
+        }
         if let Some(recorder) = &mut self.recorder {
             recorder.takes(now, &input);
         }
@@ -387,9 +350,9 @@ impl<B: IoBackend> Driver<B> {
         self.perform(now);
     }
 
-    /// Publishes the view and status of the last step, and then performs its effects. In this order, a client that has
-    /// its response also sees its write in the published view.
+    /// Reports the last step and performs its effects, except that those for clients are held.
     fn perform(&mut self, began: Instant) {
+        self.unpublished_since.get_or_insert(began);
         let view = self.node.view();
         let status = self.node.status();
         if let Some(recorder) = &mut self.recorder {
@@ -398,41 +361,57 @@ impl<B: IoBackend> Driver<B> {
         self.backend.observe(&Step { began, outputs: &self.outputs, node: &self.node, status: &status, view: &view });
         self.backend.stepped(&self.outputs.notes, &status, &view);
         self.calls.add_applied(&self.outputs.activity);
-        if !view.is_same(&self.view) {
-            self.published.publish_view(view.clone());
-            self.view = view;
-        }
-        if status != self.status {
-            self.published.publish_status(status);
-            self.status = status;
-        }
-        self.published.watchers.store(self.node.watcher_count(), Ordering::Relaxed);
-        self.published.is_hash_urgent.store(self.node.is_hash_urgent(), Ordering::Relaxed);
         for effect in self.outputs.effects.drain(..) {
             match effect {
                 Effect::Send { to, kind: _, frame } => self.backend.send(to, frame),
-                Effect::Reply { call, result } => self.calls.answer(call, Answer::Reply(result), began),
+                Effect::Reply { call, result } => {
+                    let waiting = self.calls.finish(call, result.is_ok(), began);
+                    self.held.extend(waiting.map(|waiting| Held::Answer(waiting, Answer::Reply(result))));
+                }
                 Effect::Read { call, request, view, header } => {
-                    self.calls.answer(call, Answer::Read { request, view, header }, began);
+                    let answer = Answer::Read { request, view, header };
+                    self.held.extend(self.calls.finish(call, true, began).map(|it| Held::Answer(it, answer)));
                 }
                 Effect::Push { stream, batch } => {
-                    if let Some(pushes) = self.streams.get(&stream) {
-                        // If the client has disconnected, the node learns that from the stream's `StreamOp::Close`.
-                        let _ = pushes.send(Pushed::Batch(batch));
-                    }
+                    self.held.extend(self.streams.get(&stream).map(|it| Held::Push(it.clone(), Pushed::Batch(batch))));
                 }
                 Effect::EndStream { stream, status } => {
-                    if let Some(pushes) = self.streams.remove(&stream) {
-                        let _ = pushes.send(Pushed::End(status));
-                    }
+                    self.held.extend(self.streams.remove(&stream).map(|it| Held::Push(it, Pushed::End(status))));
                 }
                 Effect::Disk { op, action } => self.backend.issue(op, action),
                 Effect::Hash(work) => self.backend.hash(work),
-                Effect::Discard(garbage) => self.backend.discard(garbage),
+                Effect::Discard(garbage) => self.held.push(Held::Garbage(garbage)),
                 Effect::Stopped => self.end = Some(End::Stopped),
                 Effect::Halt(reason) => self.end = Some(End::Halted(reason)),
             }
         }
+        let returned: Vec<Job> = self.outputs.jobs.drain(..).filter_map(|job| self.backend.run_job(job)).collect();
         self.outputs.clear();
+        // The node runs a job itself when it needs the result.
+        for input in returned.iter().filter_map(Job::completion) {
+            self.step(began, input);
+        }
+    }
+
+    /// Publishes the view and the status, and then releases the held effects. In this order, a client that has its
+    /// response also sees its write in the published view.
+    fn publish(&mut self) {
+        if self.unpublished_since.take().is_none() {
+            return;
+        }
+        self.published.publish_node(&self.node);
+        let status = self.node.status();
+        if status != self.status {
+            self.published.publish_status(status);
+            self.status = status;
+        }
+        for held in self.held.drain(..) {
+            match held {
+                Held::Answer(waiting, answer) => waiting.answer(answer),
+                // If the client has disconnected, the node learns that from the stream's `StreamOp::Close`.
+                Held::Push(pushes, pushed) => drop(pushes.send(pushed)),
+                Held::Garbage(garbage) => self.backend.discard(garbage),
+            }
+        }
     }
 }

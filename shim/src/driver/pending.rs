@@ -94,7 +94,7 @@ impl Pending {
     ) -> Option<Input> {
         published.slowed.record(&client, now - arrived_at, outcome == Outcome::Refused, now);
         if outcome == Outcome::Refused {
-            self.answer(call, Answer::Reply(Err(Status::TooManyRequests)), now);
+            self.finish(call, false, now)?.answer(Answer::Reply(Err(Status::TooManyRequests)));
             return None;
         }
         let (_, ticket) = self.calls.get_mut(&call).expect("a waiting request is pending");
@@ -124,21 +124,14 @@ impl Pending {
         self.queues[0].next_due().min(self.queues[1].next_due()).since(now)
     }
 
-    /// Answers a request, unless it was canceled.
-    pub fn answer(&mut self, call: CallId, answer: Answer, now: Instant) {
-        let is_success = !matches!(answer, Answer::Reply(Err(_)));
-        if let Some(waiting) = self.remove(call, is_success, now) {
-            waiting.answer(answer);
-        }
-    }
-
     /// Drops a request whose client has gone. Returns whether the node may know of it.
     pub fn cancel(&mut self, call: CallId, now: Instant) -> bool {
-        self.remove(call, false, now);
+        self.finish(call, false, now);
         self.queues.iter_mut().all(|queue| queue.remove(call).is_none())
     }
 
-    fn remove(&mut self, call: CallId, is_success: bool, now: Instant) -> Option<Waiting> {
+    /// Ends a request, and returns its reply channel, unless it was canceled.
+    pub fn finish(&mut self, call: CallId, is_success: bool, now: Instant) -> Option<Waiting> {
         let (waiting, ticket) = self.calls.remove(&call)?;
         if let Some(ticket) = ticket {
             self.queues[ticket.class as usize].finish(ticket, is_success, now);

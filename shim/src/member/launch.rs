@@ -10,7 +10,9 @@ use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 
 use super::after_loading;
+use super::jobs::Jobs;
 use super::real_backend::{self, RealBackend};
+use super::turns::Turns;
 use crate::archive::Feed;
 use crate::bootstrap::error::StartError;
 use crate::bootstrap::start::Start;
@@ -20,12 +22,13 @@ use crate::disk::own_directories::OwnDirectories;
 use crate::disk::{DataDir, Disk, Done};
 use crate::driver::fair_queue::QueueLimits;
 use crate::driver::inbox::Inbox;
-use crate::driver::{Driver, End, Published, hashing};
+use crate::driver::{BEFORE_START, Driver, End, Published, hashing};
 use crate::encryption::Keys;
 use crate::metrics::Metrics;
 use crate::observe::node::NodeObserver;
 use crate::os::environment::Limit;
 use crate::os::host::Task;
+use crate::os::tasks::Runtime;
 use crate::peers::Outboxes;
 
 const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
@@ -63,7 +66,7 @@ pub(super) struct Launched {
 
 impl Handles {
     pub fn new() -> Handles {
-        let status = NodeStatus::of_phase(Phase::Loading { read_bytes: 0, total_bytes: 0 });
+        let status = NodeStatus::of_phase(BEFORE_START);
         let published = Arc::new(Published::new(Default::default(), status));
         Handles { published, inbox: Arc::default(), end: watch::Sender::default(), launched: Arc::default() }
     }
@@ -136,7 +139,7 @@ impl Launch {
         Ok(Launched { tasks: [link, guard], copier })
     }
 
-    /// Opens the node, and starts its driver on a dedicated thread.
+    /// Opens the node, and starts its driver.
     fn start_driver(&mut self, config: NodeConfig, dir: Arc<DataDir>) -> Result<(), StartError> {
         let Handles { inbox, published, end, .. } = self.handles.clone();
         let host = self.start.dialer.host.clone();
@@ -152,9 +155,12 @@ impl Launch {
         let (garbage, mut discarded) = mpsc::unbounded_channel();
         host.dedicated("garbage", async move { while discarded.recv().await.is_some() {} })?;
         let (hashes, hash_queue) = mpsc::unbounded_channel();
+        let shared = Some(host.runtime()).filter(Runtime::has_one_worker);
         let backend = RealBackend {
             host: host.clone(),
             inbox: Arc::clone(&inbox),
+            turns: shared.as_ref().map(|_| Turns::default()),
+            jobs: Jobs::new(host.runtime(), Arc::clone(&inbox), config.background_threads),
             disk,
             peers: self.outboxes.clone(),
             unsent: None,
@@ -176,10 +182,8 @@ impl Launch {
         let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
         host.dedicated("hashes", hashing::run(host.clone(), hash_queue, published, Arc::clone(&inbox)))?;
         host.clone().dedicated("node", async move {
-            if let Err(error) = crate::logging::log_outputs::queue_on_this_thread(&host) {
-                tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
-            }
-            if AssertUnwindSafe(real_backend::run(driver, &end)).catch_unwind().await.is_err() {
+            let running = AssertUnwindSafe(real_backend::run(driver, host, shared, &end));
+            if !matches!(running.catch_unwind().await, Ok(Some(()))) {
                 inbox.close();
                 end.send_replace(Some(End::Panicked));
             }

@@ -1,8 +1,10 @@
 //! Starts and stops a complete member: its listeners, data directory, node, peer connections and client services.
 
+mod jobs;
 mod launch;
 pub(crate) mod real_backend;
 mod scaling;
+mod turns;
 
 use std::io;
 use std::net::SocketAddr;
@@ -47,6 +49,9 @@ use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes};
 use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
+
+/// More threads would not load a checkpoint faster than the node can index it.
+const BACKGROUND_THREADS_MAX: usize = 8;
 
 /// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
 /// disk. A second signal ends the process at once.
@@ -97,7 +102,11 @@ impl Member {
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let mut node_config = config.node_config(host.seed()?);
+        node_config.background_threads = host.processors().min(BACKGROUND_THREADS_MAX);
+        node_config.batches_calls = true;
         let budgets = fit_to_limit(&mut node_config, &config, &host);
+        // Large reads keep all threads busy at startup. This limit is fitted to the memory.
+        node_config.checkpoint_read_bytes = usize::try_from(node_config.log_bytes_max / 16).expect("a few MiB");
         host.simulated().inspect(|environment| environment.tune(&mut node_config));
 
         let node = Handles::new();

@@ -1,4 +1,4 @@
-//! The I/O backend of a real member: a blocking node thread, disk worker threads and peer connections.
+//! The I/O backend of a real member: the node's thread, disk workers, background jobs and peer connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,15 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use detcd_core::effect::{Garbage, HashWork};
 use detcd_core::types::{DiskOp, NodeId};
-use detcd_core::{DiskAction, Instant, NodeStatus, Note, StoreView};
+use detcd_core::{DiskAction, Instant, Job, NodeStatus, Note, StoreView};
 use tokio::sync::{mpsc, watch};
 
+use super::jobs::Jobs;
+use super::turns::Turns;
 use crate::disk::Disk;
 use crate::driver::inbox::{Inbox, Item};
 use crate::driver::{Driver, End, IoBackend};
 use crate::observe::node::NodeObserver;
 use crate::os::environment::Step;
 use crate::os::host::Host;
+use crate::os::tasks::Runtime;
 use crate::peers::Outboxes;
 
 /// How long to wait for disk actions in flight after the node has halted.
@@ -29,6 +32,10 @@ pub struct RealBackend {
     pub host: Host,
     /// The node's input queue.
     pub inbox: Arc<Inbox>,
+    /// Set if the node shares the thread of the connections.
+    pub turns: Option<Turns>,
+    /// Runs the background jobs.
+    pub jobs: Arc<Jobs>,
     /// The disk workers.
     pub disk: Disk,
     /// The send queues to the peers.
@@ -50,6 +57,10 @@ impl IoBackend for RealBackend {
         self.host.now()
     }
 
+    fn shares_thread(&self) -> bool {
+        self.turns.is_some() || self.host.simulated().is_some()
+    }
+
     async fn end_batch(&mut self) {
         self.flush();
         if let Some(environment) = self.host.simulated() {
@@ -58,6 +69,10 @@ impl IoBackend for RealBackend {
     }
 
     async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
+        if let Some(turns) = &mut self.turns {
+            turns.wait(&self.host, &self.inbox, timeout).await;
+            return self.inbox.take(Duration::ZERO, into);
+        }
         let Some(environment) = self.host.simulated() else { return self.inbox.take(timeout, into) };
         self.host.within(timeout, self.inbox.filled()).await;
         self.inbox.take(Duration::ZERO, into);
@@ -80,6 +95,11 @@ impl IoBackend for RealBackend {
     fn hash(&mut self, work: HashWork) {
         // This cannot fail: the hashing thread runs until the backend is dropped.
         let _ = self.hashes.send(work);
+    }
+
+    fn run_job(&mut self, job: Job) -> Option<Job> {
+        self.jobs.start(job);
+        None
     }
 
     fn discard(&mut self, garbage: Garbage) {
@@ -121,12 +141,27 @@ impl RealBackend {
     }
 }
 
-/// Runs the node on a dedicated thread until it stops or halts, and sends the reason to `end`.
+/// Runs the node until it stops or halts, on `shared` or else on this thread, which must be a dedicated one. Sends the
+/// reason to `end`. Returns `None` if the task on `shared` has failed.
 ///
 /// A clean stop is reported after all disk actions have finished. A halt is reported before waiting for the disk,
 /// because a hung disk may be its cause.
-pub async fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End>>) {
-    let how = driver.run().await;
+pub async fn run(
+    mut driver: Driver<RealBackend>,
+    host: Host,
+    shared: Option<Runtime>,
+    end: &watch::Sender<Option<End>>,
+) -> Option<()> {
+    let running = async move {
+        if let Err(error) = crate::logging::log_outputs::queue_on_this_thread(&host) {
+            tracing::warn!(%error, "cannot start the log thread; a blocked log output will block this member");
+        }
+        (driver.run().await, driver)
+    };
+    let (how, driver) = match shared {
+        Some(runtime) => runtime.run(running).await?,
+        None => running.await,
+    };
     let (backend, _node) = driver.into_parts();
     if how == End::Stopped {
         backend.disk.close(None).await;
@@ -136,6 +171,7 @@ pub async fn run(mut driver: Driver<RealBackend>, end: &watch::Sender<Option<End
         end.send_replace(Some(how));
         backend.disk.close(Some(DISK_TIME_MAX)).await;
     }
+    Some(())
 }
 
 #[cfg(test)]
@@ -147,8 +183,8 @@ mod tests {
     use detcd_core::{DiskError, Input};
     use std::sync::Mutex;
 
-    #[test]
-    fn a_node_that_halts_says_why_before_it_waits_for_a_disk_that_hangs() {
+    #[tokio::test]
+    async fn a_node_that_halts_says_why_before_it_waits_for_a_disk_that_hangs() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = Arc::new(DataDir::open(folder.path()).expect("a data directory"));
         let Ok(Command::Run(given)) = flags::parse([], []) else { panic!("no flags at all make a member") };
@@ -176,9 +212,21 @@ mod tests {
         let driver = Driver::open(
             config,
             listing,
-            RealBackend { host, inbox, disk, peers, unsent: None, hashes, garbage, observer, archive: None },
+            RealBackend {
+                jobs: Jobs::new(host.runtime(), Arc::clone(&inbox), 0),
+                host,
+                inbox,
+                turns: None,
+                disk,
+                peers,
+                unsent: None,
+                hashes,
+                garbage,
+                observer,
+                archive: None,
+            },
         );
-        let thread = std::thread::spawn(move || crate::os::tasks::block_on(run(driver, &end)));
+        let thread = std::thread::spawn(move || crate::os::tasks::block_on(run(driver, Host::start(), None, &end)));
         let begin = std::time::Instant::now();
         while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
             std::thread::sleep(Duration::from_millis(5));

@@ -8,9 +8,10 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::scaling::{Advice, Pod, Probe, Size, Step, advise, awaits_removal, next_step};
 use detcd_core::start::Answer;
 use detcd_core::types::NodeId;
-use detcd_core::{Phase, Role, StoreView};
+use detcd_core::{Role, StoreView};
 use futures_util::future::join_all;
 
+use crate::driver::BEFORE_START;
 use crate::driver::calls::Calls;
 use crate::logging::Repeated;
 use crate::net::kubernetes::StatefulSet;
@@ -129,7 +130,7 @@ impl Scaling {
         let began = host.now();
         let mut notice = Repeated::default();
         // A member that still waits to start has no vote.
-        while self.calls.status().phase != (Phase::Loading { read_bytes: 0, total_bytes: 0 }) {
+        while self.calls.status().phase != BEFORE_START {
             let last = self.set.last_answer();
             let size = self.set.size().await;
             if !awaits_removal(self.set.config.ordinal, &size, last.as_ref(), host.now().since(began)) {

@@ -120,6 +120,11 @@ pub trait FileSystem: Send + Sync {
 pub trait OpenFile: Debug + Send + Sync {
     fn metadata(&self) -> io::Result<Metadata>;
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Like `read_exact_at`, into a new buffer.
+    fn read_vec_at(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Extends a file of `from` bytes with zeros to `to` bytes, and reserves the space.
     fn grow(&self, from: u64, to: u64) -> io::Result<()>;

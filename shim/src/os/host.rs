@@ -122,8 +122,12 @@ impl Host {
     /// Returns the number of threads for one kind of CPU-bound work: half the CPUs, because the node and disk threads
     /// need the rest.
     pub fn worker_threads(&self) -> usize {
-        let processors = std::thread::available_parallelism().ok().filter(|_| self.simulated.is_none());
-        processors.map_or(1, |processors| processors.get().div_ceil(2))
+        self.processors().div_ceil(2)
+    }
+
+    /// Returns the number of CPUs that the process may use.
+    pub(crate) fn processors(&self) -> usize {
+        std::thread::available_parallelism().ok().filter(|_| self.simulated.is_none()).map_or(1, usize::from)
     }
 
     /// Lowers the CPU priority of the calling thread. Only Linux has a priority for each thread.

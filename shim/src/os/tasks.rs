@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, abortable};
 use tokio::sync::oneshot;
 
+use super::environment::Environment;
 use super::host::Host;
 
 /// A spawned task that is aborted when this handle is dropped.
@@ -45,6 +46,37 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         self.abort();
+    }
+}
+
+/// A handle on the runtime of a member's tasks.
+#[derive(Clone)]
+pub(crate) enum Runtime {
+    Real(tokio::runtime::Handle),
+    Simulated(Arc<dyn Environment>),
+}
+
+impl Runtime {
+    /// Runs `work` on the blocking thread pool.
+    pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        match self {
+            Runtime::Real(handle) => drop(handle.spawn_blocking(work)),
+            Runtime::Simulated(environment) => environment.spawn(Box::pin(async { work() })),
+        }
+    }
+
+    /// Returns whether exactly one thread runs all tasks, and does nothing else.
+    pub(crate) fn has_one_worker(&self) -> bool {
+        let Runtime::Real(handle) = self else { return false };
+        handle.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread && handle.metrics().num_workers() == 1
+    }
+
+    /// Runs `future` as a task. Returns `None` if it panics or the runtime shuts down.
+    pub(crate) async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Option<T> {
+        match self {
+            Runtime::Real(handle) => handle.spawn(future).await.ok(),
+            Runtime::Simulated(_) => Some(future.await),
+        }
     }
 }
 
@@ -88,6 +120,14 @@ impl Host {
             drop(done.send(value));
         });
         result.await.expect("the function has panicked")
+    }
+
+    /// Returns a handle with which any thread can run work on the current runtime.
+    pub(crate) fn runtime(&self) -> Runtime {
+        match &self.simulated {
+            Some(environment) => Runtime::Simulated(Arc::clone(environment)),
+            None => Runtime::Real(tokio::runtime::Handle::current()),
+        }
     }
 
     /// Runs a future on a thread of its own, which it may block. There is no tokio runtime on that thread, so the

@@ -112,6 +112,7 @@ impl Kind {
                 ..
             } => Kind::Wal,
             Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. } => Kind::Disk,
+            Observation::Io { event: IoEvent::JobStarted | IoEvent::JobDone, .. } => Kind::Disk,
             Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
             Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,
             Observation::Io { .. } => Kind::Call,

@@ -27,6 +27,7 @@ impl Checker for NoPanic {
             Task::Open => " when opened",
             Task::Step => "",
             Task::Read => " while it executed a read",
+            Task::Job => " in a background job",
             Task::Hash => " while it hashed",
         };
         Err(Violation::crash(NAME, seen.at, format!("{machine} panicked{when}: {message}")))

@@ -178,6 +178,8 @@ pub enum Task {
     Read,
     /// The computation of a hash, outside the node.
     Hash,
+    /// A background job.
+    Job,
 }
 
 /// The true state of a machine.

@@ -77,6 +77,8 @@ knobs! {
     checkpoint_entries: 1..=u64::MAX, Member(5), Small(4, [3, 50], [3, 400]);
     /// How much the WAL must grow before a checkpoint is due, in percent of the size of the state.
     checkpoint_growth_percent: 0..=10_000, Member(12), Always([0, 100]);
+    /// Members wait for up to this percentage more of that growth, so that their checkpoints do not coincide.
+    checkpoint_stagger_percent: 0..=100, Cluster(66), Sometimes(66, 300, [0, 100]);
     /// The size of the chunks in which a checkpoint is written and a snapshot is sent; a slow link gets smaller ones.
     checkpoint_chunk_bytes: 1..=GIB, Member(6), Small(5, [CHUNK_BYTES_MIN, 1 << 10], [CHUNK_BYTES_MIN, 16 << 10]);
     /// How many applied entries stay in memory for followers that lag behind.
@@ -89,6 +91,10 @@ knobs! {
     compress_step_bytes: 1..=GIB, Member(62), Among(60, 400, [64, 2 << 10]);
     /// If 0, a member compresses nothing, and decompresses the snapshots that it receives.
     compress_values in compresses_values: 0..=1, Member(63), Among(60, 80, [0, 1]);
+    /// If not 0, background jobs compress values, and encode and verify checkpoints. The server always has them.
+    background_threads: 0..=64, Member(64), Sometimes(64, 500, [1, 2]);
+    /// If 1, the calls that arrive before a member's next wakeup form one batch, as they always do in the server.
+    batch_calls in batches_calls: 0..=1, Member(65), Sometimes(65, 300, [1, 1]);
     /// The approximate maximum size of one append message to a follower.
     append_bytes_max: 1..=GIB, Member(8), Small(7, [64, 1 << 10], [64, 16 << 10]);
     /// The maximum number of unacknowledged append messages to one follower.

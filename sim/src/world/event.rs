@@ -145,37 +145,152 @@ pub(super) type DiskAnswer = Result<DiskReply, DiskError>;
 
 #[derive(Debug)]
 pub(super) enum Event {
-    Wake { machine: MachineId, token: u64 },
-    Frame { from: Departure, to: MachineId, frame: Bytes },
-    MemoryDue { machine: MachineId, boot: u32 },
-    KeysDue { machine: MachineId },
-    Idle { machine: MachineId },
-    LinkHint { machine: MachineId, peer: MachineId, up: bool },
-    DiskDone { machine: MachineId, boot: u32, op: DiskOp, reply: DiskAnswer, durable: Option<Durable> },
-    ReadDue { machine: MachineId, boot: u32, call: CallId, read: Box<PendingRead> },
-    HashDue { machine: MachineId, boot: u32, work: Box<HashWork> },
-    Arrive { client: u32, attempt: u64, machine: MachineId, asked: Box<(OpId, Caller, Request)> },
-    Probe { machine: MachineId, boot: u32, draw: u64 },
-    Hangup { machine: MachineId, client: u32, attempt: u64 },
-    Answer { client: u32, attempt: u64, from: Departure, answer: Answer },
-    GiveUp { client: u32 },
-    Retry { client: u32, attempt: u64 },
-    OpDue { index: usize },
-    StreamIn { session: usize, generation: u64, machine: MachineId, what: StreamIn },
-    StreamOut { session: usize, generation: u64, from: Departure, batch: Vec<WatchMessage> },
-    StreamEnded { session: usize, generation: u64, from: Departure },
-    Watch { session: usize, generation: u64, timer: WatchTimer },
-    Lock { worker: u32, session: u64, timer: LockTimer },
-    Conversation { machine: MachineId, number: u64, word: ConversationEvent },
-    LockServiceReply { worker: u32, number: u64, from: Departure, reply: LockServiceReply },
+    Wake {
+        machine: MachineId,
+        token: u64,
+    },
+    Frame {
+        from: Departure,
+        to: MachineId,
+        frame: Bytes,
+    },
+    MemoryDue {
+        machine: MachineId,
+        boot: u32,
+    },
+    KeysDue {
+        machine: MachineId,
+    },
+    Idle {
+        machine: MachineId,
+    },
+    LinkHint {
+        machine: MachineId,
+        peer: MachineId,
+        up: bool,
+    },
+    DiskDone {
+        machine: MachineId,
+        boot: u32,
+        op: DiskOp,
+        reply: DiskAnswer,
+        durable: Option<Durable>,
+    },
+    ReadDue {
+        machine: MachineId,
+        boot: u32,
+        call: CallId,
+        read: Box<PendingRead>,
+    },
+    HashDue {
+        machine: MachineId,
+        boot: u32,
+        work: Box<HashWork>,
+    },
+    /// A background thread runs a job.
+    JobDue {
+        machine: MachineId,
+        boot: u32,
+        job: detcd_core::Job,
+    },
+    Arrive {
+        client: u32,
+        attempt: u64,
+        machine: MachineId,
+        asked: Box<(OpId, Caller, Request)>,
+    },
+    Probe {
+        machine: MachineId,
+        boot: u32,
+        draw: u64,
+    },
+    Hangup {
+        machine: MachineId,
+        client: u32,
+        attempt: u64,
+    },
+    Answer {
+        client: u32,
+        attempt: u64,
+        from: Departure,
+        answer: Answer,
+    },
+    GiveUp {
+        client: u32,
+    },
+    Retry {
+        client: u32,
+        attempt: u64,
+    },
+    OpDue {
+        index: usize,
+    },
+    StreamIn {
+        session: usize,
+        generation: u64,
+        machine: MachineId,
+        what: StreamIn,
+    },
+    StreamOut {
+        session: usize,
+        generation: u64,
+        from: Departure,
+        batch: Vec<WatchMessage>,
+    },
+    StreamEnded {
+        session: usize,
+        generation: u64,
+        from: Departure,
+    },
+    Watch {
+        session: usize,
+        generation: u64,
+        timer: WatchTimer,
+    },
+    Lock {
+        worker: u32,
+        session: u64,
+        timer: LockTimer,
+    },
+    Conversation {
+        machine: MachineId,
+        number: u64,
+        word: ConversationEvent,
+    },
+    LockServiceReply {
+        worker: u32,
+        number: u64,
+        from: Departure,
+        reply: LockServiceReply,
+    },
     Fault(Timer),
-    DelayedCrash { number: usize },
-    Start { machine: MachineId, boot: u32 },
-    PowerReturns { machine: MachineId },
-    Join { machine: MachineId },
-    Dismissed { machine: MachineId, by: MachineId },
-    Archiver { machine: MachineId, boot: u32, step: ArchiveStep },
-    StoreRequest { machine: MachineId, reply_to: Option<u32>, request: Box<archive::Request> },
+    DelayedCrash {
+        number: usize,
+    },
+    Start {
+        machine: MachineId,
+        boot: u32,
+    },
+    PowerReturns {
+        machine: MachineId,
+    },
+    Join {
+        machine: MachineId,
+    },
+    Dismissed {
+        machine: MachineId,
+        by: MachineId,
+    },
+    Archiver {
+        machine: MachineId,
+        boot: u32,
+        step: ArchiveStep,
+    },
+    StoreRequest {
+        machine: MachineId,
+        reply_to: Option<u32>,
+        request: Box<archive::Request>,
+    },
     ArchiveTick,
     Heal,
     Survey,

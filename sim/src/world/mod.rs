@@ -209,6 +209,7 @@ impl<'a> World<'a> {
             Event::LinkHint { machine, peer, up } => self.hint_arrives(machine, peer, up),
             Event::DiskDone { machine, boot, op, reply, durable } => self.disk_done(machine, boot, op, reply, durable),
             Event::ReadDue { machine, boot, call, read } => self.read_due(machine, boot, call, &read),
+            Event::JobDue { machine, boot, job } => self.job_due(machine, boot, job),
             Event::HashDue { machine, boot, work } => self.hash_due(machine, boot, *work),
             Event::Arrive { client, attempt, machine, asked } => self.call_arrives(client, attempt, machine, *asked),
             Event::Probe { machine, boot, draw } => self.probe_arrives(machine, boot, draw),

@@ -52,7 +52,7 @@ pub(crate) struct Clients {
     /// Keepalive responses that are ready to be sent.
     lease_replies: Vec<LeaseReply>,
     /// Physical compactions whose records are not deleted yet.
-    compacting: Vec<Compacting>,
+    pub(crate) compacting: Vec<Compacting>,
 }
 
 impl Clients {

@@ -8,11 +8,13 @@ pub(crate) mod full_peers;
 pub(crate) mod writes;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::consensus::{Consensus, Outgoing, RaftReady, Refusal, SoftState, entry_digest};
 use crate::contract::Status;
 use crate::disk_queue::DiskQueue;
 use crate::effect::{Note, Outputs};
+use crate::job::JobQueue;
 use crate::log::{Entry, EntryKind};
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
@@ -43,6 +45,13 @@ pub(crate) enum ProposeError {
 /// The interval, in ticks, between fsyncs of the durability watermark, if the log has grown.
 const WATERMARK_SYNC_INTERVAL_TICKS: u64 = 10;
 
+/// With [`crate::NodeConfig::batches_calls`], a batch waits for the commit of the one before it. It waits at most this
+/// long for each uncommitted entry, so that a light load is not delayed on a slow network.
+const LINGER_PER_ENTRY: Duration = Duration::from_micros(500);
+
+/// It also waits for at most one of this many parts of the heartbeat interval.
+const LINGER_PARTS: u32 = 20;
+
 /// The Raft log in memory and on disk.
 pub(crate) struct Log {
     pub(crate) consensus: Consensus,
@@ -50,12 +59,15 @@ pub(crate) struct Log {
     pub(crate) outgoing: Vec<Outgoing>,
     pub(crate) writer: wal::Writer,
     pub(crate) disk: DiskQueue,
+    pub(crate) jobs: JobQueue,
     /// The WAL writes that are not durable yet, with their start times.
     pub(crate) writes: WritesInFlight,
     /// The commit index that is known to be durable in the WAL.
     durable_commit: LogIndex,
     /// The outstanding write that persists a newer commit index, and that index.
     commit_write: Option<(WriteId, LogIndex)>,
+    /// The time until which new proposals wait for the commit of the last batch.
+    linger_until: Instant,
     pub(crate) ticks: u64,
     /// Whether an entry was rejected for lack of disk space since the WAL last gained space.
     pub(crate) has_refused_for_space: bool,
@@ -73,7 +85,7 @@ pub(crate) struct Log {
 
 impl Log {
     /// Creates the log from the recovered Raft state and the opened WAL.
-    pub(crate) fn new(consensus: Consensus, writer: wal::Writer, disk: DiskQueue) -> Log {
+    pub(crate) fn new(consensus: Consensus, writer: wal::Writer, disk: DiskQueue, jobs: JobQueue) -> Log {
         Log {
             durable_commit: consensus.commit(),
             commit_write: None,
@@ -81,7 +93,9 @@ impl Log {
             outgoing: Vec::new(),
             writer,
             disk,
+            jobs,
             writes: WritesInFlight::default(),
+            linger_until: Instant::default(),
             ticks: 0,
             has_refused_for_space: false,
             lacks_reserve: false,
@@ -223,15 +237,27 @@ impl Log {
         self.consensus.submitted_to_wal(ready, waits);
     }
 
-    /// Appends the batched proposals to the Raft log if the WAL can write them now, if no other entries are
-    /// uncommitted, or if they fill a message. Otherwise the batch keeps growing, since it costs the cluster as much as
-    /// a single entry.
+    /// Appends the batched proposals to the Raft log if no other entries are uncommitted, if they fill a message, or at
+    /// [`Log::next_append`]. Until then the batch keeps growing, since it costs the cluster as much as a single entry.
     pub(crate) fn append_proposed(&mut self, ctx: &NodeContext) {
         let (proposals, bytes) = self.consensus.proposed();
         let is_full = bytes >= ctx.config.append_bytes_max;
-        if proposals > 0 && (is_full || self.writer.is_free() || self.consensus.is_committed()) {
+        let has_waited = || self.writer.is_free() && self.linger_until <= ctx.now;
+        if proposals > 0 && (is_full || has_waited() || self.consensus.is_committed()) {
             self.consensus.append_proposed();
+            self.linger_until = ctx.now;
+            if ctx.config.batches_calls && self.consensus.proposed().0 == 0 {
+                let entries = self.consensus.last_proposed().0.saturating_sub(self.consensus.commit().0);
+                let linger = LINGER_PER_ENTRY.saturating_mul(entries.try_into().unwrap_or(u32::MAX));
+                self.linger_until = ctx.now + linger.min(ctx.config.heartbeat_interval / LINGER_PARTS);
+            }
         }
+    }
+
+    /// Returns when the batched proposals stop waiting for the last batch, if the WAL could write them now.
+    pub(crate) fn next_append(&self, ctx: &NodeContext) -> Option<Instant> {
+        let waits = self.linger_until > ctx.now && self.consensus.proposed().0 > 0 && self.writer.is_free();
+        waits.then_some(self.linger_until)
     }
 
     /// Writes the durability watermark, which lets recovery distinguish corruption below it from a torn tail. Called on

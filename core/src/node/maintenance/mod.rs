@@ -16,6 +16,7 @@ pub(crate) mod tokens;
 pub(crate) mod version;
 
 use crate::config::NodeConfig;
+use crate::node::context::NodeContext;
 use crate::node::maintenance::attributes::Attributes;
 use crate::node::maintenance::auto_compaction::Compactor;
 use crate::node::maintenance::corruption_check::Comparison;
@@ -58,8 +59,9 @@ impl Maintenance {
     }
 
     /// Records an applied entry. `sequence` is its sequence number if this member proposed it.
-    pub(crate) fn applied(&mut self, command: &Command<'_>, sequence: Option<u64>) {
+    pub(crate) fn applied(&mut self, ctx: &NodeContext, command: &Command<'_>, sequence: Option<u64>) {
         self.quota.applied(command);
+        self.sweep.applied(ctx, command, sequence.is_some());
         self.tokens.applied(command, sequence);
     }
 }

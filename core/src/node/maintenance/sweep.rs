@@ -1,47 +1,111 @@
-//! The sweep, which physically deletes compacted records. The leader proposes it in slices, so that it finishes
-//! promptly even if the cluster has no writes.
+//! The slices of the sweep, which physically deletes compacted records.
+//!
+//! Every entry sweeps some records, enough to outpace any load. A slice is an entry that only sweeps. It takes the CPU
+//! of every member from its clients, so it is proposed only for a [`Need`].
 
 use std::time::Duration;
 
+use crate::config::PROPORTIONAL_SWEEP_SINCE;
 use crate::effect::Outputs;
 use crate::node::clients::Clients;
 use crate::node::clients::propose::InternalProposal;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
+use crate::node::maintenance::quota::reaches_quota;
 use crate::node::store::Store;
 use crate::proto::etcdserverpb as etcd;
+use crate::state_machine::Command;
 use crate::time::Instant;
-use crate::types::LogIndex;
 
 /// The minimum time between two slices.
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Each entry since the previous slice delays the next one by a millisecond, up to this limit. Those entries sweep,
-/// too, and slices at the full rate would take the CPU from their clients.
+/// The cluster is idle if it has applied nothing but slices for this long, and no entry is in flight.
+const IDLE_AFTER: Duration = Duration::from_millis(20);
+
+/// Each entry between two slices delays the next one by a millisecond, up to this limit.
 const BACKOFF_MS_MAX: u64 = 50;
+
+/// A sweep is overdue after this time. With Kubernetes' compaction every five minutes, a steady load takes 100 s.
+const OVERDUE_AFTER: Duration = Duration::from_secs(120);
+
+/// An overdue sweep divides the size of its slices by this, because nobody waits for it.
+const OVERDUE_PARTS: u32 = 4;
+
+/// The quota needs the sweep if less than one of this many parts of it is left.
+const QUOTA_PARTS: i64 = 8;
 
 /// A slice removes about this much at most, because each plain value is hashed to update the state digest.
 const SLICE_BYTES_MAX: usize = 16 << 20;
+
+/// The reason for a slice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// This member's memory, its quota or one of its clients waits for the sweep. Only it knows that, so it proposes
+    /// the slice even as a follower.
+    Urgent,
+    Idle,
+    /// There are too few writes to finish the sweep, and too many to be idle.
+    Overdue,
+}
 
 /// The pacing of the sweep's proposals.
 #[derive(Default)]
 pub(crate) struct Sweep {
     slice: InternalProposal,
+    /// Since when the store has had records to sweep, without interruption.
+    began_at: Option<Instant>,
     /// The earliest time at which to propose the next slice.
     next_at: Instant,
-    /// The applied index when this member last proposed a slice of the current sweep.
-    proposed_at: Option<LogIndex>,
+    /// When the cluster becomes idle, unless another entry comes.
+    idle_at: Instant,
+    /// The entries since the last slice.
+    entries: u64,
+    is_memory_scarce: bool,
 }
 
 impl Sweep {
-    /// Returns when the next slice is due. Returns `None` if there is nothing to sweep, a slice is in flight, or this
-    /// member is not the leader.
-    pub(crate) fn due_at(&self, ctx: &NodeContext, clients: &Clients, log: &Log, store: &Store) -> Option<Instant> {
-        (store.state.as_view().is_sweeping() && log.is_active_leader(ctx) && !clients.is_under_way(ctx, self.slice))
-            .then_some(self.next_at)
+    /// Records an applied entry. Slices of other members count for the pacing, too.
+    pub(crate) fn applied(&mut self, ctx: &NodeContext, command: &Command<'_>, is_own: bool) {
+        if command.request().is_none_or(|request| request.sweep.is_none()) {
+            self.entries += 1;
+            self.idle_at = ctx.now + IDLE_AFTER;
+        } else if !is_own {
+            self.pause(ctx);
+        }
     }
 
-    /// On the leader, proposes the next slice of the sweep if it is due. It does not back off if memory is scarce.
+    fn pause(&mut self, ctx: &NodeContext) {
+        let entries = std::mem::take(&mut self.entries);
+        let backoff = Duration::from_millis(if self.is_memory_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
+        self.next_at = self.next_at.max(ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff);
+    }
+
+    /// Returns when this member has to propose the next slice, if nothing changes until then.
+    pub(crate) fn due_at(&self, ctx: &NodeContext, clients: &Clients, log: &Log, store: &Store) -> Option<Instant> {
+        self.next(ctx, clients, log, store).map(|(at, _)| at)
+    }
+
+    fn next(&self, ctx: &NodeContext, clients: &Clients, log: &Log, store: &Store) -> Option<(Instant, Need)> {
+        let began_at = self.began_at.filter(|_| !clients.is_under_way(ctx, self.slice))?;
+        let is_leader = log.is_active_leader(ctx);
+        let is_urgent = self.is_memory_scarce
+            || !clients.compacting.is_empty()
+            || !clients.waiting.quota_alarm.is_empty()
+            || reaches_quota(ctx, store, ctx.config.quota_bytes / QUOTA_PARTS)
+            || is_leader && store.state.as_view().version() < PROPORTIONAL_SWEEP_SINCE;
+        if is_urgent {
+            // A follower waits longer, so that it adds nothing to the slices of a leader with the same need.
+            let at = if is_leader { self.next_at } else { self.next_at + ctx.config.sweep_interval };
+            return (is_leader || log.follows(ctx) && !ctx.is_stopping).then_some((at, Need::Urgent));
+        }
+        let overdue_at = self.next_at.max(began_at + OVERDUE_AFTER);
+        let idle_at = self.next_at.max(self.idle_at);
+        let is_idle_first = store.applied() == log.consensus.last() && idle_at <= overdue_at.max(ctx.now);
+        is_leader.then_some(if is_idle_first { (idle_at, Need::Idle) } else { (overdue_at, Need::Overdue) })
+    }
+
+    /// Proposes the next slice if it is due.
     pub(crate) fn advance(
         &mut self,
         ctx: &NodeContext,
@@ -52,17 +116,18 @@ impl Sweep {
         out: &mut Outputs,
     ) {
         if !store.state.as_view().is_sweeping() {
-            self.proposed_at = None;
-        } else if self.due_at(ctx, clients, log, store).is_some_and(|at| at <= ctx.now) {
-            let applied = store.applied();
-            let entries = self.proposed_at.replace(applied).map_or(0, |at| applied.0.saturating_sub(at.next().0));
-            let backoff = Duration::from_millis(if is_memory_scarce { 0 } else { entries.min(BACKOFF_MS_MAX) });
-            // This also paces the retry of a rejected slice.
-            self.next_at = ctx.now + ctx.config.sweep_interval.max(SLICE_INTERVAL_MIN) + backoff;
-            let records = store.state.as_view().store.mvcc.sweep_batch(ctx.config.sweep_records, SLICE_BYTES_MAX);
-            let sweep = Some(etcd::SweepRequest { records });
-            let entry = etcd::InternalRaftRequest { sweep, ..Default::default() };
-            self.slice = clients.queue_internal(ctx, self.slice, entry, out);
+            self.began_at = None;
+            self.entries = 0;
+            return;
         }
+        self.began_at.get_or_insert(ctx.now);
+        self.is_memory_scarce = is_memory_scarce;
+        let Some((_, need)) = self.next(ctx, clients, log, store).filter(|(at, _)| *at <= ctx.now) else { return };
+        // This also paces the retry of a rejected slice.
+        self.pause(ctx);
+        let records_max = ctx.config.sweep_records.div_ceil(if need == Need::Overdue { OVERDUE_PARTS } else { 1 });
+        let records = store.state.as_view().store.mvcc.sweep_batch(records_max, SLICE_BYTES_MAX);
+        let entry = etcd::InternalRaftRequest { sweep: Some(etcd::SweepRequest { records }), ..Default::default() };
+        self.slice = clients.queue_internal(ctx, self.slice, entry, out);
     }
 }

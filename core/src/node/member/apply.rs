@@ -37,7 +37,7 @@ impl Member {
         let sequence = ctx.sequence_of(command);
         let call = sequence.and_then(|sequence| clients.proposals.remove(sequence)?.call);
         let outcome = store.apply(ctx, log, entry, command, call.is_some(), out);
-        maintenance.applied(command, sequence);
+        maintenance.applied(ctx, command, sequence);
         snapshots.checkpoints.applied((1, entry.data.len() as u64));
         if outcome.clears_checkpoint && log.consensus.is_leader() {
             clients.reads.unpark_soon();

@@ -25,6 +25,7 @@ use crate::contract::{Caller, Status};
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, FileName, HaltReason, Note, Outputs};
 use crate::input::{DiskError, DiskReply, Input};
+use crate::job::JobQueue;
 use crate::mark::Mark;
 use crate::node::budget::StepBudget;
 use crate::node::clients::Clients;
@@ -99,6 +100,8 @@ pub(super) struct Member {
     /// The soft state that `observe_soft_state` last saw.
     soft_state: SoftState,
     next_tick: Instant,
+    /// Whether the last step has admitted a call, and left its timers and `settle` to the next one.
+    is_batching: bool,
     stopping: Option<Stopping>,
     leaving: Option<Leaving>,
     exit: Option<Exit>,
@@ -118,12 +121,13 @@ impl Member {
         let speaker = Speaker { cluster, member, version, directory, ..Speaker::default() };
         let mut member = Member {
             clients: Clients::new(DeferredQueue::new(start.read_barrier, config.compares_itself)),
-            log: Log::new(Consensus::open(&config, consensus), writer, disk),
+            log: Log::new(Consensus::open(&config, consensus), writer, disk, JobQueue::new(&config)),
             store: Store::new(&config, state),
             maintenance: Maintenance::new(&config, now),
             snapshots: Snapshots::new(checkpoints, start.damaged_files),
             soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
             next_tick: now + config.heartbeat_interval,
+            is_batching: false,
             stopping: None,
             leaving: None,
             exit: None,
@@ -162,7 +166,8 @@ impl Member {
     ///
     /// 1. The time and the budget are set first, because all other code uses them. A slice of compression may follow.
     /// 2. The input is handled. This mostly queues work: proposals, reads and Raft messages. If it halts the member,
-    ///    the step ends here, so that no queued message is sent and nothing more is written.
+    ///    the step ends here, so that no queued message is sent and nothing more is written. It also ends after a
+    ///    call, with [`NodeConfig::batches_calls`], unless a timer is due.
     /// 3. `run_timers` runs on every input, not only on a wakeup, so that a busy member still ticks. It follows the
     ///    input, so that a heartbeat or a completion that has already arrived counts before a timeout does.
     /// 4. `settle` comes last, because it carries out what both earlier phases have queued.
@@ -172,7 +177,11 @@ impl Member {
         if self.log_is_stopped() {
             return self.step_stopped(input, out);
         }
-        self.store.compress_some(&self.ctx, out);
+        if let Input::JobDone { id } = input {
+            self.store.compression.job_done(id);
+        }
+        self.store.compress_some(&self.ctx, &mut self.log.jobs, out);
+        let is_call = matches!(input, Input::Call { .. } | Input::CallBy { .. });
         match input {
             Input::Wakeup => {}
             Input::Peer { from, frame } => self.on_frame(from, frame, out),
@@ -187,6 +196,7 @@ impl Member {
             Input::Stream { stream, op } => self.on_stream_op(stream, op, out),
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
+            Input::JobDone { id } => self.snapshots.job_done(id, &mut self.log.disk),
             Input::Memory(memory) => {
                 self.maintenance.memory.on_measurement(&self.ctx, &mut self.clients, &self.store, memory, out);
                 self.store.plan_repacking(&self.ctx, memory, self.maintenance.memory.is_scarce);
@@ -198,6 +208,11 @@ impl Member {
         if let Some(exit) = self.exit.take() {
             // After a halt, no queued message may be sent and nothing more may be written.
             return Some(exit);
+        }
+        self.is_batching = is_call && self.ctx.config.batches_calls && self.next_timer().at > now;
+        if self.is_batching {
+            self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
+            return None;
         }
         // Before the tick, whose quorum check would forget a response that has just arrived.
         self.retry_shutdown_transfer();
@@ -220,6 +235,7 @@ impl Member {
             | Input::Cancel { .. }
             | Input::Stream { .. }
             | Input::Hashed { .. }
+            | Input::JobDone { .. }
             | Input::Memory(_)
             | Input::ActiveKey(_)
             | Input::HandOn

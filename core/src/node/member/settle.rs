@@ -54,6 +54,7 @@ impl Member {
         self.log.report_disk_space(&self.ctx, false, out);
         self.send_outgoing(out);
         self.log.disk.drain(out);
+        self.log.jobs.drain(&mut out.jobs);
         self.finish_stop(out);
         self.leave_if_removed(out);
     }
@@ -197,12 +198,25 @@ impl Member {
 
     fn send_outgoing(&mut self, out: &mut Outputs) {
         self.take_outgoing(out);
+        if self.ctx.config.batches_calls {
+            drop_superseded(&mut self.log.outgoing);
+        }
         let peers = &self.peers;
         let now = self.ctx.now;
         let lately = self.ctx.config.election_timeout;
         let is_accepted = |sent: &Outgoing| !peers.is_rejected(sent.to, now, lately);
         for Outgoing { to, kind, frame, .. } in self.log.outgoing.drain(..).filter(is_accepted) {
             out.effects.push(Effect::Send { to, kind, frame });
+        }
+    }
+}
+
+/// Drops an append that only carries the commit index if a later one goes to the same follower. That saves a response.
+fn drop_superseded(messages: &mut Vec<Outgoing>) {
+    for at in (0..messages.len()).rev() {
+        let Outgoing { to, kind, is_empty, .. } = messages[at];
+        if is_empty && kind == "append" && messages[at + 1..].iter().any(|later| later.to == to && later.kind == kind) {
+            messages.remove(at);
         }
     }
 }

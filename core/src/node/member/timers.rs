@@ -24,7 +24,7 @@ struct Timer {
 
 /// All timers. The Raft tick comes first, because it can make a leader step down. The others are independent, but their
 /// order is the order of the effects, so changing it changes the simulator's digests.
-const TIMERS: [Timer; 12] = [
+const TIMERS: [Timer; 13] = [
     Timer { why: "raft tick", due_at: |member| Some(member.next_tick), run: Some(Member::tick) },
     Timer {
         why: "deadline of a call",
@@ -39,6 +39,11 @@ const TIMERS: [Timer; 12] = [
                 out.activity.events.push(event);
             }
         }),
+    },
+    Timer {
+        why: "batch of proposals",
+        due_at: |member| member.log.next_append(&member.ctx),
+        run: None, // `settle_round` appends it.
     },
     Timer {
         why: "forwarded proposal",
@@ -109,6 +114,10 @@ impl Member {
         if let Some(why) = self.leftover_work() {
             return Wakeup { at: now, why };
         }
+        self.next_timer()
+    }
+
+    pub(super) fn next_timer(&self) -> Wakeup {
         let mut earliest = Wakeup { at: Instant::NEVER, why: TIMERS[0].why };
         for timer in &TIMERS {
             earliest = earliest.or((timer.due_at)(self).unwrap_or(Instant::NEVER), timer.why);
@@ -128,7 +137,10 @@ impl Member {
 
     /// Names the work that did not fit into the last step, if there is any. The next `settle` continues it.
     fn leftover_work(&self) -> Option<&'static str> {
-        if !self.store.unapplied.is_empty() && !self.log.is_syncing_commit() {
+        let is_apply_blocked = || self.log.is_syncing_commit() || self.store.waits_for_compression();
+        if self.is_batching {
+            Some("a batch of calls")
+        } else if !self.store.unapplied.is_empty() && !is_apply_blocked() {
             Some("entries to apply")
         } else if self.store.watches.has_work() {
             Some("events to deliver")

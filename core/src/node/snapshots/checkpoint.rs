@@ -5,6 +5,7 @@
 //! the WAL. Only when that is durable are older WAL segments and checkpoints removed. The planted bug
 //! `scenarios/bugs/snap-wal-order` reverses this order.
 
+use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply};
@@ -17,8 +18,8 @@ use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
 use crate::node::snapshots::reserve::ReserveProgress;
 use crate::node::store::Store;
 use crate::snapshot::{SEALED_MAGIC, SnapshotWriter, checkpoint_name};
-use crate::state_machine::StateMachine;
-use crate::types::{DiskOp, LogIndex, WriteId};
+use crate::state_machine::{StateMachine, StoreView};
+use crate::types::{DiskOp, JobId, LogIndex, WriteId};
 use crate::wal::Claim;
 
 /// The size that an entry counts for in addition to its data. It equals the overhead of an MVCC record.
@@ -41,7 +42,7 @@ const LOG_PARTS_SENDING: u64 = 4;
 /// What an entry takes in memory beside its data.
 const ENTRY_BYTES: u64 = 64;
 
-/// The number of chunks in one write while compression has work. Each disk completion then waits behind slices of it,
+/// The number of chunks in one write while compression has work. Each disk completion then waits behind large steps,
 /// and with single chunks the WAL would grow to many times the size of the checkpoint.
 const CHUNKS_PER_WRITE_BUSY: usize = 8;
 
@@ -72,7 +73,8 @@ pub(crate) struct Checkpoints {
 
 struct Writing {
     meta: SnapshotMeta,
-    chunks: SnapshotWriter,
+    /// The state that is written. The driver drops it in the end, which may be slow.
+    view: StoreView,
     file: CheckpointFile,
     /// The previous `state_bytes` and `applied_bytes`, which are restored if this checkpoint is abandoned.
     before: (u64, u64),
@@ -145,6 +147,13 @@ pub(super) fn stored_bytes(state: &StateMachine) -> u64 {
     state.as_view().stored_bytes()
 }
 
+/// Returns this member's share of [`crate::NodeConfig::checkpoint_stagger_percent`].
+fn stagger_percent(ctx: &NodeContext, store: &Store) -> u64 {
+    let members = || store.state.as_view().members();
+    let rank = members().filter(|member| member.id < ctx.config.node_id.0).count() as u64;
+    ctx.config.checkpoint_stagger_percent * rank / members().count().max(1) as u64
+}
+
 impl Snapshots {
     /// Starts a checkpoint if one is due, maintains the disk reserve, and writes the next chunk of the current
     /// checkpoint.
@@ -152,9 +161,9 @@ impl Snapshots {
         if self.checkpoint_is_due(ctx, log, store) {
             let meta = store.applied_meta(log);
             let chunks = SnapshotWriter::new(store.state.view(), meta.clone(), ctx.config.cluster_id);
-            let file = CheckpointFile::new(&meta, log.writer.generate_key(SEALED_MAGIC));
+            let file = CheckpointFile::new(&meta, log.writer.generate_key(SEALED_MAGIC), Some(chunks));
             let before = (self.checkpoints.state_bytes, self.checkpoints.applied_bytes);
-            self.checkpoints.writing = Some(Writing { meta, chunks, file, before });
+            self.checkpoints.writing = Some(Writing { meta, view: store.state.view(), file, before });
             self.checkpoints.began(&store.state);
             out.mark(Mark::CheckpointBegun);
         }
@@ -168,14 +177,15 @@ impl Snapshots {
         log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
-            let count = if store.next_compression(ctx).is_some() { CHUNKS_PER_WRITE_BUSY } else { 1 };
-            let chunks = (0..count).map_while(|_| writing.chunks.next_chunk(ctx.config.checkpoint_chunk_bytes));
-            match &chunks.collect::<Vec<_>>()[..] {
-                [chunk] => writing.file.push(chunk.clone(), &mut log.disk),
-                chunks @ [_, ..] => writing.file.push(chunks.concat().into(), &mut log.disk),
-                [] => writing.file.finish(&mut log.disk),
-            }
+            let count = if store.has_compression_backlog(ctx) { CHUNKS_PER_WRITE_BUSY } else { 1 };
+            writing.file.push_next(count, ctx.config.checkpoint_chunk_bytes, &mut log.jobs, &mut log.disk);
         }
+    }
+
+    /// Passes a job's completion to the files that are being written.
+    pub(crate) fn job_done(&mut self, id: JobId, disk: &mut DiskQueue) {
+        let own = self.checkpoints.writing.as_mut().map(|writing| &mut writing.file);
+        own.into_iter().chain(self.receiving.file()).for_each(|file| file.job_done(id, disk));
     }
 
     fn checkpoint_is_due(&self, ctx: &NodeContext, log: &Log, store: &Store) -> bool {
@@ -186,9 +196,11 @@ impl Snapshots {
         let is_free = !self.checkpoints.is_busy() && self.receiving.is_idle();
         let may = is_free && !ctx.is_stopping && !self.reserve.needs_first_allocation(log);
         let long = since >= ctx.config.checkpoint_entries.max(1) || applied_bytes >= ctx.config.log_bytes_max;
-        let grown = applied_bytes >= state_bytes / 100 * ctx.config.checkpoint_growth_percent;
+        let share_bytes = state_bytes / 100 * ctx.config.checkpoint_growth_percent;
         // A restart replays the WAL since the last checkpoint, so its size is bounded however large the state is.
-        let huge = applied_bytes >= ctx.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX);
+        let growth_bytes = share_bytes.min(ctx.config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        let is_turn = |excess_bytes| excess_bytes >= growth_bytes / 100 * stagger_percent(ctx, store);
+        let grown = long && applied_bytes.checked_sub(growth_bytes).is_some_and(is_turn);
         // When the WAL is out of space, a checkpoint releases its old segments, ideally before a write is rejected. The
         // state must have grown, or every write would cause a checkpoint.
         let cramped =
@@ -196,7 +208,7 @@ impl Snapshots {
         // Without a reserve, a checkpoint of a state that has shrunk frees the difference.
         let shrunk =
             log.lacks_reserve && stored_bytes(&store.state) < state_bytes / CRAMPED_GROWTH * (CRAMPED_GROWTH - 1);
-        let wanted = raised || long && (grown || huge) || since > 0 && (cramped || shrunk || !log.writer.has_space());
+        let wanted = raised || grown || since > 0 && (cramped || shrunk || !log.writer.has_space());
         let rewrites = self.checkpoints.rewrite_at(log).is_some_and(|index| index <= store.applied());
         may && (wanted || rewrites) && log.ticks >= not_before_tick && log.writer.has_space_for(0, Claim::Relief)
     }
@@ -265,7 +277,7 @@ impl Snapshots {
                 FileProgress::Complete => {
                     let written = self.checkpoints.writing.take().expect("looked at");
                     self.checkpoints.pending_key = written.file.key();
-                    out.effects.push(Effect::Discard(Garbage(written.chunks.into_view())));
+                    out.effects.push(Effect::Discard(Garbage(written.view)));
                     self.append_snapshot_record(ctx, log, written.meta);
                     return Ok(());
                 }
@@ -278,7 +290,7 @@ impl Snapshots {
     pub(crate) fn checkpoint_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         if let Some(writing) = self.checkpoints.writing.take() {
             writing.file.abandon(&self.damaged_files, &mut log.disk);
-            out.effects.push(Effect::Discard(Garbage(writing.chunks.into_view())));
+            out.effects.push(Effect::Discard(Garbage(writing.view)));
             let (state_bytes, applied_bytes) = writing.before;
             self.checkpoints.state_bytes = state_bytes;
             self.checkpoints.applied_bytes += applied_bytes;

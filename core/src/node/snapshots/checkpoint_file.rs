@@ -1,5 +1,5 @@
 //! Writes one checkpoint file atomically: appends chunks under a temporary name, fsyncs the file, renames it, and
-//! fsyncs the directory. The checkpoint is valid only after that.
+//! fsyncs the directory. The checkpoint is valid only after that. Jobs encode and encrypt the chunks.
 
 use bytes::Bytes;
 
@@ -7,9 +7,10 @@ use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason};
 use crate::encryption::{KeyId, WriteKey};
 use crate::input::{DiskError, DiskReply};
+use crate::job::{JobQueue, Pending};
 use crate::log::SnapshotMeta;
-use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, checkpoint_name};
-use crate::types::DiskOp;
+use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, SnapshotWriter, checkpoint_name};
+use crate::types::{DiskOp, JobId};
 
 /// A checkpoint file being written.
 pub(crate) struct CheckpointFile {
@@ -17,12 +18,22 @@ pub(crate) struct CheckpointFile {
     name: FileName,
     offset: u64,
     stage: Stage,
+    key: Option<KeyId>,
+    /// `None` while a job has it.
+    encoder: Option<Encoder>,
+}
+
+struct Encoder {
     sealer: CheckpointSealer,
+    /// The source of the chunks, unless they come from a peer.
+    writer: Option<SnapshotWriter>,
 }
 
 enum Stage {
     /// Waits for the next chunk.
     Idle,
+    /// A job produces the next bytes of the file, or `None` if there are no more.
+    Encoding(Pending<(Encoder, Option<Bytes>)>),
     /// Allocating disk space for a chunk.
     Allocating(DiskOp, Bytes),
     /// The disk had no space for the chunk.
@@ -50,15 +61,18 @@ pub(crate) enum FileProgress {
 
 impl CheckpointFile {
     /// Creates a writer for the checkpoint that `meta` identifies. Does not touch the disk yet.
-    pub(crate) fn new(meta: &SnapshotMeta, key: Option<WriteKey>) -> CheckpointFile {
+    pub(crate) fn new(meta: &SnapshotMeta, key: Option<WriteKey>, writer: Option<SnapshotWriter>) -> CheckpointFile {
         let name = checkpoint_name(meta.term, meta.index);
-        let (tmp, sealer) = (FileName::from(format!("{name}.tmp")), CheckpointSealer::new(key));
-        CheckpointFile { tmp, name: name.into(), offset: 0, stage: Stage::Idle, sealer }
+        let tmp = FileName::from(format!("{name}.tmp"));
+        let sealer = CheckpointSealer::new(key);
+        let key = sealer.key();
+        let encoder = Some(Encoder { sealer, writer });
+        CheckpointFile { tmp, name: name.into(), offset: 0, stage: Stage::Idle, key, encoder }
     }
 
     /// Returns the file's master key, or `None` if it is plaintext.
     pub(crate) fn key(&self) -> Option<KeyId> {
-        self.sealer.key()
+        self.key
     }
 
     /// Returns the number of bytes written so far.
@@ -72,10 +86,55 @@ impl CheckpointFile {
     }
 
     /// Starts appending a chunk. The file must be idle.
-    pub(crate) fn push(&mut self, chunk: Bytes, disk: &mut DiskQueue) {
+    pub(crate) fn push(&mut self, chunk: Bytes, jobs: &mut JobQueue, disk: &mut DiskQueue) {
         assert!(self.is_idle(), "one chunk at a time");
-        let chunk = self.sealer.seal(chunk);
-        self.allocate(chunk, disk);
+        if self.key.is_some() { self.encode(jobs, disk, |_| Some(chunk)) } else { self.allocate(chunk, disk) }
+    }
+
+    /// Starts appending the writer's next `count` chunks, or finishes the file if it has no more. It must be idle.
+    pub(crate) fn push_next(&mut self, count: usize, chunk_bytes: usize, jobs: &mut JobQueue, disk: &mut DiskQueue) {
+        assert!(self.is_idle(), "one chunk at a time");
+        self.encode(jobs, disk, move |encoder| {
+            let writer = encoder.writer.as_mut().expect("the file has a writer");
+            let mut chunks: Vec<Bytes> = (0..count).map_while(|_| writer.next_chunk(chunk_bytes)).collect();
+            if chunks.len() > 1 { Some(chunks.concat().into()) } else { chunks.pop() }
+        });
+    }
+
+    fn encode(
+        &mut self,
+        jobs: &mut JobQueue,
+        disk: &mut DiskQueue,
+        plaintext: impl FnOnce(&mut Encoder) -> Option<Bytes> + Send + 'static,
+    ) {
+        let mut encoder = self.encoder.take().expect("an idle file has no job");
+        self.stage = Stage::Encoding(jobs.start(move || {
+            let bytes = plaintext(&mut encoder).map(|plain| encoder.sealer.seal(plain));
+            (encoder, bytes)
+        }));
+        self.write_encoded(disk);
+    }
+
+    /// Handles a completion, which may be that of another job.
+    pub(crate) fn job_done(&mut self, id: JobId, disk: &mut DiskQueue) {
+        if let Stage::Encoding(job) = &mut self.stage {
+            job.on_done(id);
+            self.write_encoded(disk);
+        }
+    }
+
+    fn write_encoded(&mut self, disk: &mut DiskQueue) {
+        match std::mem::replace(&mut self.stage, Stage::Idle) {
+            Stage::Encoding(job) if job.is_ready() => {
+                let (encoder, bytes) = job.finish();
+                self.encoder = Some(encoder);
+                match bytes {
+                    Some(bytes) => self.allocate(bytes, disk),
+                    None => self.finish(disk),
+                }
+            }
+            other => self.stage = other,
+        }
     }
 
     /// Retries the allocation that found the disk full, if there was one.
@@ -118,7 +177,7 @@ impl CheckpointFile {
         disk: &mut DiskQueue,
     ) -> Result<FileProgress, HaltReason> {
         let (awaited, what) = match &self.stage {
-            Stage::Idle | Stage::Denied(_) => return Ok(FileProgress::NotOurs),
+            Stage::Idle | Stage::Encoding(_) | Stage::Denied(_) => return Ok(FileProgress::NotOurs),
             Stage::Allocating(op, _) => (*op, "allocate"),
             Stage::Writing(op) => (*op, "write"),
             Stage::Syncing(op) => (*op, "sync"),
@@ -145,7 +204,7 @@ impl CheckpointFile {
 
     fn advance(&mut self, disk: &mut DiskQueue) -> FileProgress {
         let (stage, progress) = match std::mem::replace(&mut self.stage, Stage::Idle) {
-            Stage::Idle | Stage::Denied(_) => unreachable!("nothing was awaited"),
+            Stage::Idle | Stage::Encoding(_) | Stage::Denied(_) => unreachable!("nothing was awaited"),
             Stage::Allocating(_, chunk) => {
                 let (file, offset) = (self.tmp.clone(), self.offset);
                 self.offset += chunk.len() as u64;
@@ -176,7 +235,7 @@ mod tests {
     #[test]
     fn a_file_that_is_abandoned_during_its_rename_is_removed_under_its_final_name() {
         let (mut disk, mut out) = (DiskQueue::default(), Outputs::default());
-        let mut file = CheckpointFile::new(&SnapshotMeta::default(), None);
+        let mut file = CheckpointFile::new(&SnapshotMeta::default(), None, None);
         let remove = DiskAction::Remove { file: file.name.clone() };
         file.finish(&mut disk);
         assert_eq!(file.disk_done(DiskOp(1), &Ok(DiskReply::Done), &mut disk), Ok(FileProgress::Busy));

@@ -16,6 +16,7 @@ use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
 use crate::encryption::KeyId;
 use crate::input::{DiskError, DiskReply};
+use crate::job::Job;
 use crate::log::{HardState, SnapshotMeta};
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
@@ -111,6 +112,11 @@ impl Receiving {
         self.fetch.as_ref().map(|fetch| fetch.file.key())
     }
 
+    /// Returns the incoming snapshot's file.
+    pub(super) fn file(&mut self) -> Option<&mut CheckpointFile> {
+        self.fetch.as_mut().map(|fetch| &mut fetch.file)
+    }
+
     /// Returns the metadata of the snapshot that is being fetched.
     pub(super) fn fetched(&self) -> Option<&SnapshotMeta> {
         self.fetch.as_ref().map(|fetch| &fetch.announced.meta)
@@ -156,13 +162,13 @@ impl Fetch {
     ///
     /// # Errors
     /// Fails if a chunk is damaged.
-    fn take_arrived(&mut self) -> Result<usize, SnapshotError> {
+    fn take_arrived(&mut self, jobs: &mut Vec<Job>) -> Result<usize, SnapshotError> {
         let mut taken = 0;
         while self.capacity() > 0
             && let Stage::Fetching(arriving) = &mut self.stage
             && let Some(chunk) = arriving.out_of_order.remove(&self.next)
         {
-            arriving.loader.feed(&chunk.data)?;
+            arriving.loader.feed_shared(chunk.data.clone(), jobs)?;
             arriving.unverified.push(chunk.data);
             if arriving.loader.has_verified_all() {
                 let verified = <[Bytes; 1]>::try_from(std::mem::take(&mut arriving.unverified));
@@ -178,12 +184,12 @@ impl Fetch {
     }
 
     /// Starts writing the next buffered chunk if the file is idle.
-    fn write_waiting(&mut self, disk: &mut DiskQueue) {
+    fn write_waiting(&mut self, log: &mut Log) {
         if self.file.is_idle()
             && let Stage::Fetching(arriving) = &mut self.stage
             && let Some(chunk) = arriving.waiting.pop_front()
         {
-            self.file.push(chunk, disk);
+            self.file.push(chunk, &mut log.jobs, &mut log.disk);
         }
     }
 }
@@ -276,7 +282,7 @@ impl Snapshots {
 
     fn receiving_begin(&mut self, ctx: &NodeContext, log: &mut Log, announced: Announced, out: &mut Outputs) {
         self.checkpoint_abandon(log, out);
-        let file = CheckpointFile::new(&announced.meta, log.writer.generate_key(SEALED_MAGIC));
+        let file = CheckpointFile::new(&announced.meta, log.writer.generate_key(SEALED_MAGIC), None);
         let give_up_at = ctx.now + sender_timeout(ctx);
         let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(ctx), give_up_at };
         let Announced { from, meta, .. } = &fetch.announced;
@@ -356,12 +362,12 @@ impl Snapshots {
         let fetch = self.receiving.fetch.as_mut().expect("something of it arrived or was written");
         let had_capacity = fetch.capacity() > 0;
         // Starting a write frees buffer space for chunks that arrived out of order.
-        fetch.write_waiting(&mut log.disk);
-        let Ok(taken) = fetch.take_arrived() else {
+        fetch.write_waiting(log);
+        let Ok(taken) = fetch.take_arrived(&mut out.jobs) else {
             out.mark(Mark::SnapshotChunkDamaged);
             return self.receiving_abandon(log, out);
         };
-        fetch.write_waiting(&mut log.disk);
+        fetch.write_waiting(log);
         // Restart the sender's timeout, so that time spent waiting for the disk does not count against it.
         fetch.give_up_at = give_up_at;
         if fetch.capacity() > 0 && (taken > 0 || !had_capacity) {
@@ -553,7 +559,7 @@ mod tests {
         let mut writer = SnapshotWriter::new(StateMachine::default().view(), meta.clone(), ClusterId(0));
         let whole = writer.next_chunk(1).expect("there is a header");
         let mut fetch = Fetch {
-            file: CheckpointFile::new(&meta, None),
+            file: CheckpointFile::new(&meta, None, None),
             announced: Announced { from: NodeId(1), leads_in: Term(1), meta, message: Bytes::new() },
             next: 0,
             is_whole: false,
@@ -563,7 +569,7 @@ mod tests {
         let mut take = |data: Bytes, last| {
             let Stage::Fetching(arriving) = &mut fetch.stage else { unreachable!() };
             arriving.out_of_order.insert(fetch.next, pb::SnapshotChunk { data, last, ..Default::default() });
-            fetch.take_arrived()?;
+            fetch.take_arrived(&mut Vec::new())?;
             let Stage::Fetching(arriving) = &fetch.stage else { unreachable!() };
             Ok(Vec::from(arriving.waiting.clone()))
         };

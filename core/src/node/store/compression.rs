@@ -4,18 +4,26 @@ use std::time::Duration;
 
 use crate::config::NodeConfig;
 use crate::effect::Outputs;
+use crate::job::{JobQueue, Pending};
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::store::Store;
+use crate::state_machine::compression::CompressedSlice;
 use crate::state_machine::{Compressor, StateMachine};
 use crate::time::Instant;
+use crate::types::JobId;
 
 /// The time from the start of one slice to the next, unless compression is behind.
 const SLICE_INTERVAL: Duration = Duration::from_millis(1);
 
+/// A background job compresses up to this many steps' worth of records, because each result costs the node a step.
+const STEPS_PER_JOB: u64 = 8;
+
 /// The compressor of the current state, and its pacing.
 pub(crate) struct Compression {
-    compressor: Compressor,
+    /// `None` while `job` has it.
+    compressor: Option<Compressor>,
+    job: Option<Pending<(Compressor, CompressedSlice)>>,
     next_at: Instant,
     /// The smallest backlog so far. Only growth beyond it pauses apply, so that the backlog after an upgrade does not.
     backlog_bytes_min: u64,
@@ -25,8 +33,23 @@ pub(crate) struct Compression {
 
 impl Compression {
     pub(crate) fn new(config: &NodeConfig) -> Compression {
-        let compressor = Compressor::new(config.compress_value_bytes_min);
-        Compression { compressor, next_at: Instant::default(), backlog_bytes_min: u64::MAX, is_behind: false }
+        let compressor = Some(Compressor::new(config.compress_value_bytes_min));
+        Compression {
+            compressor,
+            job: None,
+            next_at: Instant::default(),
+            backlog_bytes_min: u64::MAX,
+            is_behind: false,
+        }
+    }
+
+    /// Records a completion, which may be that of another job.
+    pub(crate) fn job_done(&mut self, id: JobId) {
+        self.job.iter_mut().for_each(|job| job.on_done(id));
+    }
+
+    fn is_running(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| !job.is_ready())
     }
 }
 
@@ -37,24 +60,44 @@ pub(crate) fn backlog_bytes(config: &NodeConfig, state: &StateMachine) -> Option
 }
 
 impl Store {
-    /// Returns when the next slice is due.
+    /// Returns whether a slice's worth of records waits for compression.
+    pub(crate) fn has_compression_backlog(&self, ctx: &NodeContext) -> bool {
+        backlog_bytes(&ctx.config, &self.state) >= Some(ctx.config.compress_step_bytes.max(1))
+    }
+
+    /// Returns when the next slice is due to begin, or a finished one to be stored.
     pub(crate) fn next_compression(&self, ctx: &NodeContext) -> Option<Instant> {
-        let is_due = backlog_bytes(&ctx.config, &self.state)? >= ctx.config.compress_step_bytes.max(1);
+        let is_due = self.compression.job.as_ref().map_or_else(|| self.has_compression_backlog(ctx), Pending::is_ready);
         (is_due && !self.state.is_applying()).then_some(self.compression.next_at)
     }
 
-    /// Compresses one slice if it is due. Called at the start of each step.
-    pub(crate) fn compress_some(&mut self, ctx: &NodeContext, out: &mut Outputs) {
+    /// Returns whether apply cannot continue before a background job has finished.
+    pub(crate) fn waits_for_compression(&self) -> bool {
+        self.compression.is_behind && self.compression.is_running() && !self.state.is_applying()
+    }
+
+    /// Begins a slice if one is due, and stores one that is finished. Called at the start of each step.
+    pub(crate) fn compress_some(&mut self, ctx: &NodeContext, jobs: &mut JobQueue, out: &mut Outputs) {
         let Some(backlog_bytes) = backlog_bytes(&ctx.config, &self.state) else { return };
-        let (due_at, step_bytes) = (self.next_compression(ctx), ctx.config.compress_step_bytes.max(1));
-        let Compression { compressor, next_at, backlog_bytes_min, is_behind } = &mut self.compression;
+        let due_at = self.next_compression(ctx);
+        let step_bytes = ctx.config.compress_step_bytes.max(1);
+        let Compression { compressor, job, next_at, backlog_bytes_min, is_behind } = &mut self.compression;
         *backlog_bytes_min = backlog_bytes.min(*backlog_bytes_min);
         *is_behind = backlog_bytes - *backlog_bytes_min > ctx.config.compress_hot_bytes.saturating_add(step_bytes);
-        if !due_at.is_some_and(|at| at <= ctx.now || *is_behind) {
-            return;
+        let Some(due_at) = due_at else { return };
+        if let Some(mut compressor) = compressor.take_if(|_| due_at <= ctx.now || *is_behind) {
+            *next_at = ctx.now + SLICE_INTERVAL;
+            let steps = if ctx.config.background_threads > 0 { STEPS_PER_JOB } else { 1 };
+            let bytes = backlog_bytes.min(step_bytes.saturating_mul(steps));
+            let history = self.state.as_view().store.mvcc.history.clone();
+            *job = Some(jobs.start(move || {
+                let slice = compressor.compress_slice(history, bytes);
+                (compressor, slice)
+            }));
         }
-        *next_at = ctx.now + SLICE_INTERVAL;
-        let compressed = self.state.compress(compressor, step_bytes);
+        let Some((returned, slice)) = job.take_if(|job| job.is_ready()).map(Pending::finish) else { return };
+        *compressor = Some(returned);
+        let compressed = self.state.store_compressed(slice);
         for (is_reached, mark) in [
             (compressed.alone > 0, Mark::CompressedAlone),
             (compressed.by_template > 0, Mark::CompressedByTemplate),

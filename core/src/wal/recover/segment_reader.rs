@@ -1,6 +1,6 @@
 //! Reads one WAL segment: accepts records while they are valid, then classifies what follows the last valid one.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use crate::effect::{FileName, HaltReason};
 
@@ -98,21 +98,31 @@ impl SegmentReader {
     /// Parses the next bytes. `is_end` means that the file ends after them, although it was listed as longer.
     pub(super) fn feed(
         &mut self,
-        bytes: &Bytes,
+        mut bytes: Bytes,
         is_end: bool,
         log: &mut LogBuilder,
     ) -> Result<SegmentOutcome, HaltReason> {
-        if self.tail.is_some() && last_nonzero(bytes).is_none() {
+        if is_end {
+            self.size_bytes = self.offset + self.unread_bytes() + bytes.len() as u64;
+        }
+        // Only a record that spans two reads is copied.
+        let mut stop = None;
+        if self.tail.is_none() && !self.unread.is_empty() {
+            let missing = self.needs_bytes.saturating_sub(self.unread.len() as u64).min(bytes.len() as u64) as usize;
+            self.unread.extend_from_slice(&bytes[..missing]);
+            bytes.advance(missing);
+            stop = self.take_records(log)?;
+        }
+        if self.tail.is_some() && last_nonzero(&bytes).is_none() {
             self.zeros += bytes.len();
+        } else if self.unread_bytes() == 0 {
+            self.unread = bytes.into();
         } else {
             self.append_zeros();
-            self.unread.extend_from_slice(bytes);
-        }
-        if is_end {
-            self.size_bytes = self.offset + self.unread_bytes();
+            self.unread.extend_from_slice(&bytes);
         }
         if self.tail.is_none() {
-            match self.take_records(log)? {
+            match if stop.is_some() { stop } else { self.take_records(log)? } {
                 None => return Ok(SegmentOutcome::More),
                 Some(_) if !self.is_last => return Ok(SegmentOutcome::End(TailStart::default(), None)),
                 Some(what) => self.tail = Some(Tail { what, used_bytes: 0, seen_bytes: 0 }),

@@ -1,5 +1,6 @@
 //! Tests whole members through the `step` API: faults that clients must not notice, and what is reported to operators.
 
+mod background;
 mod callers;
 mod compaction;
 mod compression;

@@ -316,7 +316,7 @@ fn a_backlog_of_small_entries_does_not_sweep_many_large_values_in_one_step() {
 }
 
 #[test]
-fn the_sweep_backs_off_while_clients_write() {
+fn the_sweep_has_no_slices_while_clients_write() {
     let slices_in_60_ms = |puts_per_ms: u64, used_percent: u64| {
         let (mut cluster, leader) = loaded(|config| {
             (config.apply_slice_keys, config.sweep_records) = (KEYS, 1);
@@ -337,7 +337,7 @@ fn the_sweep_backs_off_while_clients_write() {
         cluster.node(leader).status().last.0 - before.0 - 60 * puts_per_ms
     };
     let (idle, busy) = (slices_in_60_ms(0, 79), slices_in_60_ms(1, 79));
-    assert!(idle >= 27 && (1..12).contains(&busy), "{idle} slices when idle, {busy} when busy");
+    assert!(idle >= 27 && busy == 0, "{idle} slices when idle, {busy} when busy");
     assert!(slices_in_60_ms(1, 81) >= 27, "but not when memory is scarce");
 }
 

@@ -64,7 +64,7 @@ fn a_compressed_store_answers_like_a_plain_one_across_compactions_and_restarts()
                 1 => delete(format!("k{key}"), ""),
                 2 => Step::Put(pb::PutRequest { key: "k1".into(), ignore_value: true, ..Default::default() }),
                 3 => put(key, object(draw(3, 2), key, number, draw(4, 2_000) as usize)),
-                4 => put(key, random(key, 600)),
+                4 => put(key, random(key, 600 * key as usize)),
                 _ => put(key, object(key % 2, key, number, 800)),
             };
             run(std::slice::from_ref(&step), &mut plain, &mut model);
@@ -84,6 +84,12 @@ fn a_compressed_store_answers_like_a_plain_one_across_compactions_and_restarts()
         assert_eq!(hash(&machine), hash(&plain));
 
         let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let config = NodeConfig { background_threads: 2, ..config };
+        let mut loader = SnapshotLoader::for_member(&NodeConfig { checkpoint_chunk_bytes: 700, ..config.clone() });
+        write(&machine, 500).concat().chunks(333).for_each(|piece| loader.feed(piece).unwrap());
+        let loaded = loader.finish().unwrap().1;
+        assert_eq!((write(&loaded, 500), loaded.recompute_digest()), (write(&machine, 500), plain.digest()));
+        check_past(&loaded, &model).unwrap();
         let mut loader = SnapshotLoader::for_member(&NodeConfig { compresses_values: false, ..config });
         loader.feed(&write(&machine, 500).concat()).unwrap();
         assert_eq!(write(&loader.finish().unwrap().1, 500), write(&plain, 500), "no base is retained");

@@ -98,6 +98,7 @@ fn after_power_loss(why: String) -> String {
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered, and that one.
 fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<(StoreView, StoreView), String> {
     let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
+    let config = NodeConfig { background_threads: 0, ..config };
     let mut node = Node::open_encrypted(config, Some(encryption), disk.listing(), now, &mut out);
     let mut recovered = None;
     for _ in 0..STEPS_MAX {

@@ -1,7 +1,8 @@
 //! The rules of `requests` for the messages that carry writes.
 //!
 //! * A message with several entries or proposals stays within `append_bytes_max`.
-//! * A follower forwards a write at once, unless `forwards_in_flight_max` messages are in flight. Then it does not.
+//! * A follower forwards a write at once, or at the end of its batch of calls, unless `forwards_in_flight_max` messages
+//!   are in flight. Then it does not.
 //! * A forwarded write without a response is sent again after two heartbeat intervals.
 
 use std::collections::VecDeque;
@@ -32,6 +33,8 @@ struct Message {
 #[derive(Debug, Default)]
 pub(super) struct Forwards {
     last_sequence: u64,
+    /// The last write of a batch of calls, until it is forwarded.
+    batched: Option<CallId>,
     tracked: Vec<Message>,
     /// When each of the other messages is no longer in flight for certain.
     untracked: VecDeque<Instant>,
@@ -44,9 +47,11 @@ impl Forwards {
         }
         let limit = step.config.forwards_in_flight_max;
         let had_space = self.tracked.len() + self.untracked.len() < limit;
-        let mut write = match step.cause {
-            Cause::Call(call, Path::Proposal) if step.follows() && !step.is_disrupted() => Some(call),
-            _ => None,
+        let mut write = match (step.cause, self.batched.take()) {
+            _ if !step.follows() || step.is_disrupted() => None,
+            (Cause::Call(call, Path::Proposal), _) => Some(call),
+            (Cause::Cancel(call), batched) if batched == Some(call) => None,
+            (_, batched) => batched,
         };
         self.untrack(step, |message| {
             step.is_disrupted() || matches!(step.cause, Cause::Cancel(call) if call == message.call)
@@ -62,7 +67,9 @@ impl Forwards {
         if new > 0 && is_full() {
             return Err("exceeds its limit of forwarded messages in flight");
         }
-        if new == 0 && had_space && write.is_some() {
+        if new == 0 && step.is_batching() {
+            self.batched = write;
+        } else if new == 0 && had_space && write.is_some() {
             return Err("does not forward a write, although it is below its limit of messages in flight");
         }
         for proposals in &messages {

@@ -86,6 +86,11 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
+    /// Returns whether the step may have only admitted a call. Its messages are then due in the next other step.
+    fn is_batching(&self) -> bool {
+        self.config.batches_calls && matches!(self.cause, Cause::Call(..)) && self.wakeup <= self.now
+    }
+
     /// Returns the calls that the step answers, with their errors.
     fn answers(&self) -> impl Iterator<Item = (CallId, Option<Status>)> {
         self.out.effects.iter().filter_map(|effect| match effect {

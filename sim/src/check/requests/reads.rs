@@ -65,6 +65,7 @@ impl Reads {
                     return Err("sets no timer for a ReadIndex round");
                 }
                 Some(_) => {}
+                None if step.is_batching() => {}
                 None if step.is_leader() && step.voters.len() == 1 => {
                     self.confirmed.push_back((step.status.commit, self.arrivals));
                 }

@@ -1,7 +1,8 @@
 //! A member writes a checkpoint when one is due, and only then.
 //!
 //! One is due when the cluster version has risen, or when the log since the last one is long enough and has grown by
-//! the configured share of the state. A full disk justifies earlier ones, and a change of the encryption key one.
+//! the configured share of the state, which is staggered by member ID. A full disk justifies earlier ones, and a change
+//! of the encryption key one.
 
 use std::collections::BTreeMap;
 
@@ -168,7 +169,10 @@ impl Checkpoints {
         let (entries, bytes) = (view.applied().0.saturating_sub(state.index.0), self.log_bytes - log_bytes);
         let is_long = entries >= config.checkpoint_entries.max(1) || bytes >= config.log_bytes_max;
         let share_bytes = state.bytes / 100 * config.checkpoint_growth_percent;
-        let has_grown = bytes >= share_bytes.min(config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        let due_bytes = share_bytes.min(config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
+        let earlier = view.members().filter(|member| member.id < config.node_id.0).count() as u64;
+        let delay_percent = config.checkpoint_stagger_percent * earlier / view.members().count().max(1) as u64;
+        let has_grown = bytes >= due_bytes + due_bytes / 100 * delay_percent;
         Some((view.version() > state.version || is_long && has_grown, Growth { entries, bytes, state }))
     }
 }

@@ -5,7 +5,7 @@
 //! in-memory log from both sides. `compression` bounds the values that wait to be compressed.
 //!
 //! No rule has a deadline in simulated time, so pauses, clock faults and slow disks need no excuse. What must happen is
-//! checked when the member is *at rest*: it has no disk operation in flight, is not receiving a snapshot, and has had
+//! checked when the member is *at rest*: it has no disk operation or job in flight, is not receiving a snapshot, and has had
 //! time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
 
 // `storage` requires: 7 Checkpoints; 7 Disk space is reserved
@@ -305,6 +305,8 @@ impl Storage {
                     }
                 }
             }
+            (IoEvent::JobStarted, _) => member.in_flight += 1,
+            (IoEvent::JobDone, _) => member.in_flight -= 1,
             (IoEvent::StepEnded(step), _) => return self.step_ended(machine, step),
             (IoEvent::Received { from, frame: PeerFrame::Raft(message) }, Some(running))
                 if message.kind == MessageType::MsgAppendResponse && !message.reject =>

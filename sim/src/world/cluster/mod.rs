@@ -2,6 +2,7 @@
 
 mod client_requests;
 pub(super) mod host;
+mod jobs;
 mod membership;
 mod probes;
 mod reads;

@@ -122,6 +122,7 @@ impl World<'_> {
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
         self.record_for_archive(machine, out, &view);
         self.report_output(machine, out, &view);
+        self.schedule_jobs(machine, out);
         self.perform_all(machine, out);
         if let Some(wakeup) = self.cluster.plan_wakeup(&mut self.run, machine) {
             self.report_step_end(machine, out, &status, &view, wakeup);

@@ -79,6 +79,7 @@ impl Cluster {
         let machine = match event {
             Event::Wake { machine, .. }
             | Event::ReadDue { machine, .. }
+            | Event::JobDue { machine, .. }
             | Event::HashDue { machine, .. }
             | Event::KeysDue { machine }
             | Event::Archiver { machine, .. }

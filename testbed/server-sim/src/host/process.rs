@@ -256,7 +256,8 @@ impl Environment for Process {
         copy!(forwards_in_flight_max calls_waiting_max apply_lag_max uncommitted_bytes_max scan_keys_max healthy_after);
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
         copy!(apply_slice_keys index_width apply_step_bytes checkpoint_read_bytes leases_per_step released_per_step);
-        copy!(watch_window_bytes);
+        copy!(checkpoint_stagger_percent watch_window_bytes);
+        config.background_threads = planned.background_threads.max(1);
         if self.world.settings.load == Some(Load::FullQuota) {
             config.quota_bytes = crate::settings::SMALL_QUOTA_BYTES;
         }

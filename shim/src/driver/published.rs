@@ -1,0 +1,166 @@
+//! What the event loop publishes to other tasks and threads.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
+
+use detcd_core::{MemoryUse, Node, NodeStatus, StoreView};
+use tokio::sync::watch;
+
+use super::meetings;
+use super::member_status::{MemoryStatus, Usage};
+use super::slowed::Slowed;
+
+/// The node's latest store view and status, readable from any thread.
+#[derive(Debug)]
+pub struct Published {
+    view: Mutex<ViewSlot>,
+    republished: Condvar,
+    status: watch::Sender<NodeStatus>,
+    auth_enabled: CachePadded<AtomicBool>,
+    watchers: AtomicUsize,
+    is_hash_urgent: AtomicBool,
+    /// The totals of the console's statistics, if it is enabled.
+    pub(crate) usage: Mutex<Option<Usage>>,
+    /// The last measurement of the memory.
+    pub(crate) memory: Mutex<Option<MemoryStatus>>,
+    /// The clients that had to wait for their turn.
+    pub(crate) slowed: Slowed,
+    /// The meetings with other clusters.
+    pub(crate) meetings: meetings::Meetings,
+}
+
+#[derive(Debug)]
+struct ViewSlot {
+    /// `None` while it is withdrawn.
+    view: Option<StoreView>,
+    /// The number of threads that wait for it.
+    readers: usize,
+}
+
+/// Keeps a value that is read often and written rarely on its own cache line, to avoid false sharing.
+#[derive(Debug)]
+#[repr(align(128))]
+struct CachePadded<T>(T);
+
+impl Published {
+    pub(crate) fn new(view: StoreView, status: NodeStatus) -> Published {
+        let auth_enabled = CachePadded(AtomicBool::new(view.auth().is_enabled()));
+        Published {
+            auth_enabled,
+            watchers: AtomicUsize::new(0),
+            is_hash_urgent: AtomicBool::new(false),
+            usage: Mutex::default(),
+            memory: Mutex::default(),
+            slowed: Slowed::default(),
+            meetings: Default::default(),
+            view: Mutex::new(ViewSlot { view: Some(view), readers: 0 }),
+            republished: Condvar::new(),
+            status: watch::Sender::new(status),
+        }
+    }
+
+    /// Returns an immutable view of the store as of the last batch of steps. It may wait for the current batch, so the
+    /// caller must hold no lock that the event loop takes.
+    pub fn view(&self) -> StoreView {
+        let mut slot = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            if let Some(view) = &slot.view {
+                return view.clone();
+            }
+            slot.readers += 1;
+            slot = self.republished.wait(slot).unwrap_or_else(PoisonError::into_inner);
+            slot.readers -= 1;
+        }
+    }
+
+    /// Drops the view until the next one is published, so that the node can change its store in place.
+    pub(super) fn withdraw_view(&self) {
+        let mut slot = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        // Otherwise a reader could miss one view after another.
+        if slot.readers == 0 {
+            slot.view = None;
+        }
+    }
+
+    /// Publishes all of the node's state but its status.
+    pub(super) fn publish_node(&self, node: &Node) {
+        self.publish_view(node.view());
+        self.watchers.store(node.watcher_count(), Ordering::Relaxed);
+        self.is_hash_urgent.store(node.is_hash_urgent(), Ordering::Relaxed);
+    }
+
+    /// Returns whether auth is enabled. Every request checks this, so it does not take the view's lock.
+    pub(crate) fn auth_enabled(&self) -> bool {
+        self.auth_enabled.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of watchers on this node.
+    pub(crate) fn watchers(&self) -> usize {
+        self.watchers.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the last measurement of the memory reached the warning level.
+    pub(crate) fn is_memory_scarce(&self) -> bool {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|status| {
+            let used_bytes = status.used_bytes + status.reserved_bytes;
+            MemoryUse { used_bytes, limit_bytes: status.limit_bytes }.reaches(MemoryUse::WARNING_PERCENT)
+        })
+    }
+
+    /// See [`Node::is_hash_urgent`].
+    pub(crate) fn is_hash_urgent(&self) -> bool {
+        self.is_hash_urgent.load(Ordering::Relaxed)
+    }
+
+    /// Subscribes to the node's status. The receiver always holds the latest value, but is not woken when only the log
+    /// indexes, the state digest or the disk-full flag change.
+    pub fn status(&self) -> watch::Receiver<NodeStatus> {
+        self.status.subscribe()
+    }
+
+    pub(crate) fn publish_view(&self, view: StoreView) {
+        if self.auth_enabled() != view.auth().is_enabled() {
+            self.auth_enabled.0.store(view.auth().is_enabled(), Ordering::Relaxed);
+        }
+        let mut slot = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.view = Some(view);
+        if slot.readers > 0 {
+            self.republished.notify_all();
+        }
+    }
+
+    pub(crate) fn publish_status(&self, new: NodeStatus) {
+        self.status.send_if_modified(|old| {
+            let soft_state = |status: &NodeStatus| {
+                let NodeStatus { phase, role, term, leader, unheard, version, readiness, members, .. } = *status;
+                (phase, role, term, leader, unheard, version, readiness, members, status.encryption)
+            };
+            let changed = soft_state(old) != soft_state(&new);
+            *old = new;
+            changed
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::Phase;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_of_a_withdrawn_view_gets_the_next_one() {
+        let published = Published::new(StoreView::default(), NodeStatus::of_phase(Phase::Serving));
+        let next = StoreView::default();
+        published.withdraw_view();
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| published.view());
+            while published.view.lock().expect("no panic").readers == 0 {
+                std::thread::yield_now();
+            }
+            published.publish_view(next.clone());
+            published.withdraw_view();
+            assert!(reader.join().expect("no panic").is_same(&next));
+        });
+    }
+}
