@@ -107,6 +107,24 @@ section_shapes() {
     target/debug/detcd-load shapes --detcd target/release/detcd --etcd target/ci/etcd/etcd --seeds 0..12
 }
 
+# No operation takes a tenth more CPU time than in the previous release, whose build is kept.
+section_speed() {
+    command -v jq >/dev/null || apt_install jq
+    programs
+    cargo build --locked --release --bin detcd
+    local tree=target/released/$released-release
+    if [ ! -e $tree/detcd ]; then
+        mkdir -p $tree
+        git archive $released | tar --extract --touch --directory $tree
+        (cd $tree && cargo build --locked --release --bin detcd --target-dir ../target)
+        cp target/released/target/release/detcd $tree/detcd
+    fi
+    target/debug/detcd-load bench --detcd target/release/detcd --etcd $tree/detcd --op put,get,txn,lease-grant,watch \
+        --rounds 7 --seconds 0.8 --connections 16 --json >target/ci/speed.json
+    jq --exit-status '.operations | (.[] | "\(.op): \(.cpu_ratio)"), all(.cpu_ratio | . > 0 and . < 1.1)' \
+        target/ci/speed.json
+}
+
 # More generated backups, crash states and certificates than in `test`, judged by etcd's programs.
 section_formats() {
     needs_etcd
