@@ -153,8 +153,8 @@ pub struct NodeConfig {
     /// A checkpoint is not due until the entries applied since the last one reach this percentage of the state's size
     /// at that checkpoint. At 100, the total written to checkpoints stays below twice the total written to the WAL.
     pub checkpoint_growth_percent: u64,
-    /// Members wait for up to this percentage more of that growth, evenly spaced in the order of their IDs, so that they
-    /// do not all write a checkpoint at once.
+    /// Members wait for up to this percentage more of that growth, evenly spaced in the order of their IDs, so that
+    /// they do not all write a checkpoint at once.
     #[serde(default)]
     pub checkpoint_stagger_percent: u64,
     /// The approximate size of the chunks in which checkpoints are written and snapshots are sent, in bytes.

@@ -102,8 +102,8 @@ impl Node {
     }
 
     /// Processes one input at time `now`, and appends the resulting effects and notes to `out`. A step does a bounded
-    /// amount of work, and returns no error: a fatal error is reported as [`Effect::Halt`]. It blocks only for a running
-    /// [`crate::Job`] without a completion.
+    /// amount of work, and returns no error: a fatal error is reported as [`Effect::Halt`]. It blocks only for a
+    /// running [`crate::Job`] without a completion.
     ///
     /// # Panics
     /// Panics if `now` is earlier than in the previous step.

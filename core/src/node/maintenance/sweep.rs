@@ -20,8 +20,12 @@ use crate::time::Instant;
 /// The minimum time between two slices.
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// The cluster is idle if it has applied nothing but slices for this long, and no entry is in flight.
-const IDLE_AFTER: Duration = Duration::from_millis(20);
+/// Each entry other than a slice keeps the cluster busy for this much longer, so it is idle at times if it applies
+/// fewer than 500 a second. It is not idle while an entry is in flight.
+const BUSY_PER_ENTRY: Duration = Duration::from_millis(2);
+
+/// A busy cluster is idle after a pause of this length.
+const BUSY_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Each entry between two slices delays the next one by a millisecond, up to this limit.
 const BACKOFF_MS_MAX: u64 = 50;
@@ -62,6 +66,8 @@ pub(crate) struct Sweep {
     /// The entries since the last slice.
     entries: u64,
     is_memory_scarce: bool,
+    /// Whether a client has asked for a defragmentation during this sweep.
+    pub(crate) is_requested: bool,
 }
 
 impl Sweep {
@@ -69,7 +75,7 @@ impl Sweep {
     pub(crate) fn applied(&mut self, ctx: &NodeContext, command: &Command<'_>, is_own: bool) {
         if command.request().is_none_or(|request| request.sweep.is_none()) {
             self.entries += 1;
-            self.idle_at = ctx.now + IDLE_AFTER;
+            self.idle_at = (self.idle_at.max(ctx.now) + BUSY_PER_ENTRY).min(ctx.now + BUSY_TIME_MAX);
         } else if !is_own {
             self.pause(ctx);
         }
@@ -90,6 +96,7 @@ impl Sweep {
         let began_at = self.began_at.filter(|_| !clients.is_under_way(ctx, self.slice))?;
         let is_leader = log.is_active_leader(ctx);
         let is_urgent = self.is_memory_scarce
+            || self.is_requested
             || !clients.compacting.is_empty()
             || !clients.waiting.quota_alarm.is_empty()
             || reaches_quota(ctx, store, ctx.config.quota_bytes / QUOTA_PARTS)
@@ -118,6 +125,7 @@ impl Sweep {
         if !store.state.as_view().is_sweeping() {
             self.began_at = None;
             self.entries = 0;
+            self.is_requested = false;
             return;
         }
         self.began_at.get_or_insert(ctx.now);

@@ -72,8 +72,9 @@ impl Member {
         }
     }
 
-    /// There is nothing to defragment: the store keeps no free pages.
+    /// There is nothing to defragment: the store keeps no free pages. But the client wants the space of the sweep.
     fn defragment(&mut self, call: CallId, _: pb::DefragmentRequest, out: &mut Outputs) {
+        self.maintenance.sweep.is_requested = true;
         self.clients.reply(call, Ok(Response::Defragment(pb::DefragmentResponse { header: None })), out);
     }
 }

@@ -177,7 +177,9 @@ impl Snapshots {
         log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
-            let count = if store.has_compression_backlog(ctx) { CHUNKS_PER_WRITE_BUSY } else { 1 };
+            // A job adds a round trip through the driver to each write.
+            let usual = if ctx.config.background_threads > 0 { 2 } else { 1 };
+            let count = if store.has_compression_backlog(ctx) { CHUNKS_PER_WRITE_BUSY } else { usual };
             writing.file.push_next(count, ctx.config.checkpoint_chunk_bytes, &mut log.jobs, &mut log.disk);
         }
     }

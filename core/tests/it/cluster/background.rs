@@ -24,47 +24,59 @@ fn with_history(revisions: usize, adjust: impl Fn(&mut NodeConfig)) -> (Cluster,
 
 fn compact(cluster: &mut Cluster, at: usize, physical: bool) -> CallId {
     let revision = cluster.node(at).view().revision();
+    slices_beside(cluster, 50, 1);
     let call = cluster.call(at, Request::Compact(pb::CompactionRequest { revision, physical }));
-    cluster.run_ms(10);
+    cluster.run_ms(1);
     call
 }
 
-/// Writes every 10 ms, and returns the number of the other entries, which are slices.
-fn slices_beside(cluster: &mut Cluster, puts: u64) -> u64 {
+/// Writes every `pause_ms`, and returns the number of the other entries, which are slices.
+fn slices_beside(cluster: &mut Cluster, puts: u64, pause_ms: u64) -> u64 {
     let before = cluster.node(0).view().applied();
     for _ in 0..puts {
         cluster.call(0, put("k", ""));
-        cluster.run_ms(10);
+        cluster.run_ms(pause_ms);
     }
     cluster.node(0).view().applied().0 - before.0 - puts
 }
 
 #[test]
 fn a_busy_cluster_proposes_no_slice_until_its_sweep_is_overdue() {
-    let (mut cluster, follower) = with_history(400, |_| {});
+    let (mut cluster, follower) = with_history(50, |_| {});
     compact(&mut cluster, follower, false);
-    assert_eq!(slices_beside(&mut cluster, 11_900), 0);
-    assert!(slices_beside(&mut cluster, 200) > 0);
+    assert_eq!(slices_beside(&mut cluster, 300, 1), 0);
+    cluster.now_ms += 120_000;
+    assert!(slices_beside(&mut cluster, 300, 1) > 3);
+}
+
+#[test]
+fn a_trickle_of_writes_does_not_hold_up_the_sweep() {
+    let (mut cluster, follower) = with_history(50, |_| {});
+    compact(&mut cluster, follower, false);
+    slices_beside(&mut cluster, 100, 5);
     assert!(!cluster.node(follower).view().is_sweeping());
 }
 
 #[test]
 fn a_follower_of_a_busy_cluster_gets_the_slices_that_it_needs() {
-    for need in ["client", "memory", "quota"] {
+    for need in ["client", "defragmentation", "memory", "quota"] {
         let (mut cluster, follower) = with_history(50, |_| {});
         if need == "memory" {
             cluster.input(follower, Input::Memory(MemoryUse { used_bytes: 82 << 30, limit_bytes: 100 << 30 }));
         } else if need == "quota" {
-            cluster.config_mut(follower).quota_bytes = cluster.node(follower).view().logical_bytes().0 + 1_000;
+            cluster.config_mut(follower).quota_bytes = cluster.node(follower).view().logical_bytes().0 + 10_000;
             cluster.kill(follower);
             cluster.open(follower);
             cluster.run_ms(1_000);
         }
         let call = compact(&mut cluster, follower, need == "client");
-        slices_beside(&mut cluster, 30);
+        if need == "defragmentation" {
+            cluster.call(follower, Request::Defragment(Default::default()));
+        }
+        slices_beside(&mut cluster, 300, 1);
         assert!(matches!(cluster.answers.get(&call), Some(Ok(_))), "{need}");
         let view = cluster.node(follower).view();
-        assert!(view.swept_records() > 800, "{need}");
+        assert!(view.swept_records() > 1_500, "{need}: the puts alone sweep 900");
         assert_eq!(view.is_sweeping(), need == "quota", "one slice is enough for the quota");
     }
 }

@@ -5,8 +5,8 @@
 //! in-memory log from both sides. `compression` bounds the values that wait to be compressed.
 //!
 //! No rule has a deadline in simulated time, so pauses, clock faults and slow disks need no excuse. What must happen is
-//! checked when the member is *at rest*: it has no disk operation or job in flight, is not receiving a snapshot, and has had
-//! time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
+//! checked when the member is *at rest*: it has no disk operation or job in flight, is not receiving a snapshot, and
+//! has had time to recover from a full disk. Whatever it has left undone by then, it has forgotten.
 
 // `storage` requires: 7 Checkpoints; 7 Disk space is reserved
 // `storage` forbids: 7 Corruption is never ignored
