@@ -1,10 +1,10 @@
 //! The node's event loop: takes inputs, steps the node, publishes its view and dispatches its effects.
 //!
 //! The loop is the same in every environment; an [`IoBackend`] supplies the clock, the inputs and the I/O. A real
-//! member uses a blocking thread (`real_backend`), and a simulated runtime uses tasks. The loop upholds two invariants,
-//! so that no backend can break them: a step's view is published before clients get anything from it, and effects are
-//! dispatched in order. The view is published once for a batch of steps, because apply has to copy whatever it shares
-//! with that view. Under overload, clients' requests wait for their turn, and all other inputs pass them.
+//! member uses a thread or a task (`real_backend`), and a simulated runtime uses tasks. The loop upholds two
+//! invariants, so that no backend can break them: a step's view is published before clients get anything from it, and
+//! effects are dispatched in order. The view is published once for a batch of steps, because apply has to copy whatever
+//! it shares with that view. Under overload, clients' requests wait for their turn, and all other inputs pass them.
 
 pub(crate) mod budgets;
 pub(crate) mod calls;

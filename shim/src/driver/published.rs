@@ -123,10 +123,13 @@ impl Published {
             self.auth_enabled.0.store(view.auth().is_enabled(), Ordering::Relaxed);
         }
         let mut slot = self.view.lock().unwrap_or_else(PoisonError::into_inner);
-        slot.view = Some(view);
+        let previous = slot.view.replace(view);
         if slot.readers > 0 {
             self.republished.notify_all();
         }
+        // In this order, readers do not wait while the replaced rows are freed.
+        drop(slot);
+        drop(previous);
     }
 
     pub(crate) fn publish_status(&self, new: NodeStatus) {

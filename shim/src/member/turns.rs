@@ -21,8 +21,8 @@ pub struct Turns {
     ends_at: Instant,
 }
 
-/// The node's turn may last twice as long as the one before it, up to this limit. With a fixed number of steps, busy
-/// connections would starve the work that is done in slices.
+/// The node's turn may last twice as long as the other tasks' last one, up to this limit. With a fixed number of steps,
+/// busy connections would starve the work that is done in slices.
 const TURN_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The resolution of the runtime's timers.
