@@ -131,3 +131,21 @@ fn the_writes_of_an_entry_do_not_hide_the_bytes_that_it_sweeps() {
         16 * before.store.mvcc.newest(b"k").unwrap().logical_bytes().unsigned_abs()
     );
 }
+
+#[test]
+fn a_slice_that_a_sweep_has_overtaken_is_stored_only_as_far_as_its_bases_exist() {
+    let mut machine = StateMachine::default();
+    let value: String = (0..500).map(|n| crate::seed::draw(0, &[n]).to_string()).collect();
+    for _ in 0..3 {
+        let put = Some(put("k", &value));
+        machine.apply(machine.applied().next(), &pb::InternalRaftRequest { put, ..Default::default() }.into());
+    }
+    let history = machine.view().store.mvcc.history.clone();
+    let slice = crate::state_machine::Compressor::new(0).compress_slice(history, u64::MAX);
+    let compaction = Some(pb::CompactionRequest { revision: 3, physical: false });
+    machine.apply(machine.applied().next(), &pb::InternalRaftRequest { compaction, ..Default::default() }.into());
+    assert_eq!(machine.view().swept_records(), 1);
+    assert_eq!(machine.store_compressed(slice), Default::default());
+    assert_eq!(machine.recompute_digest(), machine.digest());
+    assert!(machine.view().unexamined_bytes() > 0, "the next slice examines the others again");
+}
