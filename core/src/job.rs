@@ -60,7 +60,7 @@ impl<T: Send> Run for Mutex<Work<T>> {
 #[derive(Clone)]
 pub(crate) struct Pending<T> {
     /// The completion that has not arrived yet.
-    awaited: Option<JobId>,
+    outstanding: Option<JobId>,
     work: Arc<Mutex<Work<T>>>,
 }
 
@@ -68,22 +68,22 @@ impl<T: Send + 'static> Pending<T> {
     /// Creates a job without a completion, for the stages of a pipeline.
     pub(crate) fn new(function: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
         let work = Work { function: Some(Box::new(function)), result: None };
-        Pending { awaited: None, work: Arc::new(Mutex::new(work)) }
+        Pending { outstanding: None, work: Arc::new(Mutex::new(work)) }
     }
 
     /// Returns the driver's handle.
     pub(crate) fn job(&self) -> Job {
-        Job { id: self.awaited, work: self.work.clone() }
+        Job { id: self.outstanding, work: self.work.clone() }
     }
 
     /// Records a completion, which may be that of another job.
     pub(crate) fn on_done(&mut self, id: JobId) {
-        self.awaited.take_if(|awaited| *awaited == id);
+        self.outstanding.take_if(|outstanding| *outstanding == id);
     }
 
     /// Returns whether no completion is outstanding.
     pub(crate) fn is_ready(&self) -> bool {
-        self.awaited.is_none()
+        self.outstanding.is_none()
     }
 
     /// Returns the result. Runs the job if no thread has begun it, and waits for a thread that has.
@@ -100,7 +100,7 @@ impl<T: Send + 'static> Pending<T> {
 
 impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pending").field("awaited", &self.awaited).finish_non_exhaustive()
+        f.debug_struct("Pending").field("outstanding", &self.outstanding).finish_non_exhaustive()
     }
 }
 
@@ -122,7 +122,7 @@ impl JobQueue {
         let mut pending = Pending::new(function);
         if self.has_threads {
             self.last_id.0 += 1;
-            pending.awaited = Some(self.last_id);
+            pending.outstanding = Some(self.last_id);
             self.started.push(pending.job());
         }
         pending

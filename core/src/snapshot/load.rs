@@ -326,7 +326,8 @@ impl Assembly {
 
 impl Progress {
     fn new(header: SnapshotHeader, store: Store) -> Progress {
-        let (section, unused_bases) = (ChunkKind::Header, OrdMap::new());
+        let section = ChunkKind::Header;
+        let unused_bases = OrdMap::new();
         Progress { header, store, section, last_lease: None, last_record: None, dangling: 0, unused_bases }
     }
 

@@ -131,6 +131,7 @@ pub enum End {
 }
 
 /// An effect that waits until the view is published.
+#[allow(clippy::large_enum_variant, reason = "a box would cost every call an allocation")]
 enum Held {
     Answer(Waiting, Answer),
     Push(tokio::sync::mpsc::UnboundedSender<Pushed>, Pushed),

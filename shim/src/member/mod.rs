@@ -52,6 +52,8 @@ use crate::users::declared::DeclaredUsers;
 
 /// More threads would not load a checkpoint faster than the node can index it.
 const BACKGROUND_THREADS_MAX: usize = 8;
+/// Smaller reads would not keep those threads busy.
+const STARTUP_READ_BYTES: usize = 2 << 20;
 
 /// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
 /// disk. A second signal ends the process at once.
@@ -105,8 +107,9 @@ impl Member {
         node_config.background_threads = host.processors().min(BACKGROUND_THREADS_MAX);
         node_config.batches_calls = true;
         let budgets = fit_to_limit(&mut node_config, &config, &host);
-        // Large reads keep all threads busy at startup. This limit is fitted to the memory.
-        node_config.checkpoint_read_bytes = usize::try_from(node_config.log_bytes_max / 16).expect("a few MiB");
+        if node_config.background_threads > 0 {
+            node_config.checkpoint_read_bytes = STARTUP_READ_BYTES;
+        }
         host.simulated().inspect(|environment| environment.tune(&mut node_config));
 
         let node = Handles::new();

@@ -91,7 +91,7 @@ knobs! {
     compress_step_bytes: 1..=GIB, Member(62), Among(60, 400, [64, 2 << 10]);
     /// If 0, a member compresses nothing, and decompresses the snapshots that it receives.
     compress_values in compresses_values: 0..=1, Member(63), Among(60, 80, [0, 1]);
-    /// If not 0, background jobs compress values, and encode and verify checkpoints. The server always has them.
+    /// If not 0, background jobs compress values, and encode and verify checkpoints. The server level has at least 1.
     background_threads: 0..=64, Member(64), Sometimes(64, 500, [1, 2]);
     /// If 1, the calls that arrive before a member's next wakeup form one batch, as they always do in the server.
     batch_calls in batches_calls: 0..=1, Member(65), Sometimes(65, 300, [1, 1]);

@@ -96,8 +96,13 @@ impl CheckpointFile {
         assert!(self.is_idle(), "one chunk at a time");
         self.encode(jobs, disk, move |encoder| {
             let writer = encoder.writer.as_mut().expect("the file has a writer");
-            let mut chunks: Vec<Bytes> = (0..count).map_while(|_| writer.next_chunk(chunk_bytes)).collect();
-            if chunks.len() > 1 { Some(chunks.concat().into()) } else { chunks.pop() }
+            let first = writer.next_chunk(chunk_bytes)?;
+            let first_bytes = first.len();
+            let mut bytes = Vec::from(first);
+            bytes.reserve_exact((first_bytes + first_bytes / 4) * (count - 1));
+            // Each chunk is freed before the next one is made, so that this thread's heap stays small.
+            (1..count).map_while(|_| writer.next_chunk(chunk_bytes)).for_each(|chunk| bytes.extend_from_slice(&chunk));
+            Some(bytes.into())
         });
     }
 
