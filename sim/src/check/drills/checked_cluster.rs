@@ -12,6 +12,7 @@ use detcd_core::testing::disk::Files;
 use detcd_core::types::{CallId, NodeId};
 use detcd_core::{DiskAction, Effect, HaltReason, Input, Node, NodeConfig, Note, Outputs, Role, StoreView};
 
+use super::falsifier::{DrillObservation, Falsifier};
 use crate::prng::{below, nth};
 
 /// The heartbeat interval, and the election timeout in such intervals.
@@ -54,6 +55,8 @@ pub(super) struct CheckedCluster {
     pub log_bytes_max: u64,
     /// The responses on all watch streams, without their events.
     pub watched: Vec<pb::WatchResponse>,
+    /// Changes nothing, except in the tests of the drills.
+    pub falsifier: Falsifier,
     last_call: CallId,
     steps: u32,
 }
@@ -83,12 +86,18 @@ pub(super) fn txn(operations: impl IntoIterator<Item = pb::request_op::Request>)
 
 impl CheckedCluster {
     /// Starts a new cluster, and waits until it has a leader and all members have published their attributes.
-    pub fn start(size: usize, draw: u64, adjust: impl Fn(&mut NodeConfig)) -> Result<Self, String> {
-        Self::start_some(size, size, draw, adjust)
+    pub fn start(
+        falsifier: &Falsifier,
+        size: usize,
+        draw: u64,
+        adjust: impl Fn(&mut NodeConfig),
+    ) -> Result<Self, String> {
+        Self::start_some(falsifier, size, size, draw, adjust)
     }
 
     /// Like [`CheckedCluster::start`], but starts only the first `started` members.
     pub fn start_some(
+        falsifier: &Falsifier,
         started: usize,
         size: usize,
         draw: u64,
@@ -115,6 +124,7 @@ impl CheckedCluster {
             reply_bytes_max: 0,
             log_bytes_max: 0,
             watched: Vec::new(),
+            falsifier: falsifier.clone(),
             last_call: CallId(0),
             steps: 0,
         };
@@ -143,7 +153,9 @@ impl CheckedCluster {
     /// Returns a copy of a member's files, without the temporary ones.
     pub fn files(&self, place: usize) -> Files {
         let files = self.disks[place].iter().filter(|(file, _)| !file.ends_with(".tmp"));
-        files.map(|(file, bytes)| (file.clone(), bytes.clone())).collect()
+        let mut files = files.map(|(file, bytes)| (file.clone(), bytes.clone())).collect();
+        (self.falsifier)(DrillObservation::Files(&mut files));
+        files
     }
 
     /// Kills a member if it is running, and replaces its data directory.
@@ -194,8 +206,10 @@ impl CheckedCluster {
     /// Sends a request to a member, and runs the cluster until the response arrives.
     pub fn ask(&mut self, place: usize, request: Request) -> Result<Result<Response, Status>, String> {
         let name = request.name();
-        self.call(place, request);
-        self.answer().map_err(|why| format!("after a {name} request, {why}"))
+        self.call(place, request.clone());
+        let mut result = self.answer().map_err(|why| format!("after a {name} request, {why}"))?;
+        (self.falsifier)(DrillObservation::Answer(&request, &mut result));
+        Ok(result)
     }
 
     /// Runs the cluster until the response to the last request arrives.
@@ -265,6 +279,7 @@ impl CheckedCluster {
 
     /// Measures and checks the outputs of a step, and passes them to the cluster.
     fn perform(&mut self, place: usize, mut out: Outputs) -> Result<(), String> {
+        (self.falsifier)(DrillObservation::Step(&mut out));
         let scanned = out.notes.drain(..).map(|note| if let Note::Scanned { keys } = note { keys } else { 0 });
         self.scanned_keys_max = self.scanned_keys_max.max(scanned.sum());
         out.effects.iter().try_for_each(|effect| self.check(place, effect))?;

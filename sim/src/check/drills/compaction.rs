@@ -10,13 +10,14 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::Revision;
 
 use super::checked_cluster::{CheckedCluster, TICK, between, put, txn};
+use super::falsifier::Falsifier;
 use crate::prng::{nth, permille};
 
 /// The number of compactions whose hash a member keeps.
 const HASHES_KEPT: usize = 10;
 
 /// Writes one revision per tick, so that the size of the history is also its age.
-pub(super) fn automatic(draw: u64) -> Result<(), String> {
+pub(super) fn automatic(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let (period_ticks, kept): (u32, Revision) = (between(nth(draw, 0), 5, 30), between(nth(draw, 1), 1, 10));
     let period = Revision::from(period_ticks);
     // The history is longest just before a compaction. Periodic mode samples the revision ten times per period.
@@ -25,8 +26,9 @@ pub(super) fn automatic(draw: u64) -> Result<(), String> {
     } else {
         (AutoCompaction::Revisions { kept, every: TICK * period_ticks }, kept..=kept + period)
     };
-    let mut cluster =
-        CheckedCluster::start(between(nth(draw, 3), 1, 3), nth(draw, 4), |config| config.auto_compaction = mode)?;
+    let mut cluster = CheckedCluster::start(falsifier, between(nth(draw, 3), 1, 3), nth(draw, 4), |config| {
+        config.auto_compaction = mode
+    })?;
     let (mut compacted, mut compacted_at) = (1, None);
     for tick in 0..5 * period_ticks {
         cluster.succeed(0, Request::Put(put("k", "")))?;
@@ -50,9 +52,9 @@ pub(super) fn automatic(draw: u64) -> Result<(), String> {
 }
 
 /// Compacts a dozen times, and then asks for the hashes from just before each compaction.
-pub(super) fn physical(draw: u64) -> Result<(), String> {
+pub(super) fn physical(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let sweep_records = between(nth(draw, 0), 1, 8);
-    let mut cluster = CheckedCluster::start(2, nth(draw, 1), |config| config.sweep_records = sweep_records)?;
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 1), |config| config.sweep_records = sweep_records)?;
     let place = between(nth(draw, 2), 0, 1);
     let mut hashes = Vec::new();
     cluster.defers_hashes = true;

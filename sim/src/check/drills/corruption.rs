@@ -10,6 +10,7 @@ use detcd_core::testing::cluster::id;
 use detcd_core::{HaltReason, Readiness};
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, FRAGILE, TICK, between, put};
+use super::falsifier::Falsifier;
 use crate::prng::{nth, permille};
 
 /// The interval at which a leader sends its state digest.
@@ -36,11 +37,11 @@ impl std::fmt::Display for Check {
 }
 
 /// Counts the checks of a healthy cluster, and then lets some followers apply a different value.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let checks = [Check::StateDigest, Check::Periodic, Check::CompactHash, Check::Initial];
     let check = checks[between::<usize>(nth(draw, 0), 0, 3)];
     let (size, interval_ticks): (usize, u32) = (between(nth(draw, 1), 2, 5), between(nth(draw, 2), 3, 4));
-    let mut cluster = CheckedCluster::start(size, nth(draw, 3), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, size, nth(draw, 3), |config| {
         config.history_check_interval = (check == Check::Periodic).then_some(TICK * interval_ticks);
         config.compaction_check_interval = (check == Check::CompactHash).then_some(TICK * interval_ticks);
         config.compares_itself = check == Check::Initial;
@@ -71,9 +72,9 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 }
 
 /// Renews a short lease at a member whose initial check waits for an absent peer.
-pub(super) fn renewal(draw: u64) -> Result<(), String> {
+pub(super) fn renewal(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     const TTL_S: i64 = 3;
-    let mut cluster = CheckedCluster::start(3, nth(draw, 0), |config| config.compares_itself = true)?;
+    let mut cluster = CheckedCluster::start(falsifier, 3, nth(draw, 0), |config| config.compares_itself = true)?;
     cluster.succeed(cluster.leader, Request::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: TTL_S }))?;
     let (absent, place) = ((cluster.leader + 1) % 3, (cluster.leader + 2) % 3);
     cluster.kill(absent);

@@ -17,9 +17,10 @@ use detcd_core::testing::cluster::{CLUSTER, id};
 use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::types::ClusterId;
 use detcd_core::wal::{MARKS_FILE, salvage};
-use detcd_core::{HaltReason, Input, Node, NodeConfig, Phase, RecoveryOutcome, StoreView};
+use detcd_core::{HaltReason, Input, Node, Phase, RecoveryOutcome, StoreView};
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, TICK, between, put};
+use super::falsifier::{DrillObservation, Falsifier};
 use crate::faults::swarm::one_of;
 use crate::prng::{below, nth, permille};
 
@@ -47,9 +48,14 @@ enum Damage {
 
 /// Writes keys whose values repeat `letter`, and stops a member. Returns the cluster, that member's place, and the
 /// number of keys.
-fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(CheckedCluster, usize, u64), String> {
+fn written(
+    draw: u64,
+    falsifier: &Falsifier,
+    cluster_id: ClusterId,
+    letter: &str,
+) -> Result<(CheckedCluster, usize, u64), String> {
     let size = one_of(nth(draw, 0), &[1, 3]);
-    let mut cluster = CheckedCluster::start(size, nth(draw, 1), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, size, nth(draw, 1), |config| {
         config.cluster_id = cluster_id;
         config.wal_segment_bytes = one_of(nth(draw, 2), &[2 << 10, 4 << 10, 32 << 10]);
         (config.checkpoint_entries, config.checkpoint_growth_percent) = (between(nth(draw, 3), 15, 60), 0);
@@ -66,12 +72,12 @@ fn written(draw: u64, cluster_id: ClusterId, letter: &str) -> Result<(CheckedClu
 }
 
 /// Damages copies of the data directory of a stopped member.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
-    let (mut cluster, place, puts) = written(draw, CLUSTER, "v")?;
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let (mut cluster, place, puts) = written(draw, falsifier, CLUSTER, "v")?;
     let (size, intact) = (cluster.nodes.len(), cluster.files(place));
     let foreign = if permille(nth(draw, 6), OTHER_CLUSTER_PERMILLE) {
         // The same draws give its files the same names.
-        (Damage::OtherCluster, written(draw, ClusterId(CLUSTER.0 + 1), "w")?.0.files(place))
+        (Damage::OtherCluster, written(draw, falsifier, ClusterId(CLUSTER.0 + 1), "w")?.0.files(place))
     } else {
         (Damage::OtherMember, cluster.files((place + 1) % size))
     };
@@ -81,7 +87,7 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
         let Some((damage, file, files)) = damaged(&intact, &foreign, nth(draw, 10 + attempt)) else { continue };
         let what = format!("with {file} damaged ({damage:?})");
         check_salvage((&intact, &files), (damage, &file), puts).map_err(|why| format!("{what}, verify {why}"))?;
-        match try_open(cluster.config(place), &files) {
+        match try_open(&cluster, place, &files) {
             RecoveryOutcome::Halts(why) if size > 1 && damage == Damage::Flipped && file != MARKS_FILE => {
                 return Err(format!("{what}, a member that its peers can repair halts: {why}"));
             }
@@ -131,7 +137,7 @@ fn check_location(refusal: &HaltReason, file: &str, (intact, files): (&Files, &F
 /// Checks that a member refuses the intact data directory of another member.
 fn check_foreign(cluster: &CheckedCluster, place: usize) -> Result<(), String> {
     for other in (0..cluster.nodes.len()).filter(|other| *other != place) {
-        let outcome = try_open(cluster.config(other), &cluster.disks[place]);
+        let outcome = try_open(cluster, other, &cluster.disks[place]);
         if !matches!(outcome, RecoveryOutcome::Halts(HaltReason::Foreign { .. })) {
             return Err(format!("member {} accepts the data directory of member {}", id(other).0, id(place).0));
         }
@@ -144,8 +150,11 @@ pub(super) fn key(number: u64) -> String {
 }
 
 /// Returns what a member would do if it started on `files`.
-pub(super) fn try_open(config: &NodeConfig, files: &Files) -> RecoveryOutcome {
-    Node::try_open(config.clone(), &Keyring::default(), listing(files), &reader(files))
+pub(super) fn try_open(cluster: &CheckedCluster, place: usize, files: &Files) -> RecoveryOutcome {
+    let config = cluster.config(place).clone();
+    let mut outcome = Node::try_open(config, &Keyring::default(), listing(files), &reader(files));
+    (cluster.falsifier)(DrillObservation::Start(&mut outcome));
+    outcome
 }
 
 /// Draws some damage, and returns it with the file that it hits and the resulting files.

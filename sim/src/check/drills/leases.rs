@@ -7,14 +7,15 @@ use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
 
 use super::checked_cluster::{CheckedCluster, between};
+use super::falsifier::Falsifier;
 use crate::prng::nth;
 
 const TICKS_PER_S: u32 = 10;
 const EXPIRIES_PER_S_MAX: usize = 1_000;
 
 /// Grants leases whose IDs the member chooses, and asks for them half a second before their seconds change.
-pub(super) fn time(draw: u64) -> Result<(), String> {
-    let mut cluster = CheckedCluster::start(2, nth(draw, 0), |_| {})?;
+pub(super) fn time(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 0), |_| {})?;
     let (place, waited_s): (usize, u32) = (between(nth(draw, 1), 0, 1), between(nth(draw, 2), 0, 3));
     let shortest = call!(cluster, place, LeaseGrant(pb::LeaseGrantRequest { id: 0, ttl: between(nth(draw, 3), 0, 1) }));
     ensure!(shortest.ttl == 1, "1.5 election timeouts of 500 ms give a TTL of {} s", shortest.ttl);
@@ -44,8 +45,8 @@ pub(super) fn time(draw: u64) -> Result<(), String> {
 }
 
 /// Lets more leases expire at once than may be revoked in a second.
-pub(super) fn expiry_rate(draw: u64) -> Result<(), String> {
-    let mut cluster = CheckedCluster::start(1, nth(draw, 0), |config| config.wal_segment_bytes = 1 << 20)?;
+pub(super) fn expiry_rate(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let mut cluster = CheckedCluster::start(falsifier, 1, nth(draw, 0), |config| config.wal_segment_bytes = 1 << 20)?;
     let surplus: usize = between(nth(draw, 1), 1, 20);
     for id in 1..=(EXPIRIES_PER_S_MAX + surplus) as i64 {
         cluster.call(0, Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 1 }));

@@ -11,6 +11,7 @@ use detcd_core::testing::cluster::id;
 use pb::request_op::Request as Op;
 
 use super::checked_cluster::{CheckedCluster, between, put, txn};
+use super::falsifier::Falsifier;
 use crate::check::alarms::{LEASE_BYTES, PUT_BYTES};
 use crate::check::contents::RECORD_BYTES;
 use crate::prng::{below, nth, permille};
@@ -24,9 +25,9 @@ fn put_of_size(bytes: i64) -> pb::PutRequest {
 }
 
 /// Fills the quota of one member, while the other has none.
-pub(super) fn quota(draw: u64) -> Result<(), String> {
+pub(super) fn quota(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let (limited, quota_bytes): (usize, i64) = (between(nth(draw, 0), 0, 1), between(nth(draw, 1), 3_000, 6_000));
-    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 2), |config| {
         config.quota_bytes = if config.node_id == id(limited) { quota_bytes } else { -1 };
     })?;
     let (other, leases): (usize, i64) = (1 - limited, between(nth(draw, 3), 2, 5));
@@ -76,11 +77,11 @@ fn expect_alarms(cluster: &mut CheckedCluster, expected: &[u64]) -> Result<(), S
 }
 
 /// Sends transactions at the scan limit, and bounds the keys that one step scans.
-pub(super) fn scans(draw: u64) -> Result<(), String> {
+pub(super) fn scans(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let (keys, compares): (u64, usize) = (between(nth(draw, 0), 60, 100), between(nth(draw, 1), 100, 120));
     // One key is so long that it counts as two.
     let keys_max = (keys + 1) * compares as u64;
-    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 2), |config| {
         config.scan_keys_max = keys_max;
         // Smaller slices would end a step before it reaches the scan limit.
         config.apply_slice_keys = u64::MAX;
@@ -135,11 +136,12 @@ fn reading_txn(draw: u64, round: u64) -> pb::TxnRequest {
 
 /// Compares a large value as often as the scan limit allows, and once more. Then lets a write in flight take such a
 /// transaction over the limit.
-pub(super) fn compared_values(draw: u64) -> Result<(), String> {
+pub(super) fn compared_values(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     use pb::compare::CompareResult::{Equal, Greater, Less, NotEqual};
     let (value_kib, compares): (usize, usize) = (between(nth(draw, 0), 2, 6), between(nth(draw, 1), 3, 8));
     let keys_max = compares * (1 + value_kib);
-    let mut cluster = CheckedCluster::start(2, nth(draw, 2), |config| config.scan_keys_max = keys_max as u64)?;
+    let mut cluster =
+        CheckedCluster::start(falsifier, 2, nth(draw, 2), |config| config.scan_keys_max = keys_max as u64)?;
     let place = between(nth(draw, 3), 0, 1);
     let write = |kib: usize| Request::Put(put("k", &"v".repeat((kib << 10) + 500)));
     let comparing = |result: pb::compare::CompareResult, end: &'static str, operand_bytes, count| {

@@ -13,6 +13,7 @@ use detcd_core::wal::{MARKS_FILE, marks_link};
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
 use super::damage::{kept_puts, key, try_open};
+use super::falsifier::Falsifier;
 use crate::faults::swarm::one_of;
 use crate::prng::{nth, permille};
 
@@ -46,13 +47,13 @@ impl Source {
     }
 
     fn starts_on(&self, files: &Files) -> bool {
-        !matches!(try_open(self.cluster.config(0), files), RecoveryOutcome::Halts(_))
+        !matches!(try_open(&self.cluster, 0, files), RecoveryOutcome::Halts(_))
     }
 }
 
 /// Copies the files of a sole member between its writes, and starts it on that copy.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
-    let cluster = CheckedCluster::start(1, nth(draw, 0), |config| {
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let cluster = CheckedCluster::start(falsifier, 1, nth(draw, 0), |config| {
         config.wal_segment_bytes = one_of(nth(draw, 1), &[2 << 10, 4 << 10, 128 << 10]);
         (config.wal_write_bytes_max, config.wal_writes_in_flight_max, config.request_bytes_max) = (1 << 10, 1, 1 << 10);
     })?;

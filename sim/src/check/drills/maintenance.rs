@@ -10,12 +10,14 @@ use detcd_core::proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAc
 use detcd_core::testing::cluster::id;
 
 use super::checked_cluster::{CheckedCluster, between, put};
+use super::falsifier::Falsifier;
 use crate::prng::nth;
 
 /// Makes the calls that change nothing, at each member.
-pub(super) fn calls(draw: u64) -> Result<(), String> {
+pub(super) fn calls(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let urls = |id| vec![format!("http://client{id}")];
-    let mut cluster = CheckedCluster::start(3, nth(draw, 0), |config| config.client_urls = urls(config.node_id.0))?;
+    let mut cluster =
+        CheckedCluster::start(falsifier, 3, nth(draw, 0), |config| config.client_urls = urls(config.node_id.0))?;
     let place = between(nth(draw, 1), 0, 2);
     let empty = call!(cluster, place, Hash(pb::HashRequest {}));
     let revisions = [empty.header, call!(cluster, place, Put(put("k", "v"))).header].map(|it| it.map(|it| it.revision));
@@ -68,8 +70,9 @@ fn add(number: u64, is_learner: bool) -> pb::MemberAddRequest {
 }
 
 /// Passes the leadership around, and offers it to those that must not get it.
-pub(super) fn transfer(draw: u64) -> Result<(), String> {
-    let mut cluster = CheckedCluster::start(3, nth(draw, 0), |config| config.strict_reconfiguration = false)?;
+pub(super) fn transfer(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let mut cluster =
+        CheckedCluster::start(falsifier, 3, nth(draw, 0), |config| config.strict_reconfiguration = false)?;
     let (mut leader, to) = (cluster.leader, |target_id| Request::MoveLeader(pb::MoveLeaderRequest { target_id }));
     let learner = call!(cluster, leader, MemberAdd(add(0, true))).member.unwrap_or_default().id;
     for round in 1..4 {
@@ -86,15 +89,15 @@ pub(super) fn transfer(draw: u64) -> Result<(), String> {
 }
 
 /// The strict check is that of the member which receives a change, whatever the leader's flag says.
-pub(super) fn strict_check(draw: u64) -> Result<(), String> {
+pub(super) fn strict_check(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let lenient = between(nth(draw, 0), 0, 1);
-    let mut cluster = CheckedCluster::start(2, nth(draw, 1), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 1), |config| {
         (config.strict_reconfiguration, config.healthy_after) = (config.node_id != id(lenient), Default::default());
     })?;
     cluster.succeed(lenient, Request::MemberAdd(add(0, false)))?;
     cluster.fail(1 - lenient, Request::MemberAdd(add(1, false)), Status::NotEnoughStarted)?;
     cluster.succeed(lenient, Request::MemberAdd(add(1, false)))?;
-    let mut alone = CheckedCluster::start(1, nth(draw, 2), |config| config.strict_reconfiguration = false)?;
+    let mut alone = CheckedCluster::start(falsifier, 1, nth(draw, 2), |config| config.strict_reconfiguration = false)?;
     let removal = alone.ask(0, Request::MemberRemove(pb::MemberRemoveRequest { id: id(0).0 }))?;
     ensure!(removal.is_err(), "the last voter is removed");
     Ok(())

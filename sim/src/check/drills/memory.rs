@@ -10,6 +10,7 @@ use detcd_core::testing::cluster::id;
 use detcd_core::{Input, MemoryUse};
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
+use super::falsifier::Falsifier;
 use crate::prng::{below, nth, permille};
 
 const PERCENT_BYTES: u64 = 200;
@@ -61,13 +62,13 @@ fn compact(cluster: &mut CheckedCluster, place: usize) -> Result<(), String> {
 }
 
 /// Takes one member through each way into and out of the alarm.
-pub(super) fn alarm(draw: u64) -> Result<(), String> {
+pub(super) fn alarm(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     if permille(nth(draw, 0), 200) {
-        let mut cluster = CheckedCluster::start(2, draw, |config| config.version = 4)?;
+        let mut cluster = CheckedCluster::start(falsifier, 2, draw, |config| config.version = 4)?;
         measure(&mut cluster, 0, 90)?;
         return cluster.fail(1, Request::Put(put("k", "")), Status::NoSpace);
     }
-    let cluster = &mut CheckedCluster::start(3, draw, |config| config.strict_reconfiguration = false)?;
+    let cluster = &mut CheckedCluster::start(falsifier, 3, draw, |config| config.strict_reconfiguration = false)?;
     let (low, leader) = (between(nth(draw, 1), 0, 2), cluster.leader);
     deletion_fits(cluster, low)?;
     cluster.succeed(low, random_put(draw, 40 * PERCENT_BYTES))?;
@@ -107,9 +108,9 @@ pub(super) fn alarm(draw: u64) -> Result<(), String> {
 }
 
 /// Restarts a follower whose WAL is several times as long as its in-memory log may be.
-pub(super) fn restart(draw: u64) -> Result<(), String> {
+pub(super) fn restart(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     const LOG_BYTES_MAX: u64 = 32 << 10;
-    let mut cluster = CheckedCluster::start(2, draw, |config| {
+    let mut cluster = CheckedCluster::start(falsifier, 2, draw, |config| {
         (config.log_bytes_max, config.checkpoint_growth_percent) = (LOG_BYTES_MAX, 10_000);
     })?;
     let (leader, follower) = (cluster.leader, 1 - cluster.leader);

@@ -31,6 +31,7 @@ mod corruption;
 mod damage;
 #[cfg(test)]
 mod digests;
+mod falsifier;
 mod leases;
 mod limits;
 mod live_copy;
@@ -44,7 +45,9 @@ mod versions;
 mod wal;
 
 use std::panic::catch_unwind;
+use std::rc::Rc;
 
+pub use self::falsifier::{DrillObservation, Falsifier};
 use super::{Checker, Interest, Violation};
 use crate::describe;
 use crate::history::Nanos;
@@ -61,7 +64,7 @@ fn alarmed(ids: &[u64]) -> String {
 }
 
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
-type Drill = fn(draw: u64) -> Result<(), String>;
+type Drill = fn(draw: u64, &Falsifier) -> Result<(), String>;
 
 const DRILLS: [(&str, Drill); 27] = [
     ("corruption check", corruption::drill),
@@ -96,10 +99,22 @@ const DRILLS: [(&str, Drill); 27] = [
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.
 fn run(drills: &[(&str, Drill)], seed: u64) -> Result<(), String> {
     (0..).zip(drills).try_for_each(|(number, (name, drill))| {
-        catch_unwind(|| drill(nth(seed, number)))
+        catch_unwind(|| drill(nth(seed, number), &(Rc::new(|_: DrillObservation<'_>| {}) as Falsifier)))
             .unwrap_or_else(|why| Err(format!("panic: {}", describe::panic(&*why))))
             .map_err(|why| format!("{name} drill: {why}"))
     })
+}
+
+/// Runs the drill `name` on the observations that `falsifier` leaves it.
+///
+/// # Errors
+/// Returns what the drill objects to.
+///
+/// # Panics
+/// Panics if there is no such drill, or if the drill panics.
+pub fn run_falsified(name: &str, seed: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let (_, drill) = DRILLS.iter().find(|(known, _)| *known == name).expect("the drill exists");
+    drill(nth(seed, 0), falsifier)
 }
 
 /// Runs all drills at the end of a simulated run. It does nothing without [`IoEvent`]s.
@@ -147,10 +162,10 @@ mod tests {
 
     #[test]
     fn a_failure_says_which_drill_failed_and_how() {
-        let passes: (&str, Drill) = ("first", |_| Ok(()));
-        let failed = run(&[passes, ("second", |_| Err("a put fails".into()))], 0);
+        let passes: (&str, Drill) = ("first", |_, _| Ok(()));
+        let failed = run(&[passes, ("second", |_, _| Err("a put fails".into()))], 0);
         assert_eq!(failed, Err("second drill: a put fails".into()));
-        let panicked = run(&[passes, ("second", |_| panic!("no leader"))], 0).unwrap_err();
+        let panicked = run(&[passes, ("second", |_, _| panic!("no leader"))], 0).unwrap_err();
         assert!(panicked.starts_with("second drill: panic: ") && panicked.contains("no leader"), "{panicked}");
     }
 

@@ -9,6 +9,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::checked_cluster::{CheckedCluster, TICK, between, put, txn};
+use super::falsifier::Falsifier;
 use crate::prng::{below, nth, permille};
 
 const LEASE: i64 = 7;
@@ -16,9 +17,9 @@ const TTL_S: i64 = 60;
 const KEYS: u64 = 100;
 
 /// Makes the leader delete many keys, revoke their lease or copy their values, and sends other requests meanwhile.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let lag_max = between(nth(draw, 5), 2, 4);
-    let mut cluster = CheckedCluster::start(between(nth(draw, 0), 1, 3), nth(draw, 1), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, between(nth(draw, 0), 1, 3), nth(draw, 1), |config| {
         (config.apply_slice_keys, config.apply_lag_max) = (between(nth(draw, 2), 1, 2), lag_max);
     })?;
     let (leader, kind) = (cluster.leader, below(nth(draw, 3), 3));
@@ -58,9 +59,9 @@ pub(super) fn drill(draw: u64) -> Result<(), String> {
 }
 
 /// Sends a transaction that reads one key many times, which it may also put.
-pub(super) fn response(draw: u64) -> Result<(), String> {
+pub(super) fn response(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     // A thousandth of it is 10 keys, each of which may have up to 2 KiB.
-    let mut cluster = CheckedCluster::start(1, nth(draw, 0), |config| config.scan_keys_max = 10_000)?;
+    let mut cluster = CheckedCluster::start(falsifier, 1, nth(draw, 0), |config| config.scan_keys_max = 10_000)?;
     let value = |n| "v".repeat(1 << between::<u32>(nth(draw, n), 6, 14));
     cluster.succeed(0, Request::Put(put("k", &value(1))))?;
     let range_end = if permille(nth(draw, 2), 500) { "l" } else { "" };

@@ -12,14 +12,15 @@ use detcd_core::{Input, StreamOp};
 use prost::Message as _;
 
 use super::checked_cluster::{CheckedCluster, between, put, txn};
+use super::falsifier::{DrillObservation, Falsifier};
 use crate::prng::nth;
 
 const KEYS: usize = 128;
 const FIRST_CHUNK_KEYS: usize = 10;
 
 /// Streams keys of one size, with a target far above or below the size of the first chunk.
-pub(super) fn chunks(draw: u64) -> Result<(), String> {
-    let mut cluster = CheckedCluster::start(1, nth(draw, 0), |_| {})?;
+pub(super) fn chunks(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let mut cluster = CheckedCluster::start(falsifier, 1, nth(draw, 0), |_| {})?;
     let puts = (0..KEYS).map(|n| Op::RequestPut(put(&format!("k{n:03}"), &"v".repeat(100))));
     cluster.succeed(0, Request::Txn(txn(puts)))?;
     let (target_bytes, limit): (usize, usize) =
@@ -34,6 +35,7 @@ pub(super) fn chunks(draw: u64) -> Result<(), String> {
         let chunk = pb::RangeStreamResponse::decode(&bytes[..]).map_err(|error| error.to_string())?;
         chunks.push(chunk.range_response.unwrap_or_default());
     }
+    falsifier(DrillObservation::Chunks(&mut chunks));
     let sizes: Vec<usize> = chunks.iter().map(|chunk| chunk.kvs.len()).collect();
     let [earlier @ .., settled, last] = &chunks[..] else { return Err(format!("the chunks have {sizes:?} keys")) };
     let is_fitting = (target_bytes / 2..=target_bytes * 2).contains(&settled.encoded_len());
@@ -53,8 +55,8 @@ pub(super) fn chunks(draw: u64) -> Result<(), String> {
 }
 
 /// Creates a valid watcher before and after each invalid one.
-pub(super) fn rejected_watchers(draw: u64) -> Result<(), String> {
-    let (mut cluster, stream) = (CheckedCluster::start(1, nth(draw, 0), |_| {})?, StreamId(1));
+pub(super) fn rejected_watchers(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let (mut cluster, stream) = (CheckedCluster::start(falsifier, 1, nth(draw, 0), |_| {})?, StreamId(1));
     [StreamOp::Open, StreamOp::Credit(1 << 20)]
         .into_iter()
         .try_for_each(|op| cluster.input(0, Input::Stream { stream, op }))?;

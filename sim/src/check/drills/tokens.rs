@@ -8,6 +8,7 @@ use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
 
 use super::checked_cluster::{CheckedCluster, TICK, between};
+use super::falsifier::Falsifier;
 use crate::prng::{nth, permille};
 
 /// A member reports the used tokens this many times in a TTL.
@@ -15,9 +16,9 @@ const REPORTS_PER_TTL: u32 = 16;
 const ROOT: &str = "root";
 
 /// Uses a token for longer than its TTL, and then lets it expire.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let ttl_ticks = REPORTS_PER_TTL * between::<u32>(nth(draw, 0), 2, 4);
-    let mut cluster = CheckedCluster::start(3, nth(draw, 1), |config| config.token_ttl = TICK * ttl_ticks)?;
+    let mut cluster = CheckedCluster::start(falsifier, 3, nth(draw, 1), |config| config.token_ttl = TICK * ttl_ticks)?;
     let (leader, follower) = (cluster.leader, (cluster.leader + 1) % 3);
     cluster.succeed(leader, Request::UserAdd(pb::AuthUserAddRequest { name: ROOT.into(), ..Default::default() }))?;
     let grant = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };

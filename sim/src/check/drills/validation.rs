@@ -10,6 +10,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use pb::request_op::Request as Op;
 
 use super::checked_cluster::{CheckedCluster, between, put, txn};
+use super::falsifier::Falsifier;
 use crate::prng::nth;
 
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
@@ -19,10 +20,10 @@ const TXN_DEPTH_MAX: usize = 32;
 const PUT_OVERHEAD_BYTES: usize = 23;
 
 /// Sends each kind of invalid request, and the valid ones next to the limits.
-pub(super) fn drill(draw: u64) -> Result<(), String> {
+pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let (ops_max, bytes_max): (usize, usize) = (between(nth(draw, 0), 40, 60), between(nth(draw, 1), 2_000, 4_000));
     let learners_max = between(nth(draw, 2), 1, 3);
-    let mut cluster = CheckedCluster::start(2, nth(draw, 3), |config| {
+    let mut cluster = CheckedCluster::start(falsifier, 2, nth(draw, 3), |config| {
         (config.txn_ops_max, config.request_bytes_max) = (ops_max, bytes_max);
         (config.learners_max, config.strict_reconfiguration) = (learners_max, false);
     })?;

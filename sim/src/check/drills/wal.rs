@@ -12,6 +12,7 @@ use prost::Message as _;
 
 use super::checked_cluster::{CheckedCluster, ELECTION_TICKS, between, put};
 use super::damage::key;
+use super::falsifier::Falsifier;
 use crate::check::encryption::is_zero;
 use crate::faults::swarm::one_of;
 use crate::prng::nth;
@@ -70,11 +71,12 @@ pub(super) fn frames(segment: &[u8]) -> Result<Vec<Frame>, String> {
 }
 
 /// Writes several segments, with a restart in between, and parses them.
-pub(super) fn format(draw: u64) -> Result<(), String> {
+pub(super) fn format(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let default_bytes = NodeConfig::with_etcd_defaults(CLUSTER, id(0), Vec::new(), 0).wal_segment_bytes;
     ensure!(default_bytes == 64_000_000, "segments have {default_bytes} bytes by default");
     let (size, segment_bytes): (usize, u64) = (one_of(nth(draw, 0), &[1, 2]), between(nth(draw, 1), 2_000, 4_000));
-    let mut cluster = CheckedCluster::start(size, nth(draw, 2), |config| config.wal_segment_bytes = segment_bytes)?;
+    let mut cluster =
+        CheckedCluster::start(falsifier, size, nth(draw, 2), |config| config.wal_segment_bytes = segment_bytes)?;
     let place = size - 1 - cluster.leader;
     for number in 0..40 {
         let value = "v".repeat(between(nth(draw, 100 + number), 0, VALUE_BYTES_MAX));
@@ -114,9 +116,9 @@ pub(super) fn format(draw: u64) -> Result<(), String> {
 }
 
 /// Stalls the leader's disk during a put, and counts the fsyncs of another.
-pub(super) fn ordering(draw: u64) -> Result<(), String> {
+pub(super) fn ordering(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let size = between(nth(draw, 0), 2, 3);
-    let mut cluster = CheckedCluster::start(size, nth(draw, 1), |_| {})?;
+    let mut cluster = CheckedCluster::start(falsifier, size, nth(draw, 1), |_| {})?;
     let (leader, place) = (cluster.leader, between(nth(draw, 2), 0, size as u64 - 1));
     cluster.wait(ELECTION_TICKS)?;
     cluster.stall_disk(leader, true);
@@ -135,9 +137,9 @@ pub(super) fn ordering(draw: u64) -> Result<(), String> {
 }
 
 /// On a disk that others have filled, puts until that is refused, and then fills one more segment with deletions.
-pub(super) fn reserve(draw: u64) -> Result<(), String> {
+pub(super) fn reserve(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let (keys, value) = (between::<u64>(nth(draw, 0), 20, 80), "v".repeat(between(nth(draw, 1), 500, 1_000)));
-    let mut cluster = CheckedCluster::start(1, nth(draw, 2), |_| {})?;
+    let mut cluster = CheckedCluster::start(falsifier, 1, nth(draw, 2), |_| {})?;
     let write = |number| Request::Put(put(&key(number), &value));
     (0..keys).try_for_each(|number| cluster.succeed(0, write(number)).map(drop))?;
     cluster.wait(4 * ELECTION_TICKS)?;
