@@ -1,6 +1,7 @@
 //! Starts the members' processes and restarts them, as a service manager would. It also checks how they exit.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use detcd_sim::prng::{Domain, below, nth, permille};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event::Event;
+use crate::falsify::awaited;
 use crate::flags;
 use crate::host::executor::{spawn, spawn_in};
 use crate::host::process::{Death, Process};
@@ -171,7 +173,8 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
             received.recv().await;
             Signal::Terminate
         };
-        let exit = main(arguments, next_signal).await.map_or_else(Exit::Failure, |(exit, _)| exit);
+        let result = awaited("exit", pin!(main(arguments, next_signal))).await;
+        let exit = result.map_or_else(Exit::Failure, |(exit, _)| exit);
         if own.is_alive() {
             Process::kill(&own.world, machine, Death::Exit, &format!("exited: {exit:?}"));
             drop(exited.send(exit));

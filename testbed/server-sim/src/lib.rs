@@ -17,6 +17,9 @@ mod disaster;
 mod drills;
 mod ending;
 mod event;
+#[doc(hidden)]
+pub mod evidence;
+mod falsify;
 mod flags;
 mod host;
 mod nemesis;

@@ -22,6 +22,7 @@ use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
 use super::{Clients, errors, users};
+use crate::falsify::observed;
 use crate::host::executor::spawn;
 use crate::host::socket::{self, TcpStream};
 use crate::host::tcp::{CLIENT_PORT, RETRIES_TIMEOUT};
@@ -85,7 +86,8 @@ impl Clients {
         builder.initial_stream_window_size(window_bytes);
         let (http, driver) = within(self.timeout(), builder.handshake(TokioIo::new(transport))).await?.ok()?;
         spawn(async move { drop(driver.await) });
-        let (sender, origin) = (http.clone(), self.origin(machine));
+        let sender = http.clone();
+        let origin = self.origin(machine);
         let timeout = (draw > 0 && permille(nth(draw, 2), 500)).then(|| format!("{}m", self.timeout() / MS * 3 / 4));
         let service = tower::service_fn(move |mut request: Request<Body>| {
             let path = request.uri().path().to_string();
@@ -94,7 +96,7 @@ impl Clients {
                 request.headers_mut().insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
             }
             let response = sender.clone().send_request(request);
-            async move { Ok::<_, tower::BoxError>(response.await?.map(Body::new)) }
+            async move { Ok::<_, tower::BoxError>(observed(&path, response.await?.map(Body::new))) }
         });
         let options = ConnectOptions::new().with_require_leader(draw > 0 && permille(nth(draw, 3), 300));
         let client = Client::from_channel(Channel::Custom(BoxCloneSyncService::new(service)), Some(options)).await;
@@ -147,5 +149,6 @@ pub(super) async fn over_http1(
 
 /// Returns the body of a response, or `None` if it is incomplete.
 pub(crate) async fn text_of(response: http::Response<Incoming>) -> Option<String> {
-    Some(String::from_utf8_lossy(&response.into_body().collect().await.ok()?.to_bytes()).into_owned())
+    let bytes = response.into_body().collect().await.ok()?.to_bytes();
+    Some(observed("body", String::from_utf8_lossy(&bytes).into_owned()))
 }

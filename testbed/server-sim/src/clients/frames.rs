@@ -1,6 +1,8 @@
 //! A client that writes its own HTTP/2 frames (RFC 9113), for the `protocol` checker: a member serves every legal
 //! framing of a call, reports every illegal frame with the right error code, and obeys flow control.
 
+use std::pin::pin;
+
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use flate2::{Compression, write::GzEncoder};
@@ -8,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Clients;
 use super::connection::Transport;
+use crate::falsify::awaited;
 use crate::host::world::{Machine, SECOND, host_name, within};
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -140,6 +143,10 @@ pub(crate) async fn write(transport: &mut Transport, bytes: &[u8]) -> Option<()>
 
 /// Reads a frame's type, flags, stream and payload.
 pub(crate) async fn read(transport: &mut Transport) -> Option<(u8, u8, u32, Vec<u8>)> {
+    awaited("frame", pin!(decode(transport))).await
+}
+
+async fn decode(transport: &mut Transport) -> Option<(u8, u8, u32, Vec<u8>)> {
     let [length @ .., kind] = transport.read_u32().await.ok()?.to_be_bytes();
     let (flags, stream) = (transport.read_u8().await.ok()?, transport.read_u32().await.ok()?);
     let mut payload = vec![0; length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte))];

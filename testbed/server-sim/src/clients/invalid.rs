@@ -12,6 +12,7 @@ use super::connection::over_http1;
 use super::frames::GRPC;
 use super::raw::Protocol;
 use super::raw::websocket::HANDSHAKE;
+use crate::falsify::observed;
 use crate::host::world::{host_name, within};
 
 type Fields = &'static [(&'static str, &'static str)];
@@ -52,7 +53,19 @@ const REQUESTS: [(&str, &str, Fields, &[u8]); 25] = [
 ];
 
 pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Option<()> {
-    let (number, mut host) = (below(nth(draw, 20), REQUESTS.len() as u64 + 1) as usize, host_name(machine));
+    let number = below(nth(draw, 20), REQUESTS.len() as u64 + 1) as usize;
+    send(clients, machine, number, draw).await
+}
+
+/// Sends each of the requests.
+pub(crate) async fn run_all(clients: &Clients, machine: MachineId) {
+    for number in 0..=REQUESTS.len() {
+        send(clients, machine, number, 0).await;
+    }
+}
+
+async fn send(clients: &Clients, machine: MachineId, number: usize, draw: u64) -> Option<()> {
+    let mut host = host_name(machine);
     let (method, path, fields, body) = match REQUESTS.get(number) {
         Some(request) => *request,
         // `--host-whitelist` applies only without TLS.
@@ -78,7 +91,7 @@ pub(super) async fn run(clients: &Clients, machine: MachineId, draw: u64) -> Opt
         };
         let (head, body) = response.into_parts();
         let body = body.collect().await.ok()?;
-        let code = body.trailers().unwrap_or(&head.headers).get("grpc-status");
+        let code = observed(path, body.trailers().unwrap_or(&head.headers).get("grpc-status").cloned());
         Some(head.status.as_u16() < 400 && code.is_none_or(|code| code == "0"))
     };
     if within(clients.timeout(), exchange).await?? {

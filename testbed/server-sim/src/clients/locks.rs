@@ -13,6 +13,7 @@ use etcd_client::{Client, GetOptions, LockOptions, ProclaimOptions, ResignOption
 
 use super::Clients;
 use crate::event::Event;
+use crate::falsify::observed;
 use crate::host::world::{MS, SECOND, sleep, within};
 
 /// How long a member without faults may take to delete the key of a client that has given up.
@@ -88,6 +89,7 @@ pub(crate) async fn abandon(clients: &Clients, draw: u64) -> Option<()> {
     sleep(CLEANUP_TIME_MAX).await;
     let mut client = clients.connect(machine, 0).await?.client;
     let keys = within(clients.timeout(), client.get(NAME, Some(GetOptions::new().with_prefix()))).await?.ok()?.count();
+    let keys = observed(NAME, keys);
     if keys > 1 {
         let detail = format!("{machine} keeps the keys of {} clients that gave up waiting for a lock", keys - 1);
         clients.world().fail(ViolationKind::Liveness, "locks", detail);

@@ -4,7 +4,7 @@ mod connection;
 mod errors;
 pub(crate) mod frames;
 mod gateway;
-mod invalid;
+pub(crate) mod invalid;
 pub(crate) mod locks;
 pub mod messages;
 mod misbehaving;

@@ -12,6 +12,7 @@ use tonic::body::Body;
 use super::Clients;
 use super::connection::{over_http1, text_of};
 use crate::event::Event;
+use crate::falsify::observed;
 use crate::host::tcp::METRICS_PORT;
 use crate::host::world::{host_name, within};
 
@@ -62,7 +63,7 @@ pub(crate) async fn get_within(
     let exchange = async {
         let response =
             over_http1(clients.open_tcp(machine, METRICS_PORT).await?, request(machine, Method::GET, path)).await?;
-        Some((response.status(), text_of(response).await?))
+        Some(observed(path, (response.status(), text_of(response).await?)))
     };
     within(limit, exchange).await?
 }

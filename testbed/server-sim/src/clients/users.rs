@@ -22,7 +22,7 @@ pub(crate) fn root() -> (String, String) {
 }
 
 /// Creates root and the guest, and enables auth. It repeats each step until that has succeeded.
-pub(super) async fn enable_auth(clients: Rc<Clients>) {
+pub(crate) async fn enable_auth(clients: Rc<Clients>) {
     let mut step = 0;
     for attempt in (0..).take_while(|_| !clients.has_finished.get()) {
         if let Some(mut connection) = clients.connect(clients.member(nth(0, attempt)), 0).await {

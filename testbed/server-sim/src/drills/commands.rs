@@ -4,11 +4,14 @@
 // `invalid_flags` forbids: 4 Syntax; 4 Configuration file
 // `second_process` forbids: 4 --force-new-cluster; 7 The data directory is locked
 
+use std::pin::pin;
+
 use detcd_sim::prng::nth;
 
 use super::{Drill, DrillResult, or_retry, skip_unless};
 use crate::clients::users::root;
 use crate::cluster::run_beside;
+use crate::falsify::awaited;
 use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::world::{SECOND, host_name, within};
@@ -34,18 +37,26 @@ const FREE_FORM: [&str; 15] = [
     "enable-pprof",
 ];
 
+const PORT_TAKEN: &str = "cannot listen";
+
 impl Drill {
     /// Runs a command on the drilled member's machine, and returns its output or its error.
     async fn command(&self, arguments: Vec<String>) -> DrillResult<Result<String, String>> {
-        let ended = within(90 * SECOND, run_beside(&self.world, self.machine, arguments.clone())).await;
-        ensure!(ended.is_some(), "`detcd {}` does not end", arguments.join(" "));
+        let line = arguments.join(" ");
+        let process = pin!(run_beside(&self.world, self.machine, arguments));
+        let ended = within(90 * SECOND, awaited(&line, process)).await;
+        ensure!(ended.is_some(), "`detcd {line}` does not end");
         or_retry(ended.flatten(), "a command")
     }
 
     /// Checks that a command fails with an error that contains `cause`.
     async fn check_refused(&self, arguments: Vec<String>, cause: &str) -> DrillResult {
-        let (text, result) = (arguments.join(" "), self.command(arguments).await?);
+        let text = arguments.join(" ");
+        let result = self.command(arguments).await?;
         ensure!(result.as_ref().is_err_and(|error| error.contains(cause)), "no `{cause}` in {result:?} of `{text}`");
+        // A process that accepts its flags fails at the member's ports, and that error names a flag, too.
+        let fails_at_port = result.as_ref().is_err_and(|error| error.contains(PORT_TAKEN));
+        ensure!(cause == PORT_TAKEN || !fails_at_port, "`{text}` fails only at a port: {result:?}");
         Ok(())
     }
 
@@ -73,7 +84,7 @@ pub(super) async fn second_process(drill: &Drill) -> DrillResult {
     let ports = ["peer", "client", "metrics"].iter().zip(3_000..);
     let ports: Vec<String> = ports.map(|(of, port)| format!("--listen-{of}-urls={scheme}://0.0.0.0:{port}")).collect();
     let elsewhere = |others: &[&str]| [drill.flags_with(others), ports.clone()].concat();
-    drill.check_refused(drill.flags_with(&[]), "cannot listen").await?;
+    drill.check_refused(drill.flags_with(&[]), PORT_TAKEN).await?;
     drill.check_refused(elsewhere(&[]), "in use").await?;
     if drill.world.settings.has_wal_dir(drill.machine) {
         drill.check_refused(elsewhere(&["--data-dir=/data/other"]), "wal-dir").await?;

@@ -11,6 +11,8 @@
 // `stalls` forbids: 1 Client TLS handshakes in progress
 // `stalls` forbids: 1 Time to send the connection preface, a call's metadata, or the rest of a frame
 
+use std::pin::pin;
+
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::history::Nanos;
 use http::StatusCode;
@@ -20,6 +22,7 @@ use super::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::clients::Transport;
 use crate::clients::frames::{self, GOAWAY, HEADERS, PING, PREFACE, SETTINGS, encode};
 use crate::clients::raw::{End, Protocol, RANGE};
+use crate::falsify::awaited;
 use crate::flags;
 use crate::host::tcp::CLIENT_PORT;
 use crate::host::world::{MS, SECOND, within};
@@ -61,7 +64,7 @@ pub(super) fn opening() -> Vec<u8> {
 }
 
 pub(super) async fn closing(mut socket: impl AsyncRead + Unpin) {
-    drop(socket.read_to_end(&mut Vec::new()).await);
+    awaited("close", pin!(async { drop(socket.read_to_end(&mut Vec::new()).await) })).await;
 }
 
 /// Reads up to the first frame of this type that is no acknowledgement, and returns its payload.
@@ -113,12 +116,14 @@ pub(super) async fn pings(drill: &Drill) -> DrillResult {
     ensure!(settings.chunks(6).any(|setting| setting == expected), "a member announces the settings {settings:x?}");
     let count = 3 + drill.pick(0, 2);
     or_retry(frames::write(&mut transport, &encode((PING, 0, 0, b"8 bytes!")).repeat(count)).await, "sending")?;
-    let goaway = within(DELAY_MAX, next_frame(&mut transport, GOAWAY)).await.flatten();
-    let is_too_many = goaway.is_some_and(|payload| payload.ends_with(b"too_many_pings"));
+    let goaway = within(DELAY_MAX, next_frame(&mut transport, GOAWAY)).await;
+    let stays_open = goaway.is_none();
+    let is_too_many = goaway.flatten().is_some_and(|payload| payload.ends_with(b"too_many_pings"));
     if count > 3 && !drill.world.settings.has_tls {
         retry_unless!(is_too_many, "{count} pings at once are allowed");
     } else {
         ensure!(!is_too_many, "{count} pings are too many");
+        retry_unless!(stays_open, "{count} pings end the connection");
     }
     Ok(())
 }

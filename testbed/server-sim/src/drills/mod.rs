@@ -59,8 +59,11 @@ use crate::clients::Clients;
 use crate::clients::raw::{ALARM, End, PUT, Protocol, Session};
 use crate::ending::voters;
 use crate::event::Event;
+use crate::falsify;
 use crate::host::world::{MS, SECOND, World, sleep};
 
+/// The number of the random choice whether a drill does its costly part.
+pub(crate) const THOROUGH_CHOICE: u64 = 98;
 const ATTEMPTS_MAX: u64 = 4;
 const PUT_RETRIES_MAX: u64 = 20;
 /// The pause before another attempt. By default, members count as connected after at most 5 s.
@@ -165,7 +168,7 @@ pub(crate) async fn run(clients: &Rc<Clients>) {
 async fn run_each(clients: &Rc<Clients>, checker: &'static str, drills: &[(&'static str, Body)], odds: u32) {
     let world = clients.world();
     let drills_draw = nth(world.settings.draw, 19);
-    for (number, (mark, body)) in (0..).zip(drills) {
+    for (number, drill) in (0..).zip(drills) {
         let draw = nth(drills_draw, number);
         if !permille(draw, odds.into()) {
             continue;
@@ -173,28 +176,53 @@ async fn run_each(clients: &Rc<Clients>, checker: &'static str, drills: &[(&'sta
         let voters = voters(world);
         let voter_draw = nth(draw, 100);
         let machine = voters[below(voter_draw, voters.len() as u64) as usize];
-        for attempt in 1.. {
-            world.emit(Event::Noted(format!("{mark} at {machine}, attempt {attempt}")));
-            let prefix = format!("guest-{number}-{attempt}/");
-            let drill = Drill { clients: Rc::clone(clients), world: Arc::clone(world), machine, draw, prefix };
-            let (kind, detail) = match async { drill.prepare().await.map(|()| body(&drill))?.await }.await {
-                Ok(()) => {
-                    world.mark(mark);
-                    break;
-                }
-                Err(DrillError::Skipped) => break,
-                Err(DrillError::Failed(why)) if attempt < ATTEMPTS_MAX => {
-                    world.emit(Event::Noted(why));
-                    world.mark("server: a drill was repeated");
-                    sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-                Err(DrillError::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
-                Err(DrillError::Wrong(what)) => (ViolationKind::Safety, what),
-            };
-            return world.fail(kind, checker, format!("{mark} at {machine}: {detail}"));
+        if let Err((kind, detail)) = run_attempts(clients, *drill, number, machine, draw).await {
+            return world.fail(kind, checker, detail);
         }
     }
+}
+
+/// Runs only the drill with this name.
+pub(crate) async fn run_named(clients: &Rc<Clients>, name: &str, machine: MachineId, draw: u64) {
+    let mut drills = [limits::DRILLS, DRILLS, settings::DRILLS].into_iter().flatten();
+    let drill = drills.find(|(mark, _)| mark.strip_prefix("drill: ") == Some(name)).expect("the name of a drill");
+    if let Err((kind, detail)) = run_attempts(clients, *drill, 0, machine, draw).await {
+        clients.world().fail(kind, "drills", detail);
+    }
+}
+
+/// Repeats a drill until it passes, is skipped, or finds a violation.
+async fn run_attempts(
+    clients: &Rc<Clients>,
+    (mark, body): (&'static str, Body),
+    number: u64,
+    machine: MachineId,
+    draw: u64,
+) -> Result<(), (ViolationKind, String)> {
+    let world = clients.world();
+    for attempt in 1.. {
+        falsify::begin_attempt();
+        world.emit(Event::Noted(format!("{mark} at {machine}, attempt {attempt}")));
+        let prefix = format!("guest-{number}-{attempt}/");
+        let drill = Drill { clients: Rc::clone(clients), world: Arc::clone(world), machine, draw, prefix };
+        let (kind, detail) = match async { drill.prepare().await.map(|()| body(&drill))?.await }.await {
+            Ok(()) => {
+                world.mark(mark);
+                break;
+            }
+            Err(DrillError::Skipped) => break,
+            Err(DrillError::Failed(why)) if attempt < ATTEMPTS_MAX => {
+                world.emit(Event::Noted(why));
+                world.mark("server: a drill was repeated");
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            Err(DrillError::Failed(why)) => (ViolationKind::Liveness, format!("{why}, in {attempt} attempts")),
+            Err(DrillError::Wrong(what)) => (ViolationKind::Safety, what),
+        };
+        return Err((kind, format!("{mark} at {machine}: {detail}")));
+    }
+    Ok(())
 }
 
 impl Drill {

@@ -25,6 +25,7 @@ use super::socket::{self, Listener};
 use super::world::{EPOCH, MS, Machine, Stream, World, machine_of, sleep};
 use super::{cpu, kubernetes, scratch};
 use crate::event::Event;
+use crate::falsify::observed;
 
 /// The file with the system's CAs.
 pub(crate) const SYSTEM_CAS: &str = "system.crt";
@@ -235,6 +236,7 @@ impl Environment for Process {
         if self.world.scratch.is_some() {
             return scratch::tune(config, self.world.lock().machines[self.owner.machine].version);
         }
+        *config = observed("config", config.clone());
         let planned = &self.world.plan.nodes[self.owner.machine];
         macro_rules! check {
             ($($field:ident)+) => { $(if config.$field != planned.$field {

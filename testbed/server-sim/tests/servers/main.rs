@@ -1,5 +1,6 @@
 //! Tests of the server level, and of users' programs on it.
 
+mod evidence;
 mod operator;
 mod overload;
 mod programs;

@@ -80,7 +80,7 @@ const SHIM_FLOORS: &[&[&str]] = &[
 
 /// The same for the server level.
 const SERVER_SIM_FLOORS: &[&[&str]] = &[
-    &["event", "operations", "settings"],
+    &["event", "falsify", "operations", "settings"],
     &["host"],
     &["pki"],
     &["flags"],
@@ -90,7 +90,7 @@ const SERVER_SIM_FLOORS: &[&[&str]] = &[
     &["disaster"],
     &["drills", "overload", "procedures", "program"],
     &["run"],
-    &["testing"],
+    &["evidence", "testing"],
     &["bin", "serve"],
 ];
 

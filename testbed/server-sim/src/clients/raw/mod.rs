@@ -11,6 +11,7 @@ mod json;
 pub(crate) mod websocket;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +37,7 @@ use tonic::body::Body;
 pub(super) use self::json::{from_gateway, to_gateway};
 use super::connection::over_http1;
 use super::{Clients, Connection, users};
+use crate::falsify::{awaited, observed};
 use crate::host::executor::spawn;
 use crate::host::world::{MS, SECOND, World, host_name, sleep, within};
 
@@ -133,6 +135,7 @@ pub(crate) struct Session<'a> {
 pub(crate) struct Call {
     world: Arc<World>,
     protocol: Protocol,
+    path: String,
     requests: Option<mpsc::UnboundedSender<Bytes>>,
     responses: mpsc::Receiver<Result<Received, End>>,
 }
@@ -205,7 +208,8 @@ impl Session<'_> {
     /// Makes a call over HTTP/2 with its only request, and waits until the member begins to respond or refuses it.
     pub async fn stall(&self, method: Method, request: &(impl Message + Json)) -> Result<Stalled, End> {
         let body = Body::new(Full::new(encode(self.protocol, request, 0)));
-        self.stall_request(self.authorized().await?.call_request(method, body)).await
+        let request = self.authorized().await?.call_request(method, body);
+        awaited(method.0, pin!(self.stall_request(request))).await
     }
 
     /// Like [`Session::stall`], with any HTTP request.
@@ -273,15 +277,18 @@ impl Session<'_> {
         &self,
         request: http::Request<Body>,
     ) -> Result<impl Future<Output = Result<http::Response<Incoming>, End>> + use<>, End> {
-        let (mut http2, mut http1) = (self.http.clone(), None);
+        let mut http2 = self.http.clone();
+        let mut http1 = None;
         if matches!(self.protocol, Protocol::JsonOverHttp1 | Protocol::WebSocket) {
             http1 = Some(self.clients.open(self.machine, &self.tls, b"http/1.1").await.ok_or(End::Broken)?);
         }
         Ok(async move {
-            match http1 {
+            let path = request.uri().path().to_string();
+            let response = match http1 {
                 Some(transport) => over_http1(transport, request).await.ok_or(End::Broken),
                 None => http2.send_request(request).await.or(Err(End::Broken)),
-            }
+            };
+            observed(&path, response)
         })
     }
 
@@ -345,7 +352,8 @@ impl Reader {
         messages: Option<Requests>,
     ) -> Call {
         let Reader { world, protocol, machine, path } = self;
-        let (own, (received, responses)) = (Arc::clone(&world), mpsc::channel(1));
+        let (received, responses) = mpsc::channel(1);
+        let call = Call { world: Arc::clone(&world), protocol, path: path.clone(), requests: None, responses };
         spawn(async move {
             let end = tokio::select! {
                 biased;
@@ -354,11 +362,14 @@ impl Reader {
                 end = read(protocol, response, messages, &received) => end.unwrap_or_else(|end| end),
             };
             if let End::Malformed(what) = &end {
-                own.fail(ViolationKind::Safety, "protocol", format!("{machine}, {path}, {protocol:?}: {what}"));
+                world.fail(ViolationKind::Safety, "protocol", format!("{machine}, {path}, {protocol:?}: {what}"));
             }
-            drop(received.send(Err(end)).await);
+            // A test may replace a refusal by a message and OK.
+            for last in observed(&path, vec![Err(end)]) {
+                drop(received.send(last).await);
+            }
         });
-        Call { world, protocol, requests: None, responses }
+        call
     }
 }
 
@@ -412,10 +423,8 @@ impl Call {
     /// Returns the next message, or the end of the call.
     pub async fn next(&mut self) -> Result<Received, End> {
         let election_timeout = self.world.election_timeout(MachineId::at(0));
-        within(RECEIVE_TIMEOUT + 10 * election_timeout, self.responses.recv())
-            .await
-            .flatten()
-            .unwrap_or(Err(End::Broken))
+        let next = pin!(async { self.responses.recv().await.unwrap_or(Err(End::Broken)) });
+        within(RECEIVE_TIMEOUT + 10 * election_timeout, awaited(&self.path, next)).await.unwrap_or(Err(End::Broken))
     }
 
     /// Returns all remaining messages, and the end of the call.

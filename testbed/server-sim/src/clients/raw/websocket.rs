@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::{End, Requests, Responses, json};
+use crate::falsify::observed;
 
 /// The key and its proof are the example of section 1.3.
 pub(crate) const HANDSHAKE: [(&str, &str); 4] = [
@@ -92,7 +93,7 @@ pub(crate) async fn read_frame(socket: &mut (impl AsyncRead + Unpin)) -> io::Res
     // The length is not trusted.
     let mut payload = Vec::new();
     let is_whole = socket.take(length).read_to_end(&mut payload).await? as u64 == length;
-    if is_whole { Ok((first, payload)) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if is_whole { Ok(observed("WebSocket", (first, payload))) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
 /// Encodes a masked frame (section 5.2).

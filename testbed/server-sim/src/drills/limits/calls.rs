@@ -70,22 +70,27 @@ pub(super) async fn deadlines(drill: &Drill) -> DrillResult {
 /// A client's request is refused at once if the client holds most of the pending requests, or of the memory for
 /// waiting ones. Another client's request still waits.
 pub(super) async fn queue_shares(drill: &Drill) -> DrillResult {
-    let (settings, pending_max) = (&drill.world.settings, drill.world.plan.nodes[drill.machine].calls_waiting_max);
+    let settings = &drill.world.settings;
+    let pending_max = drill.world.plan.nodes[drill.machine].calls_waiting_max;
     // With auth, both connections would be one client.
     skip_unless(settings.admission_window <= ADMISSION_WINDOW_MAX && !drill.view().auth().is_enabled())?;
     let large = pb::RangeRequest { key: vec![b'k'; LARGE_REQUEST_BYTES].into(), ..Default::default() };
     let share = ADMITTED + WAITING_BYTES_MAX / (large.encoded_len() + (1 << 10));
     let (count, large_count, expected) = match pending_max {
-        5..=64 => (pending_max, ADMITTED, pending_max / 2 + 1..=pending_max - 1),
+        // The other client's request takes one place of the eight ninths.
+        5..=64 => (pending_max, ADMITTED, pending_max / 2 + 1..=pending_max * 8 / 9 - 1),
         200.. => (share + 3, share + 3, share - 1..=share),
         _ => return skip_unless(false),
     };
     let time_max = drill.true_time(drill.machine, drill.request_timeout());
     skip_unless(drill.transfer_time(large_count * LARGE_REQUEST_BYTES) + 64 * drill.round_trip() < time_max / 2)?;
-    let (flooding, other) = (drill.session_over(Protocol::Grpc).await?, drill.session_over(Protocol::Grpc).await?);
-    let (small, large) = (encode(Protocol::Grpc, &drill.keys(), 0), encode(Protocol::Grpc, &large, 0));
+    let flooding = drill.session_over(Protocol::Grpc).await?;
+    let other = drill.session_over(Protocol::Grpc).await?;
+    let small = encode(Protocol::Grpc, &drill.keys(), 0);
+    let large = encode(Protocol::Grpc, &large, 0);
     let flood = async {
-        let (began, mut calls) = (drill.world.now(), Vec::new());
+        let began = drill.world.now();
+        let mut calls = Vec::new();
         for n in 0..count {
             calls.push(flooding.start(RANGE, Some(if n < large_count { large.clone() } else { small.clone() })).await?);
             drill.wait_until_sent().await?;

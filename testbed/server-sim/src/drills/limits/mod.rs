@@ -21,7 +21,7 @@ use detcd_sim::history::Nanos;
 
 use super::connections::DELAY_MAX;
 use super::messages::noise;
-use super::{Body, Drill, DrillResult, skip_unless};
+use super::{Body, Drill, DrillResult, THOROUGH_CHOICE, skip_unless};
 use crate::clients::raw::{COMPACT, DELETE, End, Protocol, Session};
 use crate::ending::voters;
 use crate::host::world::{MS, sleep};
@@ -94,7 +94,7 @@ fn expect<T: PartialEq + Debug>(what: &str, found: T, expected: T) -> DrillResul
 impl Drill {
     /// Returns whether the drill does its costly part, which it does in one of `runs` long runs.
     fn is_thorough(&self, runs: usize) -> bool {
-        self.world.settings.is_long && self.pick(98, runs) == 0
+        self.world.settings.is_long && self.pick(THOROUGH_CHOICE, runs) == 0
     }
 
     /// Skips a costly drill, except in one of `runs` long runs.

@@ -16,14 +16,16 @@ use crate::drills::connections::DELAY_MAX;
 use crate::drills::messages::noise;
 use crate::drills::{Drill, DrillError, DrillResult, or_retry, skip_unless};
 use crate::ending::voters;
+use crate::falsify::observed;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
 use crate::host::world::within;
 
 /// Makes a request to a port of the drilled member, and returns the status and the body of its response.
 async fn fetch(drill: &Drill, port: u16, line: &str) -> DrillResult<(String, String)> {
-    let (mut socket, mut body) = (Http1::request(drill, port, line, &[("connection", "close")]).await?, String::new());
+    let mut socket = Http1::request(drill, port, line, &[("connection", "close")]).await?;
+    let mut body = String::new();
     or_retry(within(DELAY_MAX, socket.transport.read_to_string(&mut body)).await.and_then(Result::ok), line)?;
-    Ok((socket.head.split(' ').nth(1).unwrap_or_default().into(), body))
+    Ok((socket.head.split(' ').nth(1).unwrap_or_default().into(), observed(line, body)))
 }
 
 /// The peer port serves `/version` and `/members`. The other ports name the cluster's history.

@@ -22,6 +22,7 @@ use tokio_rustls::TlsConnector;
 use super::cluster::{Members, check_equal, machines};
 use crate::clients::peer_port::{MEMBER_LIST, MEMBER_LIST_REQUEST, handshake};
 use crate::drills::{Drill, DrillResult, or_retry};
+use crate::falsify::observed;
 use crate::host::process::SYSTEM_CAS;
 use crate::host::tcp::{CLIENT_PORT, METRICS_PORT};
 use crate::host::world::{SECOND, address, host_name, sleep};
@@ -45,7 +46,7 @@ impl Members {
     }
 
     async fn fetch(&self, port: u16, tls: ClientConfig) -> Option<CertificateDer<'static>> {
-        self.fetch_as(&host_name(machines::<1>()[0]), port, tls).await
+        observed("TLS", self.fetch_as(&host_name(machines::<1>()[0]), port, tls).await)
     }
 
     /// Returns the configuration of a client whose certificate names `host` and `user`.
@@ -148,7 +149,7 @@ pub(super) async fn peer_names(drill: &Drill) -> DrillResult {
             (CLIENT_HOST, "peer", Some(Defect::OtherCa), false),
         ] {
             let tls = members.certified(host, Some(user), defect);
-            let answer = handshake(&members.clients, machine, &tls, MEMBER_LIST_REQUEST).await;
+            let answer = observed("peer", handshake(&members.clients, machine, &tls, MEMBER_LIST_REQUEST).await);
             let what = format!("the answer to {:?}, with the skip flag {skips},", (host, user, defect));
             check_equal(&what, answer, is_admitted.then_some(MEMBER_LIST))?;
         }
@@ -206,6 +207,7 @@ pub(super) async fn cipher_suites(drill: &Drill) -> DrillResult {
     let identity = ca.issue(&Subject { number: 77, key, host: host_name(machine), user: None }, None);
     members.provision(machine, "own.crt", identity.chain_pem());
     members.provision(machine, "own.key", identity.key.pem());
+    members.start_in_vain(machine, &format!("{FOR_PEERS} {FOR_CLIENTS} --cipher-suites={WEAK}"), "insecure").await?;
     members.start(machine, &format!("{FOR_PEERS} {FOR_CLIENTS} --cipher-suites={WEAK},{listed:?}")).await?;
     ensure!(members.logged(WEAK).iter().any(|line| line.starts_with("WARN")), "{WEAK} is dropped without a warning");
     for suite in suites {

@@ -22,6 +22,7 @@ use crate::clients::Clients;
 use crate::clients::raw::{End, Protocol, Received, Session};
 use crate::cluster::{Cluster, Exit, run_process};
 use crate::drills::{Drill, DrillResult, or_retry};
+use crate::falsify::observed;
 use crate::flags::peer_url;
 use crate::host::executor::spawn;
 use crate::host::process::{Death, Process};
@@ -42,6 +43,8 @@ pub(super) struct Members {
     pub clients: Rc<Clients>,
     /// The latest process of each machine: `None` while it runs, and then its exit.
     exits: RefCell<BTreeMap<MachineId, Rc<RefCell<Option<Exit>>>>>,
+    /// The arguments of that process.
+    command_lines: RefCell<BTreeMap<MachineId, String>>,
     _network: oneshot::Sender<()>,
 }
 
@@ -83,7 +86,13 @@ impl Members {
                 own.fail(ViolationKind::Liveness, super::CHECKER, "a drill does not end".into());
             }
         });
-        Members { clients: Clients::new(&Cluster::new(&world)), world, exits: RefCell::default(), _network }
+        Members {
+            clients: Clients::new(&Cluster::new(&world)),
+            world,
+            exits: RefCell::default(),
+            command_lines: RefCell::default(),
+            _network,
+        }
     }
 
     pub fn probes(&self) -> MutexGuard<'_, Probes> {
@@ -92,7 +101,7 @@ impl Members {
 
     /// Returns the log lines with this text.
     pub fn logged(&self, text: &str) -> Vec<String> {
-        self.probes().log.iter().filter(|line| line.contains(text)).cloned().collect()
+        observed(text, self.probes().log.iter().filter(|line| line.contains(text)).cloned().collect())
     }
 
     pub fn provision(&self, machine: MachineId, name: &str, contents: impl AsRef<[u8]>) {
@@ -134,7 +143,9 @@ impl Members {
     /// Replaces the process on `machine` by one with these arguments.
     pub fn spawn_with(&self, machine: MachineId, arguments: Vec<String>) {
         self.kill(machine);
-        let (world, exit) = (Arc::clone(&self.world), Rc::new(RefCell::new(None)));
+        let world = Arc::clone(&self.world);
+        let exit = Rc::new(RefCell::new(None));
+        self.command_lines.borrow_mut().insert(machine, arguments.join(" "));
         self.exits.borrow_mut().insert(machine, Rc::clone(&exit));
         spawn(async move { drop(exit.replace(Some(run_process(&world, machine, arguments).await))) });
     }
@@ -148,7 +159,8 @@ impl Members {
     async fn outcome(&self, machine: MachineId) -> DrillResult<Option<Exit>> {
         let exit = || self.exits.borrow()[&machine].borrow().clone();
         let is_decided = || exit().is_some() || self.world.lock().machines[machine].is_ready;
-        self.wait(&format!("{machine} neither gets ready nor exits"), is_decided).await.map(|()| exit())
+        self.wait(&format!("{machine} neither gets ready nor exits"), is_decided).await?;
+        Ok(observed(&self.command_lines.borrow()[&machine], exit()))
     }
 
     pub async fn ready(&self, machine: MachineId) -> DrillResult {

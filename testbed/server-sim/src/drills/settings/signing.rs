@@ -146,5 +146,7 @@ pub(super) async fn jwt_options(drill: &Drill) -> DrillResult {
     ] {
         members.start_in_vain(machine, &format!("--auth-token=jwt,sign-method={options}"), cause).await?;
     }
-    members.start(machine, "--auth-token=jwt,sign-method=ES256,priv-key=/p256,expiry=1m").await
+    members.start(machine, "--auth-token=jwt,sign-method=ES256,priv-key=/p256,expiry=1m").await?;
+    ensure!(!members.logged("unknown JWT option").is_empty(), "an unknown JWT option is ignored without a warning");
+    Ok(())
 }

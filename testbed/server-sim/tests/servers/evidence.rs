@@ -1,0 +1,28 @@
+//! Falsifies observations, to show that the drills and checkers object.
+
+use std::collections::BTreeSet;
+
+use detcd_server_sim::evidence::{Case, cases};
+
+#[test]
+fn each_checker_objects_to_a_falsified_observation_and_passes_without_it() {
+    let mut passed = BTreeSet::new();
+    let verify = |case: &Case| {
+        let error = case.verify(&mut passed).err()?;
+        Some(format!("`{}` {} {}: {error}", case.checker, case.direction, case.rule))
+    };
+    let errors: Vec<String> = cases().iter().filter_map(verify).collect();
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+#[test]
+fn the_table_of_evidence_lists_exactly_the_verified_cases() {
+    let mut cases = cases();
+    cases.sort_by_key(|case| case.rule.split(' ').next());
+    let distinct: BTreeSet<_> = cases.iter().map(|case| (case.rule, case.direction)).collect();
+    assert_eq!(distinct.len(), cases.len(), "a rule has two cases in one direction");
+    let row =
+        |it: &Case| format!("| {} | {} | `server:{}` | {} |\n", it.rule, it.direction, it.checker, it.description);
+    let rows: String = cases.iter().map(row).collect();
+    detcd_scenarios::doc_tables::check("scenarios/evidence/server.md", "# Evidence at the server level", &rows);
+}
