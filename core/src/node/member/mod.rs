@@ -209,7 +209,9 @@ impl Member {
             // After a halt, no queued message may be sent and nothing more may be written.
             return Some(exit);
         }
-        self.is_batching = is_call && self.ctx.config.batches_calls && self.next_timer().at > now;
+        // A shutdown has deadlines that are no timers, and no calls to batch.
+        let may_batch = is_call && self.ctx.config.batches_calls && !self.ctx.is_stopping;
+        self.is_batching = may_batch && self.next_timer().at > now;
         if self.is_batching {
             self.snapshots.trim_log(&self.ctx, &mut self.log, &self.store);
             return None;
