@@ -21,7 +21,8 @@ use crate::time::Instant;
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Each entry other than a slice keeps the cluster busy for this much longer, so it is idle at times if it applies
-/// fewer than 500 a second. It is not idle while an entry is in flight.
+/// fewer than 500 a second. It is not idle while an entry is in flight. A transaction counts once for each
+/// operation.
 const BUSY_PER_ENTRY: Duration = Duration::from_millis(2);
 
 /// A busy cluster is idle after a pause of this length.
@@ -75,7 +76,10 @@ impl Sweep {
     pub(crate) fn applied(&mut self, ctx: &NodeContext, command: &Command<'_>, is_own: bool) {
         if command.request().is_none_or(|request| request.sweep.is_none()) {
             self.entries += 1;
-            self.idle_at = (self.idle_at.max(ctx.now) + BUSY_PER_ENTRY).min(ctx.now + BUSY_TIME_MAX);
+            let txn = command.request().and_then(|request| request.txn.as_ref());
+            let operations = txn.map_or(1, |txn| txn.success.len().max(txn.failure.len()).max(1));
+            let busy = BUSY_PER_ENTRY * u32::try_from(operations).unwrap_or(u32::MAX);
+            self.idle_at = (self.idle_at.max(ctx.now) + busy).min(ctx.now + BUSY_TIME_MAX);
         } else if !is_own {
             self.pause(ctx);
         }

@@ -220,8 +220,8 @@ impl Receiving {
 
     /// Retries the incoming file's allocation, if it found the disk full.
     pub(crate) fn retry_file(&mut self, disk: &mut DiskQueue) {
-        if let Some(fetch) = &mut self.fetch {
-            fetch.file.retry(disk);
+        if let Some(file) = self.file() {
+            file.retry(disk);
         }
     }
 
