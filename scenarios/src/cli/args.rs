@@ -50,6 +50,8 @@ pub enum Command {
     Export(ExportArgs),
     /// List each rule of the API contract with the checkers that judge it, and count what the checkers excuse
     Contract(ContractArgs),
+    /// Count the runs that reach each coverage mark and that change each knob, to find what is rarely tested
+    Coverage(CoverageArgs),
 }
 
 /// The arguments of `detcd-sim crashpoints`.
@@ -121,6 +123,14 @@ pub struct ContractArgs {
     /// Number of runs, on the seeds from 0 up. With 0, the tables have no counts
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub runs: u64,
+}
+
+/// The arguments of `detcd-sim coverage`.
+#[derive(Args, Debug)]
+pub struct CoverageArgs {
+    /// Result file: DIR/results.jsonl from `run --campaign DIR`, or the saved output of `run --json`
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
 }
 
 /// The arguments of `detcd-sim merge`.

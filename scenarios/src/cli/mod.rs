@@ -3,6 +3,7 @@
 pub mod args;
 pub mod check;
 pub mod contract;
+pub mod coverage;
 pub mod crashpoints;
 pub mod delegate;
 pub mod export;

@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use super::args::{Cli, Command, RunArgs};
-use super::{check, contract, crashpoints, delegate, export, merge, record, run, sweep};
+use super::{check, contract, coverage, crashpoints, delegate, export, merge, record, run, sweep};
 use crate::interrupt::{self, EXIT_INTERRUPTED};
 use crate::usage;
 
@@ -20,6 +20,7 @@ pub fn main() -> ExitCode {
     let done = delegate::simulation(&command).and_then(|()| match command {
         Command::List => run::list(io::stdout().lock()).map(|()| 0),
         Command::Check(args) => check::check(&args, io::stdout().lock()),
+        Command::Coverage(args) => coverage::coverage(&args, io::stdout().lock()),
         Command::Contract(args) => contract::contract(&args, io::stdout().lock()),
         Command::Export(args) => export::export(&args, io::stdout().lock()).map(|()| 0),
         Command::Record(args) => record::record(&args),
