@@ -25,6 +25,13 @@ const leadingTo = (event, element) => {
 export const link = (run, event, text, word = "") =>
   leadingTo(event, make("button", "link", make("span", "faint", `${word}${when(run, event)} `), text.slice(0, 320)));
 
+/** @param {Run["facts"][number]} side */
+function fact([heading, text, origin, event]) {
+  const from = `From ${origin}`;
+  const source = event === null ? make("p", "faint", from) : leadingTo(event, make("button", "link faint", from));
+  return make("section", "", make("p", "", make("b", "", `${heading}: `), text), source);
+}
+
 /** @param {Run} run */
 export function showVerdict(run) {
   const { ending, program } = run;
@@ -32,6 +39,8 @@ export function showVerdict(run) {
   document.title = (program && run.headline) ?? verdict;
   byId("verdict").textContent = run.headline ?? verdict;
   byId("invariant").textContent = program ? "" : ending && `${verdict}. Invariant: ${run.invariant}`;
+  byId("facts").hidden = !run.facts.length;
+  byId("facts").replaceChildren(...run.facts.map(fact));
   byId("title").textContent = `${run.title}, ${run.first > 1 ? "the last " : ""}${run.at.length} events`;
   byId("warning").hidden = !run.warning;
   byId("warning").textContent = `Warning: ${run.warning}`;

@@ -20,6 +20,7 @@
  * @property {{checker: string, kind: string, detail: string, at_ns: number} | null} ending
  * @property {number} first  The number of its first event.
  * @property {string} invariant
+ * @property {[string, string, string, number | null][]} facts  Heading, text, origin and event of two that contradict.
  * @property {string | null} headline  The message of the violation, with short IDs.
  * @property {[number, string, string, string][]} story  The event, members, text and part of each row.
  * @property {Curve | null} curve  As `bisect --json` prints it.

@@ -1,17 +1,19 @@
-//! Collects the evidence for a violation: the invariant, what its message names, and what happened to that.
+//! Collects the evidence for a violation: the invariant, the facts that break it, and what happened to their subjects.
 
 use std::collections::BTreeSet;
 
+use crate::contradiction::{self, Fact};
 use crate::story::{self, Part, Row};
-use crate::subjects::Subject;
+use crate::subjects::{Subject, named_in};
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 62] = [
+const INVARIANTS: [(&str, &str); 63] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
     ("alarms", "Requests that an alarm forbids are rejected while it is active, and only then."),
+    ("answers", "A request is answered in bounded time, unless a fault touches its member, the leader or the quorum."),
     ("archive", "The archive restores what clients saw, keeps what it has reported, and has no avoidable gap."),
     ("backlog", "Every backlog is bounded under a steady load, and drains after it."),
     ("commit-rule", "A leader commits an entry of its own term, and only when a quorum of the voters has fsynced it."),
@@ -76,6 +78,8 @@ const INVARIANTS: [(&str, &str); 62] = [
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     pub invariant: &'static str,
+    /// What was observed, and what contradicts it. A user's program has neither.
+    pub facts: Vec<Fact>,
     /// The operations, watchers and leases that the violation is about.
     pub named: BTreeSet<Subject>,
     /// The most relevant steps that led to the violation, in order. They fit on a screen.
@@ -97,42 +101,23 @@ impl Evidence {
                 invariant,
                 data_path: story.iter().map(|row| row.event).collect(),
                 story,
-                named: [].into(),
+                ..Evidence::default()
             };
         }
         let Some(ending) = &timeline.ending else { return Evidence::default() };
-        let detail = &ending.detail;
-        let mut named = named_in(detail);
-        named.extend(story::words(detail).filter_map(|word| timeline.ids.subjects.get(word).cloned()));
-        let rows = story::rows(timeline, ending, &mut named);
+        let mut named = named_in(&timeline.finding);
+        let rows = story::rows(timeline, &ending.checker, &mut named);
         let story = story::summary(rows.clone());
         let own = rows.iter().filter(|row| matches!(row.part, Part::Main | Part::Routine));
         let data_path = own.chain(story.iter().filter(|row| row.part == Part::Related)).map(|row| row.event).collect();
-        Evidence { invariant, named, story, data_path }
+        let facts = contradiction::facts(timeline, &timeline.finding, invariant);
+        Evidence { invariant, facts, named, story, data_path }
     }
-}
-
-/// Extracts the operations, watchers and leases that a checker's message names.
-pub(crate) fn named_in(detail: &str) -> BTreeSet<Subject> {
-    let words: Vec<&str> = story::words(detail).collect();
-    let subject = |pair: &[&str]| match pair[0] {
-        "operation" => pair[1].parse().ok().map(Subject::Op),
-        "watcher" => pair[1].parse().ok().map(Subject::Watcher),
-        "lease" => u64::from_str_radix(pair[1], 16).ok().map(|id| Subject::Lease(id.cast_signed())),
-        _ => None,
-    };
-    words.windows(2).filter_map(subject).filter(|one| *one != Subject::Lease(0)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_violation_names_its_subjects() {
-        let named = named_in("watcher 3: operation 64 (keep lease ff alive) saw (lease 0), as no operation may");
-        assert_eq!(named, [Subject::Watcher(3), Subject::Op(64), Subject::Lease(255)].into());
-    }
 
     #[test]
     fn each_checker_has_an_invariant() {

@@ -23,9 +23,11 @@ const FAULTS_MAX: usize = 8;
 /// Fails if the run cannot be loaded or replayed.
 pub fn explain(args: &ViewArgs) -> Result<String, UsageError> {
     let timeline = Timeline::of(&Origin::of(&args.which)?, args.to_ms)?;
-    let (Evidence { invariant, named, story, .. }, lines) = (Evidence::of(&timeline), &timeline.lines);
+    let Evidence { invariant, facts, named, story, .. } = Evidence::of(&timeline);
+    let lines = &timeline.lines;
     let mut page = format!("{}: {}\n", timeline.title, timeline.said);
     page.extend(timeline.ending.iter().map(|_| format!("Invariant: {invariant}\n")));
+    page.extend(facts.iter().map(|fact| format!("{fact}\n")));
     page.extend(story.first().map(|_| "\nWhat happened\n"));
     page.extend(story.iter().map(|row| row.line(&timeline) + "\n"));
     page += &impact(&timeline);

@@ -83,6 +83,8 @@ pub(crate) struct Flow {
     pub revisions: BTreeMap<Revision, u64>,
     /// The operations whose calls arrived or were answered in the last event, and whether they failed.
     pub served: Vec<(u64, bool)>,
+    /// The calls that ended in the last event, with their operations.
+    ended: BTreeMap<CallId, u64>,
     processes: BTreeMap<MachineId, Process>,
     /// The wanted entries in the last write to each offset of a file.
     writes: BTreeMap<(MachineId, FileName, u64), Vec<EntryId>>,
@@ -99,6 +101,12 @@ impl Flow {
         self.processes.get(&machine).iter().flat_map(|it| it.calls.values()).map(|(op, _)| *op).collect()
     }
 
+    /// Returns the operation of a call that is pending at a member, or that has ended in the last event.
+    pub fn op_of(&self, machine: MachineId, call: CallId) -> Option<u64> {
+        let pending = self.processes.get(&machine).and_then(|process| process.calls.get(&call));
+        pending.map(|(op, _)| op).or(self.ended.get(&call)).copied()
+    }
+
     /// Returns the operation in the newest known entry at `index`.
     pub fn op_at(&self, index: u64) -> Option<u64> {
         self.entries.range((index, 0)..(index + 1, 0)).next_back().map(|(_, op)| *op)
@@ -109,6 +117,7 @@ impl Flow {
         // A client's event concerns a single operation, so keep its own text, which also names the client.
         let own_text = |other: String| if line.machine.is_none() { line.text.clone() } else { other };
         self.served.clear();
+        self.ended.clear();
         if self.others.len() >= 2 * REMEMBERED {
             self.forget_oldest();
         }
@@ -243,6 +252,7 @@ impl Flow {
     fn end_call(&mut self, machine: MachineId, call: CallId, has_failed: bool, text: impl FnOnce(String) -> String) {
         if let Some((op, _)) = self.process(machine).calls.remove(&call) {
             self.served.push((op, has_failed));
+            self.ended.insert(call, op);
             self.tell(op, text);
         }
     }

@@ -21,6 +21,8 @@ use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 
+use crate::subjects::{Subject, named_in};
+
 /// If a history's first timestamp is later than this, its clock did not start at 0, so times are shown relative to that
 /// line.
 const START_NS_MAX: Nanos = 60_000_000_000;
@@ -89,11 +91,11 @@ impl History {
 
     /// Returns how many events it takes to show the violation.
     pub(crate) fn proof_length(&self) -> usize {
-        let Some(Ending { at_ns, detail, .. }) = &self.ending else { return self.lines.len() };
+        let Some(Ending { at_ns, .. }) = &self.ending else { return self.lines.len() };
         // The renewal that makes an expiry early may be acknowledged after that expiry.
         let renews = |line: &TraceLine| match &line.facts.history[..] {
             [HistoryEvent::Return { outcome: Outcome::Ok(Response::LeaseKeepAlive(it)), .. }] => {
-                it.ttl > 0 && detail.starts_with(&format!("lease {:x} ended", it.id))
+                it.ttl > 0 && named_in(&self.checked.finding) == [Subject::Lease(it.id)].into()
             }
             _ => false,
         };

@@ -11,7 +11,9 @@ pub mod args;
 #[doc(hidden)]
 pub mod bisect;
 #[doc(hidden)]
+mod contradiction;
 pub mod diff;
+mod divergence;
 mod evidence;
 #[doc(hidden)]
 pub mod explain;

@@ -8,6 +8,7 @@ use detcd_scenarios::campaign::seeds::parse_seed;
 use detcd_scenarios::catalogue::{self, Source};
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::check::Finding;
 use detcd_sim::history::MS;
 use detcd_sim::report::TraceLine;
 use detcd_sim::run::{RunOptions, Turn};
@@ -52,6 +53,9 @@ pub struct Observed {
     pub lines: Vec<TraceLine>,
     /// The violation, if there was one.
     pub ending: Option<Ending>,
+    /// Its facts and subjects.
+    #[doc(hidden)]
+    pub finding: Option<Finding>,
     /// What the reader of a report should know besides the verdict.
     pub warning: Option<String>,
 }
@@ -73,7 +77,8 @@ impl Observed {
         let History { lines, ending, checked } = history;
         let inconclusive = checked.detail.filter(|_| ending.is_none()).map(|why| format!("{NOT_JUDGED}: {why}"));
         let warning = inconclusive.or(checked.by_key.map(|why| format!("checked key by key, because {why}")));
-        Observed { title, lines, ending, warning, ..Observed::default() }
+        let finding = ending.as_ref().map(|_| checked.finding);
+        Observed { title, lines, ending, finding, warning, ..Observed::default() }
     }
 }
 
@@ -181,12 +186,21 @@ impl Origin {
     /// # Errors
     /// Fails if a recording is unreadable or diverges before the end of the window.
     pub fn play(&self, window: Range<u64>, sink: &mut dyn FnMut(&TraceLine)) -> Result<Option<Ending>, UsageError> {
+        Ok(self.play_with_finding(window, sink)?.0)
+    }
+
+    /// Like [`Origin::play`], and also returns the finding of a checker.
+    pub(crate) fn play_with_finding(
+        &self,
+        window: Range<u64>,
+        sink: &mut dyn FnMut(&TraceLine),
+    ) -> Result<(Option<Ending>, Option<Finding>), UsageError> {
         let run = match self {
             Origin::Simulated(run) => run,
-            Origin::Flight(flight) => return flight.play(&window, sink),
+            Origin::Flight(flight) => return Ok((flight.play(&window, sink)?, None)),
             Origin::Observed(run) => {
                 run.lines.iter().take_while(|line| line.at < window.end).for_each(sink);
-                return Ok(run.ending.clone());
+                return Ok((run.ending.clone(), run.finding.clone()));
             }
         };
         let options = RunOptions { worded: Some(window.clone()), ..run.options.clone() };
@@ -195,7 +209,8 @@ impl Origin {
                 sink(line)
             }
         };
-        Ok(runner::ending_of(&runner::simulate_traced(&run.source, run.seed, &options, &mut sink)))
+        let report = runner::simulate_traced(&run.source, run.seed, &options, &mut sink);
+        Ok((runner::ending_of(&report), report.verdict.violation().map(|it| it.finding.clone())))
     }
 }
 

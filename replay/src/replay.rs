@@ -164,12 +164,7 @@ mod tests {
     }
 
     fn broken(detail: &str) -> detcd_sim::report::Verdict {
-        detcd_sim::report::Verdict::Broken(detcd_sim::check::Violation {
-            kind: detcd_sim::check::ViolationKind::Safety,
-            checker: "nobody",
-            at: 0,
-            detail: detail.to_string(),
-        })
+        detcd_sim::report::Verdict::Broken(detcd_sim::check::Violation::safety("nobody", 0, detail.into()))
     }
 
     #[test]

@@ -126,7 +126,8 @@ fn data(timeline: &Timeline, curve: Option<Curve>) -> String {
     let operations = intervals(timeline, &evidence)
         .into_iter()
         .map(|Interval { from, to, label, kind }| json!({"from": from, "to": to, "label": label, "kind": kind}));
-    let Evidence { invariant, story, data_path, .. } = &evidence;
+    let Evidence { invariant, facts, story, data_path, .. } = &evidence;
+    let facts: Value = facts.iter().map(|fact| json!([fact.heading, fact.text, fact.origin, fact.event])).collect();
     let story: Value =
         story.iter().map(|row| json!([row.event, row.place(), row.text, format!("{:?}", row.part)])).collect();
     let short = |text: String| timeline.ids.shorten(&text);
@@ -149,7 +150,7 @@ fn data(timeline: &Timeline, curve: Option<Curve>) -> String {
         "columns": COLUMNS, "members": moments.members.iter().map(member).collect::<Value>(),
         "faults": faults.collect::<Value>(), "operations": operations.collect::<Value>(), "warning": timeline.warning,
         "lost": lost.collect::<Value>(), "impact": timeline.impact, "knobs": timeline.knobs,
-        "writes": writes, "headline": headline.map(short),
+        "writes": writes, "facts": facts, "headline": headline.map(short),
         "program": program.map(|it| json!({"command": it.command, "output": it.output, "notes": it.notes})),
     });
     all.to_string()

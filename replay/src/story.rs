@@ -1,10 +1,11 @@
-//! Selects the steps of a run that explain its violation, starting from what the checker's message names.
+//! Selects the steps of a run that explain its violation, starting from the subjects of the checker's finding.
 
 mod related;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detcd_scenarios::failure::Ending;
+use detcd_core::Note;
+use detcd_sim::check::{self, Finding};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
 use detcd_sim::scenario::FaultKind;
@@ -17,13 +18,18 @@ use crate::timeline::{Timeline, changes_cluster};
 const ROWS_MAX: usize = 16;
 const TEXT_MAX: usize = 420;
 
-/// The checkers whose messages name a call on a member, but not the client operation that it belongs to.
-const CALL_CHECKERS: [&str; 6] = ["errors", "read-quorum", "reconfiguration", "requests", "responses", "versions"];
-/// Words by which a violation's message refers to files, each with a substring of those files' names.
-const FILES: [(&str, &str); 3] = [("reserve", "reserve.tmp"), ("checkpoint", ".ckpt"), ("segment", ".wal")];
 /// Phrases that identify the parts of a trace text that describe a change to the cluster.
-const CHANGES: [&str; 8] =
-    ["is Leader", "starts", "snapshot of", "finds that", "halts", "loses power", "exits", "the crash of"];
+const CHANGES: [&str; 9] = [
+    "is Leader",
+    "starts",
+    "snapshot of",
+    "finds that",
+    "halts",
+    "loses power",
+    "exits",
+    "the crash of",
+    "joins again",
+];
 
 /// Why a row is in the story. The value is a cost: the n-th latest row of a part costs n times as much, and a summary
 /// keeps the cheapest rows.
@@ -73,58 +79,42 @@ impl Row {
     }
 }
 
-pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
-    text.split(|c: char| !c.is_ascii_alphanumeric())
+fn accused(finding: &Finding) -> Vec<MachineId> {
+    let member = |subject: &_| if let check::Subject::Member(machine) = subject { Some(*machine) } else { None };
+    finding.subjects.iter().filter_map(member).collect()
 }
 
-fn numbers_after(text: &str, nouns: &[&str]) -> BTreeSet<u64> {
-    let pairs = words(text).zip(words(text).skip(1));
-    pairs.filter(|(noun, _)| nouns.contains(noun)).filter_map(|(_, number)| number.parse().ok()).collect()
-}
-
-/// Returns the first uncommitted index, if the violation is that the cluster makes no progress.
-fn stalled_index(timeline: &Timeline, ending: &Ending) -> Option<u64> {
-    let commits = timeline.lines.iter().filter_map(|line| Some(line.facts.status?.commit.0));
-    if ending.checker == "progress" { Some(commits.max()? + 1) } else { None }
-}
-
-/// Finds the operations behind a message that names none: the one that wrote a revision, or those of the last event.
-fn unnamed_ops(timeline: &Timeline, ending: &Ending, stalled: Option<u64>) -> Vec<u64> {
-    // The calls that are pending on the leader have nothing to do with a request that a follower has forwarded.
-    if ending.detail.contains("answers a forwarded") {
-        return Vec::new();
-    }
-    let mut flow = Flow::default();
+/// Finds the operations behind the calls, entries and revisions of a finding that has none as a subject.
+fn implied_ops(timeline: &Timeline, last: usize) -> Vec<u64> {
+    let subjects = &timeline.finding.subjects;
     // A read is executed after the step that serves its call.
-    let last = timeline.lines.len() - 1;
-    let read = timeline.cause(last).filter(|_| ending.detail.contains("executed a read"));
-    timeline.lines[..=read.unwrap_or(last)].iter().for_each(|line| drop(flow.take(line)));
-    if let Some(index) = stalled {
-        return Vec::from_iter(flow.op_at(index));
-    }
-    if read.is_none() && !CALL_CHECKERS.contains(&ending.checker.as_str()) {
-        let revisions = numbers_after(&ending.detail, &["revision"]);
-        // A hash covers all revisions up to the one that it names.
-        if (revisions.is_empty() || ending.detail.starts_with("HashKV")) && timeline.lines[last].at == ending.at_ns {
-            return timeline.about[last].iter().filter_map(Subject::op).collect();
-        }
-        return revisions.iter().filter_map(|it| flow.revisions.get(&it.cast_signed()).copied()).collect();
+    let last = timeline.cause(last).filter(|_| subjects.contains(&check::Subject::Read)).unwrap_or(last);
+    let mut flow = Flow::default();
+    timeline.lines[..=last].iter().for_each(|line| drop(flow.take(line)));
+    let machine = accused(&timeline.finding).first().copied();
+    let ops = Vec::from_iter(subjects.iter().filter_map(|subject| match subject {
+        check::Subject::Call(call) => flow.op_of(machine?, *call),
+        check::Subject::Index(index) => flow.op_at(index.0),
+        check::Subject::Revision(revision) => flow.revisions.get(revision).copied(),
+        _ => None,
+    }));
+    if ![check::Subject::CallsOfStep, check::Subject::Read].iter().any(|it| subjects.contains(it)) || !ops.is_empty() {
+        return ops;
     }
     let served = flow.served.iter().max_by_key(|(_, has_failed)| *has_failed).map(|(op, _)| vec![*op]);
-    served.or_else(|| Some(flow.pending(timeline.lines.last()?.machine?))).unwrap_or_default()
+    served.or_else(|| Some(flow.pending(machine?))).unwrap_or_default()
 }
 
-fn wanted(Ending { detail, checker, .. }: &Ending, named: &BTreeSet<Subject>) -> Wanted {
-    let paths = detail.split([' ', ':', ',', '"', '(', ')']).filter(|word| word.starts_with("member/"));
-    let mut files: Vec<String> = paths.map(String::from).collect();
-    if files.is_empty() && checker == "storage" {
-        files.extend(FILES.iter().find(|(word, _)| detail.contains(word)).map(|(_, part)| part.to_string()));
+fn wanted(finding: &Finding, named: &BTreeSet<Subject>) -> Wanted {
+    let mut wanted = Wanted { ops: named.iter().filter_map(Subject::op).collect(), ..Wanted::default() };
+    for subject in &finding.subjects {
+        match subject {
+            check::Subject::Index(index) => _ = wanted.indexes.insert(index.0),
+            check::Subject::File(name) => wanted.files.push(name.clone()),
+            _ => {}
+        }
     }
-    let ops = named.iter().filter_map(Subject::op).collect();
-    let mut indexes = numbers_after(detail, &["index", "entry"]);
-    let durable = detail.split_once(" was durable").and_then(|(before, _)| before.rsplit_once("but "));
-    indexes.extend(durable.and_then(|(_, index)| index.parse::<u64>().ok()));
-    Wanted { ops, indexes, files }
+    wanted
 }
 
 fn ends_with_restart(kind: FaultKind) -> bool {
@@ -146,41 +136,49 @@ fn context(line: &TraceLine) -> Option<String> {
 }
 
 /// Returns a row for each event that bears on the violation. Adds the operations that it implies to `named`.
-pub(crate) fn rows(timeline: &Timeline, ending: &Ending, named: &mut BTreeSet<Subject>) -> Vec<Row> {
+pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subject>) -> Vec<Row> {
     // A drill has a cluster of its own, which is not traced.
-    if ending.checker.ends_with("drills") {
+    if checker.ends_with("drills") {
         let text = "The drill ran on a separate cluster without faults. The events of this run are unrelated.".into();
         let event = timeline.lines.len() - 1;
         return vec![Row { event, members: Vec::new(), text, part: Part::Context, changes_cluster: false }];
     }
-    let stalled = stalled_index(timeline, ending);
+    // A divergence ends the story before the end of the run.
+    let is_earlier = timeline.ending.as_ref().is_some_and(|ending| timeline.found_at < ending.at_ns);
+    let end = timeline.lines.partition_point(|line| !is_earlier || line.at <= timeline.found_at).max(1);
     if named.is_empty() {
-        named.extend(unnamed_ops(timeline, ending, stalled).into_iter().map(Subject::Op));
+        named.extend(implied_ops(timeline, end - 1).into_iter().map(Subject::Op));
     }
-    let mut wanted = wanted(ending, named);
-    wanted.indexes.extend(stalled);
-    let names = words(&ending.detail).filter(|word| word.starts_with('m'));
-    let accused: Vec<MachineId> = names.filter_map(|word| word.parse().ok()).collect();
-    // File names are the same on all members, so follow files only on the members that the message names.
+    let wanted = wanted(&timeline.finding, named);
+    let accused = accused(&timeline.finding);
+    // File names are the same on all members, so follow files only on the members that the finding names.
     let is_local = !wanted.files.is_empty() && !accused.is_empty();
     let is_about_entry = !wanted.indexes.is_empty();
     let mut flow = Flow::new(wanted);
-    let mut related = Related::new(timeline, ending, named);
+    let mut related = Related::new(timeline, checker, named);
     let mut rows = Vec::new();
-    for (event, line) in timeline.lines.iter().enumerate() {
+    for (event, line) in timeline.lines[..end].iter().enumerate() {
         let is_accused = line.machine.iter().chain(&line.facts.died).any(|it| accused.contains(it));
         let mut found = Vec::new();
-        let part = if is_accused && !line.facts.died.is_empty() { Part::Main } else { Part::Context };
+        let part = match (is_accused, line.facts.died.is_empty()) {
+            (true, false) => Part::Main,
+            (true, true) => Part::Related,
+            (false, _) => Part::Context,
+        };
         found.extend(context(line).map(|text| (part, text)));
         for step in flow.take(line).into_iter().filter(|_| is_accused || !is_local) {
             let is_main = !step.is_routine || is_accused && is_about_entry;
             found.push((if is_main { Part::Main } else { Part::Routine }, step.text));
         }
+        // A rare branch that a member takes while it has the data is often the faulty step.
+        let has_data = found.iter().any(|(part, _)| *part == Part::Main) && line.facts.died.is_empty();
+        let marks = line.facts.notes.iter().filter_map(|it| if let Note::Mark(mark) = it { Some(mark) } else { None });
+        found.extend(marks.filter(|_| has_data).map(|mark| (Part::Main, format!("({mark})"))));
         found.extend(related.of(event, &flow, is_accused));
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
         // Always show the step that violated the invariant. A violation found by the final checks has no such step.
         let is_shown = found.iter().any(|(part, _)| *part == Part::Main);
-        if event + 1 == timeline.lines.len() && line.at == ending.at_ns && !is_shown && is_accused {
+        if event + 1 == end && line.at == timeline.found_at && !is_shown && is_accused {
             found = Vec::from_iter(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
         }
         let Some(part) = found.iter().map(|(part, _)| *part).min() else { continue };
@@ -216,7 +214,7 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
     rows.iter().for_each(|row| *counts.entry((row.part, row.place(), row.text.clone())).or_default() += 1);
     rows.reverse();
     rows.retain_mut(|row| {
-        row.part == Part::Context || {
+        row.part == Part::Context || row.part == Part::Related && row.changes_cluster || {
             let count = counts.remove(&(row.part, row.place(), row.text.clone()));
             row.text.extend(count.filter(|count| *count > 1).map(|count| format!(" ({count} times up to here)")));
             count.is_some()
@@ -239,7 +237,7 @@ pub(crate) fn summary(all: Vec<Row>) -> Vec<Row> {
 
 #[cfg(test)]
 mod tests {
-    use detcd_history::Verdict;
+    use detcd_core::types::StreamId;
     use detcd_sim::history::MS;
 
     use super::*;
@@ -251,24 +249,23 @@ mod tests {
     fn a_violation_without_an_operation_gets_the_steps_of_its_member_on_its_topic() {
         let mut run = Simulated::of(&RunSelector { what: "calm:1".into(), ..RunSelector::default() }).expect("a run");
         run.options.until = Some(4_000 * MS);
-        let timeline = Timeline::of(&Origin::Simulated(Box::new(run)), None).expect("it has events");
-        for (checker, detail, steps) in [
-            ("watches", "owes stream 1 an event", ["stream 1 asks", "to stream 1"]),
-            ("read-quorum", "answers a forwarded read request", ["MsgHeartbeatResponse", "ReadIndex"]),
-            ("acknowledgements", "has not fsynced its log", [": sync member/wal", ": rename "]),
+        let mut timeline = Timeline::of(&Origin::Simulated(Box::new(run)), None).expect("it has events");
+        for (checker, finding, steps) in [
+            ("watches", Finding::default().about(StreamId(1)), ["stream 1 asks", "to stream 1"]),
+            ("read-quorum", Finding::default(), ["MsgHeartbeatResponse", "ReadIndex"]),
+            ("acknowledgements", Finding::default(), [": sync member/wal", ": rename "]),
         ] {
             let member = timeline.lines.iter().find(|line| line.text.contains(steps[0])).and_then(|it| it.machine);
             let member = member.expect("the run has such a step");
-            let detail = format!("{member} {detail}");
-            let ending = Ending { kind: Verdict::Safety, checker: checker.into(), detail, at_ns: 0 };
-            let rows = rows(&timeline, &ending, &mut BTreeSet::new());
+            timeline.finding = finding.by(member);
+            let rows = rows(&timeline, checker, &mut BTreeSet::new());
             for step in steps {
                 let members = rows.iter().filter(|row| row.text.contains(step)).flat_map(|row| &row.members);
                 assert_eq!(BTreeSet::from_iter(members), [&member].into(), "{step}");
             }
         }
-        let ending = Ending { kind: Verdict::Safety, checker: "elections".into(), detail: String::new(), at_ns: 0 };
-        let rows = rows(&timeline, &ending, &mut BTreeSet::new());
+        timeline.finding = Finding::default();
+        let rows = rows(&timeline, "elections", &mut BTreeSet::new());
         let votes = rows.iter().filter(|row| row.text.contains("with a vote for")).count();
         assert!((2..15).contains(&votes), "each vote is told once, and not at every fsync: {votes} rows");
     }

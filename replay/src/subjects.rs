@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{TxnRequest, request_op};
 use detcd_core::proto::mvccpb::{Event, event::EventType};
+use detcd_sim::check::{self, Finding};
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::report::TraceLine;
 
@@ -46,6 +47,17 @@ impl Subject {
         let has = |start: &[u8], end: &[u8], key: &[u8]| key == start || (key > start && (end == [0] || key < end));
         has(start, end, other_start) || has(other_start, other_end, start)
     }
+}
+
+/// Returns the operations, watchers and leases among the subjects of a finding.
+pub(crate) fn named_in(finding: &Finding) -> BTreeSet<Subject> {
+    let traced = finding.subjects.iter().filter_map(|subject| match subject {
+        check::Subject::Operation(op) => Some(Subject::Op(op.0)),
+        check::Subject::Watcher(watcher) => Some(Subject::Watcher(watcher.0)),
+        check::Subject::Lease(lease) => Some(Subject::Lease(lease.0)),
+        _ => None,
+    });
+    traced.collect()
 }
 
 /// Finds the subjects of a run's events. It remembers open requests, because a response has the subjects of its

@@ -6,11 +6,13 @@ use detcd_core::{Note, Role};
 use detcd_scenarios::campaign::run_result::describe_knobs;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
-use detcd_sim::history::MS;
+use detcd_sim::check::Finding;
+use detcd_sim::history::{MS, Nanos};
 use detcd_sim::impact::{Impact, Meter};
 use detcd_sim::plan::Plan;
 use detcd_sim::report::TraceLine;
 
+use crate::divergence;
 use crate::moments::StateHistory;
 use crate::origin::{Origin, Simulated, window};
 use crate::short_ids::ShortIds;
@@ -38,6 +40,9 @@ pub(crate) struct Timeline {
     pub moments: StateHistory,
     pub ids: ShortIds,
     pub ending: Option<Ending>,
+    /// The facts and subjects of the violation, or of an earlier divergence that explains it, and their time.
+    pub finding: Finding,
+    pub found_at: Nanos,
     /// The verdict, formatted for display.
     pub said: String,
     /// What the clients experienced up to the last event, including the events that are not kept.
@@ -74,7 +79,7 @@ impl Timeline {
         // A first pass without trace texts finds the time window of the events to keep. A recording may continue after
         // its failure, and is cut there.
         let (mut times, mut end) = (Vec::new(), window(None, to_ms).end);
-        let failure = origin.play(end..end, &mut |line| times.push(line.at))?;
+        let (failure, finding) = origin.play_with_finding(end..end, &mut |line| times.push(line.at))?;
         let failure = failure.filter(|it| it.at_ns < end);
         let ending = failure.clone().filter(|it| to_ms.is_none() || times.last() <= Some(&(it.at_ns + MS)));
         if let (Origin::Flight(_), Some(ending)) = (origin, &ending) {
@@ -118,7 +123,11 @@ impl Timeline {
         };
         let (title, warning, impact) = (origin.title(), origin.warning(), meter.finish(now));
         let run = if let Origin::Simulated(run) = origin { Some(run.clone()) } else { None };
+        let (finding, found_at) =
+            ending.as_ref().map(|it| cause_of(it, finding, run.as_deref(), &lines)).unwrap_or_default();
         Ok(Timeline {
+            finding,
+            found_at,
             title,
             run,
             warning,
@@ -140,6 +149,21 @@ impl Timeline {
     pub fn cause(&self, index: usize) -> Option<usize> {
         self.lines[index].facts.cause?.checked_sub(self.lines[0].event).map(|index| index as usize)
     }
+}
+
+/// Returns the finding that a report explains, and its time. Without one, the member of the last event has failed.
+fn cause_of(
+    ending: &Ending,
+    finding: Option<Finding>,
+    run: Option<&Simulated>,
+    lines: &[TraceLine],
+) -> (Finding, Nanos) {
+    if let Some(earlier) = run.and_then(|run| divergence::find(run, &ending.checker)) {
+        return (earlier.finding, earlier.at);
+    }
+    let failed = lines.last().and_then(|line| line.machine);
+    let finding = finding.unwrap_or_else(|| failed.into_iter().fold(ending.detail.clone().into(), Finding::about));
+    (finding, ending.at_ns)
 }
 
 /// Returns whether the event is a key event: a change to the cluster, a client event or a new revision.

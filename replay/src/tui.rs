@@ -271,9 +271,11 @@ impl Screen {
     }
 
     fn story(&self, width: usize) -> Vec<String> {
-        let Evidence { invariant, story, .. } = &self.evidence;
+        let Evidence { invariant, facts, story, .. } = &self.evidence;
         let head = self.timeline.ending.iter().flat_map(|_| wrapped(&format!("Invariant: {invariant}"), width, 2));
-        head.chain(story.iter().flat_map(|row| wrapped(&format!(" {}", row.line(&self.timeline)), width, INDENT)))
+        let facts = facts.iter().flat_map(|fact| wrapped(&fact.to_string(), width, 2));
+        head.chain(facts)
+            .chain(story.iter().flat_map(|row| wrapped(&format!(" {}", row.line(&self.timeline)), width, INDENT)))
             .collect()
     }
 

@@ -49,6 +49,10 @@ detcd_core::marks! {
         CallerWentAway = "lock service: a caller went away and its key was taken back",
         /// A client abandoned a `Lock` or `Campaign` call, and repeated it with the same lease.
         LockCallRepeated = "lock service: a call was repeated with the same lease",
+        /// A member with a wiped disk moved its data aside, and joined again under its ID.
+        DirectoryReplaced = "members: a data directory was replaced",
+        /// A member installed a snapshot, and had compressed values afterwards.
+        CompressedSnapshotInstalled = "snapshot: installed with compressed values",
         /// A member that had been added started with an empty disk.
         MemberJoined = "members: one that was added was started",
         /// A removed member shut down permanently.

@@ -306,6 +306,11 @@ pub enum LockEvent<'a> {
         /// The client that requested the lock.
         worker: ClientId,
     },
+    /// The worker's `Lock` or `Campaign` call has failed because its key was deleted.
+    LosesKey {
+        /// The lock, and the worker's key.
+        mutex: &'a Mutex,
+    },
     /// The worker is about to write to the protected key, on condition that it still owns the lock.
     Writes {
         /// The lock, and the worker's key.

@@ -65,6 +65,9 @@ pub struct Plan {
     pub topology: Topology,
     /// The disks.
     pub disk: DiskOdds,
+    /// The time until which corruption leaves a quorum of intact disks.
+    #[doc(hidden)]
+    pub intact_quorum_until: u64,
     /// The scheduled faults, sorted by start time.
     pub faults: Vec<Episode>,
     /// The templates from which the faults were drawn.
@@ -200,6 +203,7 @@ impl Plan {
                 configs.count(),
             ),
             disk: disk_odds(prng, &disk, if joins > 0 { nodes.max(3) } else { nodes }),
+            intact_quorum_until: intact_quorum_until(prng, &disk, scenario.only.as_ref()),
             converge_within_ns: scenario.phases.converge_within_ms * MS,
             nodes: configs,
             faults,
@@ -236,6 +240,11 @@ fn narrow(only: &Only, ops: &mut Vec<PlannedOp>, faults: &mut Vec<Episode>, heal
         fault.end = moved(fault.end);
     }
     moved(end)
+}
+
+fn intact_quorum_until(prng: Prng, spec: &DiskSpec, only: Option<&Only>) -> u64 {
+    let until_ms = spec.intact_quorum_until_ms.map_or(0, |span| span.pick(prng.choose(Choice::Disks, [8])));
+    until_ms.saturating_sub(only.map_or(0, |only| only.from_ms)) * MS
 }
 
 fn disk_odds(prng: Prng, spec: &DiskSpec, nodes: u64) -> DiskOdds {

@@ -148,8 +148,7 @@ impl RunReport {
     pub fn checked_against(mut self, expect: &Expect) -> RunReport {
         self.shortfalls = self.shortfalls_of(expect);
         if let (Verdict::Ok, Some(detail)) = (&self.verdict, self.impact.excess(expect)) {
-            let (kind, at) = (ViolationKind::Liveness, self.sim_ms * 1_000_000);
-            self.verdict = Verdict::Broken(Violation { kind, checker: "expect", at, detail });
+            self.verdict = Verdict::Broken(Violation::liveness("expect", self.sim_ms * 1_000_000, detail));
         }
         self
     }

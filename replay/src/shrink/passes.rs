@@ -12,8 +12,7 @@ use detcd_sim::workload::PlannedOp;
 use super::case::{Case, ended_at};
 use super::halves::halves;
 use super::search::Search;
-use crate::evidence::named_in;
-use crate::subjects::Subject;
+use crate::subjects::{Subject, named_in};
 
 /// Effort levels: the maximum number of chunks that a list is split into, and the number of extra seeds that each
 /// candidate is tried with. Cheap levels come first, because what they remove speeds up every later run.
@@ -134,7 +133,7 @@ impl Search {
     fn halve(&mut self) {
         let extra_seeds = self.extra_seeds;
         while self.best.only.operations.len() >= HALVED_OPERATIONS_MIN {
-            let named = self.report.verdict.violation().map(|it| named_in(&it.detail)).unwrap_or_default();
+            let named = self.report.verdict.violation().map(|it| named_in(&it.finding)).unwrap_or_default();
             let ops = named.into_iter().filter_map(|it| if let Subject::Op(id) = it { Some(id) } else { None });
             let candidates = halves(&self.best, &ops.collect());
             self.extra_seeds = 0;

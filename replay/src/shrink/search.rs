@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use detcd_scenarios::campaign::runner;
 use detcd_scenarios::interrupt;
-use detcd_sim::check::Violation;
+use detcd_sim::check::{Finding, Subject, Violation};
 use detcd_sim::prng::nth;
 use detcd_sim::report::RunReport;
 use indicatif::ProgressBar;
 
 use super::case::Case;
-use crate::evidence::named_in;
+use crate::subjects::named_in;
 
 /// The state of a shrink: the smallest failing run so far, and the remaining budget.
 pub(super) struct Search {
@@ -82,28 +82,32 @@ fn fail_alike(one: &RunReport, other: &RunReport) -> bool {
         it.detail.split(' ').next().filter(|_| ["expect", "program"].contains(&it.checker)).map(String::from)
     };
     let how = |report: &RunReport| report.verdict.violation().map(|it| (it.checker, it.kind, subject(it)));
-    let clarity = |report: &RunReport| report.verdict.violation().map(|it| clarity(&it.detail));
+    let clarity = |report: &RunReport| report.verdict.violation().map(|it| clarity(&it.finding));
     how(one) == how(other) && clarity(one) >= clarity(other)
 }
 
-/// Ranks a message: one that states the cause is best, and then one that names something that a report can follow.
-fn clarity(detail: &str) -> (bool, bool) {
-    (detail.contains(" was applied "), !named_in(detail).is_empty())
+/// Ranks a finding: one with an operation, watcher or lease that a report can follow is better, and best if it ties
+/// that to two revisions.
+fn clarity(finding: &Finding) -> (bool, bool) {
+    let revisions = finding.subjects.iter().filter(|it| matches!(it, Subject::Revision(_))).count();
+    let is_named = !named_in(finding).is_empty();
+    (is_named, is_named && revisions > 1)
 }
 
 #[cfg(test)]
 mod tests {
     use detcd_sim::Verdict;
-    use detcd_sim::check::ViolationKind;
+    use detcd_sim::history::OpId;
 
     use super::*;
 
     #[test]
     fn a_smaller_run_may_have_a_clearer_message_but_not_a_vaguer_one() {
-        let details =
-            ["revision 8 belongs to no operation", "operation 7: it has 2 keys", "operation 9 was applied twice"];
-        let reports = details.map(|detail| {
-            let violation = Violation { kind: ViolationKind::Safety, checker: "any", at: 0, detail: detail.into() };
+        let unowned = Finding::default().about_revision(8);
+        let wrong = Finding::default().about(OpId(7));
+        let applied_twice = wrong.clone().about_revision(8).about_revision(9);
+        let reports = [unowned, wrong, applied_twice].map(|finding| {
+            let violation = finding.safety("any", 0);
             RunReport { verdict: Verdict::Broken(violation), ..RunReport::default() }
         });
         assert!(reports.windows(2).all(|pair| fail_alike(&pair[1], &pair[0]) && !fail_alike(&pair[0], &pair[1])));

@@ -2,42 +2,66 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detcd_scenarios::failure::Ending;
+use detcd_sim::check::{self, Topic};
 use detcd_sim::describe;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
 
-use super::{Part, numbers_after};
+use super::Part;
 use crate::flow::Flow;
 use crate::subjects::Subject;
 use crate::timeline::Timeline;
 
-/// Each topic has the words that select it in a message or a checker's name, and the words that identify its events and
-/// operations in a trace.
-const TOPICS: [(&[&str], &[&str]); 11] = [
-    (&["elections", "vote", "leads"], &["votes for", "with a vote for", "is Candidate"]),
-    (&["member", "reconfiguration"], &["has voters", "MemberAdd", "MemberRemove", "MemberPromote", "member_attr"]),
-    (&["alarm", "NOSPACE"], &["Alarm {", "alarm=", "quota_reached", "space exceeded"]),
-    (&["compact"], &["compacts at", "(compaction:", "to compact"]),
-    (&["snapshot"], &["the snapshot", "sends snapshot to", "(snapshot:"]),
-    (&["permissions"], &["auth=User", "auth=Role", "auth=Enable", "auth=Disable"]),
-    (&["versions"], &["cluster_version={", "Downgrade"]),
-    (&["bookmark", "progress "], &["ProgressRequest"]),
-    (&["watch"], &["(watch:", "compacts at"]),
-    (
-        &["nothing was committed", "no leader", "nobody leads"],
-        &["is Candidate", "is PreCandidate", "(snapshot:", "(election:", "(leader:", "(peer:"],
-    ),
-    (&["compress"], &["(compression:"]),
-];
-/// Like [`TOPICS`], for steps that are frequent, and matter only on a member that the message names.
-const LOCAL_TOPICS: [(&[&str], &[&str]); 5] = [
-    (&["read-quorum", "ReadIndex", "read index"], &["ReadIndex", "MsgHeartbeatResponse", "sends heartbeat to"]),
-    (&["fsynced"], &[": sync ", ": rename "]),
-    (&["complete rewrite"], &[": remove ", ": sync directory", "(checkpoint:", "(encryption:"]),
-    (&["busy loop"], &["wakes up"]),
-    (&["in repair", "replicas-agree"], &["(checkpoint: durable", "finds that", "(repair:", "(wal:"]),
-];
+/// Returns the topic of all violations of a checker, if they have one.
+fn topic_of(checker: &str) -> Option<Topic> {
+    Some(match checker {
+        "acknowledgements" => Topic::Fsyncs,
+        "alarms" | "alarm-exit" => Topic::Alarms,
+        "compactions" => Topic::Compaction,
+        "elections" => Topic::Votes,
+        "encryption" => Topic::Encryption,
+        "members" | "reconfiguration" => Topic::Membership,
+        "permissions" => Topic::Auth,
+        "progress" => Topic::Leadership,
+        "read-quorum" => Topic::ReadIndex,
+        "replicas-agree" => Topic::Recovery,
+        "versions" => Topic::Versions,
+        "watches" => Topic::Watches,
+        _ => return None,
+    })
+}
+
+/// Returns the words that identify the events and operations of a topic in a trace.
+fn markers_of(topic: Topic) -> &'static [&'static str] {
+    match topic {
+        Topic::Alarms => &["Alarm {", "alarm=", "quota_reached", "space exceeded"],
+        Topic::Auth => &["auth=User", "auth=Role", "auth=Enable", "auth=Disable"],
+        Topic::Compaction => &["compacts at", "(compaction:", "to compact"],
+        Topic::Compression => &["(compression:"],
+        Topic::Encryption => &[": remove ", ": sync directory", "(checkpoint:", "(encryption:"],
+        Topic::Fsyncs => &[": sync ", ": rename "],
+        Topic::Leadership => &["is Candidate", "is PreCandidate", "(snapshot:", "(election:", "(leader:", "(peer:"],
+        Topic::Membership => &["has voters", "MemberAdd", "MemberRemove", "MemberPromote", "member_attr", "(voters:"],
+        Topic::ReadIndex => &["ReadIndex", "MsgHeartbeatResponse", "sends heartbeat to"],
+        Topic::Recovery => &["(checkpoint: durable", "finds that", "(repair:", "(wal:"],
+        Topic::Snapshots => &["the snapshot", "sends snapshot to", "(snapshot:"],
+        Topic::Versions => &["cluster_version={", "Downgrade"],
+        Topic::Votes => &["votes for", "with a vote for", "is Candidate"],
+        Topic::Wakeups => &["wakes up"],
+        Topic::WatchProgress => &["ProgressRequest"],
+        Topic::Watches => &["(watch:", "compacts at"],
+    }
+}
+
+/// Returns whether the steps of a topic are frequent, and matter only on a member that the finding names.
+fn is_local(topic: Topic) -> bool {
+    matches!(topic, Topic::Encryption | Topic::Fsyncs | Topic::ReadIndex | Topic::Recovery | Topic::Wakeups)
+}
+
+/// Returns the word after `noun` in a part of a trace.
+fn word_after<'a>(text: &'a str, noun: &str) -> Option<&'a str> {
+    text.split_once(noun)?.1.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next()
+}
 
 /// Selects the related parts of events. It has to see every event, in order.
 pub(super) struct Related<'a> {
@@ -48,8 +72,7 @@ pub(super) struct Related<'a> {
     markers: Vec<&'static str>,
     local_markers: Vec<&'static str>,
     /// The named watch streams. Their numbers are local to a member.
-    streams: BTreeSet<u64>,
-    revisions: BTreeSet<u64>,
+    streams: Vec<String>,
     /// The text by which the login that issued the named token appears in the trace.
     token: Option<String>,
     /// The IDs of the named leases, formatted as in the trace.
@@ -60,30 +83,34 @@ pub(super) struct Related<'a> {
 }
 
 impl<'a> Related<'a> {
-    pub fn new(timeline: &'a Timeline, ending: &Ending, named: &'a BTreeSet<Subject>) -> Related<'a> {
+    pub fn new(timeline: &'a Timeline, checker: &str, named: &'a BTreeSet<Subject>) -> Related<'a> {
         let requests = timeline.lines.iter().flat_map(|line| &line.facts.history).map(Subject::requested_in);
         let theirs = requests.filter(|about| about.first().is_some_and(|it| named.contains(it))).flatten();
-        let quoted = ending.detail.split('"').skip(1).step_by(2).map(|key| Subject::Keys(key.into(), Vec::new()));
-        let is_mentioned = |word: &&str| ending.checker.contains(word) || ending.detail.contains(word);
-        let [markers, local_markers] = [&TOPICS[..], &LOCAL_TOPICS].map(|topics| {
-            let mentioned = topics.iter().filter(|(words, _)| words.iter().any(is_mentioned));
-            mentioned.flat_map(|topic| topic.1).copied().collect()
-        });
-        let token = ending.detail.split_once("token \"").and_then(|(_, rest)| rest.split('"').next());
-        let leases =
-            named.iter().filter_map(|it| if let Subject::Lease(id) = it { Some(id.to_string()) } else { None });
-        Related {
+        let mut related = Related {
             timeline,
             named,
-            keys: theirs.chain(quoted).filter(|it| matches!(it, Subject::Keys(..))).collect(),
-            markers,
-            local_markers,
-            streams: numbers_after(&ending.detail, &["stream"]),
-            revisions: numbers_after(&ending.detail, &["revision"]),
-            token: token.map(|token| format!("token_hash=\"{token}\"")),
-            leases: leases.map(|id| timeline.ids.shorten(&id)).collect(),
+            keys: theirs.filter(|it| matches!(it, Subject::Keys(..))).collect(),
+            markers: Vec::new(),
+            local_markers: Vec::new(),
+            streams: Vec::new(),
+            token: None,
+            leases: Vec::new(),
             requests: BTreeMap::new(),
             votes: BTreeMap::new(),
+        };
+        timeline.finding.subjects.iter().chain(&topic_of(checker).map(Into::into)).for_each(|it| related.add(it));
+        related
+    }
+
+    fn add(&mut self, subject: &check::Subject) {
+        match subject {
+            check::Subject::Key(key) => self.keys.push(Subject::Keys(key.to_vec(), Vec::new())),
+            check::Subject::Lease(lease) => self.leases.push(self.timeline.ids.shorten(&lease.0.to_string())),
+            check::Subject::Stream(stream) => self.streams.push(stream.0.to_string()),
+            check::Subject::Token(hash) => self.token = Some(format!("token_hash=\"{}\"", hash.escape_ascii())),
+            check::Subject::Topic(topic) if is_local(*topic) => self.local_markers.extend(markers_of(*topic)),
+            check::Subject::Topic(topic) => self.markers.extend(markers_of(*topic)),
+            _ => {}
         }
     }
 
@@ -93,11 +120,10 @@ impl<'a> Related<'a> {
 
     /// Returns why this part of a member's trace text belongs in the story, or `None` if it does not.
     fn judge(&self, text: &str, is_accused: bool) -> Option<Part> {
-        let ends_id = |c: char| !c.is_ascii_alphanumeric() && c != '-';
-        let lease = text.split_once("lease ").and_then(|(_, rest)| rest.split(ends_id).next());
-        if is_accused && !self.streams.is_empty() && !numbers_after(text, &["stream"]).is_disjoint(&self.streams) {
+        let names = |noun, ids: &[String]| word_after(text, noun).is_some_and(|word| ids.iter().any(|id| id == word));
+        if is_accused && names("stream ", &self.streams) {
             Some(if text.contains("has room") { Part::Routine } else { Part::Main })
-        } else if lease.is_some_and(|lease| self.leases.iter().any(|it| it == lease))
+        } else if names("lease ", &self.leases)
             || text.starts_with("does ") && self.token.as_ref().is_some_and(|token| text.contains(token))
         {
             Some(Part::Main)
@@ -108,7 +134,7 @@ impl<'a> Related<'a> {
         }
     }
 
-    /// Returns the related parts of an event. `is_accused` is whether it is on a member that the message names.
+    /// Returns the related parts of an event. `is_accused` is whether it is on a member that the finding names.
     pub fn of(&mut self, event: usize, flow: &Flow, is_accused: bool) -> Vec<(Part, String)> {
         let (line, about) = (&self.timeline.lines[event], &self.timeline.about[event]);
         let is_named = !about.is_disjoint(self.named);
@@ -134,7 +160,7 @@ impl<'a> Related<'a> {
                     let is_followed =
                         flow.revisions.get(revision).is_some_and(|op| self.named.contains(&Subject::Op(*op)));
                     let mut keys = events.iter().flat_map(|it| &it.kv).map(|kv| Subject::Keys(kv.key.to_vec(), vec![]));
-                    let is_named = self.revisions.contains(&revision.cast_unsigned());
+                    let is_named = self.timeline.finding.subjects.contains(&check::Subject::Revision(*revision));
                     if !is_followed && (is_named || keys.any(|key| self.keys.iter().any(|it| it.meets(&key)))) {
                         let part = if is_named { Part::Main } else { Part::Related };
                         found.push((part, format!("makes revision {revision}: {}", describe::events(events))));

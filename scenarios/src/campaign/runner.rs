@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use detcd_history::verdict::describe_violation;
 use detcd_sim::abstract_state::StateId;
-use detcd_sim::check::{CheckConfig, Checker, Violation, ViolationKind};
+use detcd_sim::check::{CheckConfig, Checker, Finding, Violation, ViolationKind};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::{self, RunReport, TraceLine};
 use detcd_sim::run::{self, RunOptions};
@@ -211,7 +211,7 @@ pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, ver
 
 fn report_of_panic(source: &Source, seed: u64, panic: &(dyn std::any::Any + Send)) -> RunReport {
     let detail = detcd_sim::describe::panic(panic);
-    let violation = Violation { kind: ViolationKind::Crash, checker: "simulator", at: 0, detail };
+    let violation = Finding::from(detail).violation(ViolationKind::Crash, "simulator", 0);
     RunReport {
         scenario: source.scenario.name.clone(),
         seed,

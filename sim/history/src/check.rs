@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use detcd_core::api::Response;
-use detcd_sim::check::Violation;
+use detcd_sim::check::{Finding, Violation};
 use detcd_sim::history::{HistoryEvent, Outcome};
 use serde::Serialize;
 
@@ -55,6 +55,10 @@ pub struct CheckReport {
     /// The time of the violation, or 0 if there is none.
     #[serde(skip)]
     pub violated_at_ns: u64,
+    /// The facts and subjects of the violation.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub finding: Finding,
     /// Whether the header promises that the history has a line for every crash.
     #[serde(skip)]
     has_faults: bool,
@@ -108,6 +112,7 @@ impl CheckReport {
             (self.verdict, self.violated_at_ns) = (Verdict::of(violation.kind), violation.at);
             self.violation_text = describe_violation(violation.checker, violation.at, self.verdict, &violation.detail);
             (self.checker, self.detail) = (Some(violation.checker.to_string()), Some(violation.detail));
+            self.finding = violation.finding;
         } else if self.acknowledged + self.refused + self.events == 0 {
             self.detail = Some("no request got a response".into());
         } else if self.unjudged.contains_key(UNDECIDED) {
@@ -229,9 +234,8 @@ fn by_key(mut checked: CheckReport, header: &Header, lines: &[Line], numbers: &[
         linearizability::find_non_linearizable(&operations, None, &mut checked.unjudged)
     });
     checked.lines = proof.as_ref().and_then(|proof| numbers.get(proof.index)).copied().unwrap_or(checked.lines);
-    checked.with_verdict(
-        proof.map(|Counterexample { index, checker, detail }| Violation::safety(checker, lines[index].at, detail)),
-    )
+    checked
+        .with_verdict(proof.map(|Counterexample { index, checker, finding }| finding.safety(checker, lines[index].at)))
 }
 
 fn check_robustness_report(mut lines: Vec<Line>) -> CheckReport {
@@ -255,12 +259,9 @@ fn check_jepsen(history: &jepsen::History, initial: Option<&Bytes>) -> CheckRepo
     else {
         return checked.with_verdict(None);
     };
-    let (lines, violation_text) = (history.lines[proof.index], format!("{} violated: {}", proof.checker, proof.detail));
-    CheckReport {
-        lines,
-        violation_text,
-        ..checked.with_verdict(Some(Violation::safety(proof.checker, 0, proof.detail)))
-    }
+    let (lines, violation_text) =
+        (history.lines[proof.index], format!("{} violated: {}", proof.checker, proof.finding));
+    CheckReport { lines, violation_text, ..checked.with_verdict(Some(proof.finding.safety(proof.checker, 0))) }
 }
 
 /// Reads a history in the format `origin` from `from`, and checks it. `initial` is the initial value of all registers

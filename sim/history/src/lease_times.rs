@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::mvccpb::event::EventType;
-use detcd_core::types::Revision;
+use detcd_core::types::{LeaseId, Revision};
 use detcd_sim::check::{Checker, Interest, KeyRange, Violation, has_effect, header_revision, leases};
+use detcd_sim::finding;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::observe::{Observation, Observed};
 
@@ -143,8 +144,8 @@ impl Checker for LeaseTimes {
             } else if at < until {
                 let (key, early_ms) = (key.escape_ascii(), (until - at) / 1_000_000);
                 let what =
-                    format!("lease {lease:x} ended {early_ms} ms too early: revision {revision} deleted \"{key}\"");
-                return Err(Violation::safety(leases::NAME, at, what));
+                    finding!("lease {lease:x} ended {early_ms} ms too early: revision {revision} deleted \"{key}\"");
+                return Err(what.about(LeaseId(lease)).about_revision(revision).safety(leases::NAME, at));
             }
         }
         Ok(())

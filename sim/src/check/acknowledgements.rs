@@ -28,7 +28,7 @@ use raft::eraftpb::MessageType;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::fsynced_terms::FsyncedTerms;
 use super::lineage::{Lineage, Position};
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -82,7 +82,7 @@ impl Member {
         logs: &Lineage,
         model: &MemberModel,
         message: &RaftHeader<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let index = message.index;
         let was_fsynced = |term| {
             logs.has(model.disk_end, (index, term))
@@ -91,19 +91,23 @@ impl Member {
         if logs.leaders_term_at(message.term, index).is_some_and(was_fsynced) {
             return Ok(());
         }
-        Err(format!("acknowledges index {index} in term {}, but {}", message.term, describe_disk(logs, model, index)))
+        Err(finding!("acknowledges index {index} in term {}", message.term)
+            .but(Source::Disk, describe_disk(logs, model, index))
+            .about(index))
     }
 
-    fn check_durable_index(&mut self, logs: &Lineage, model: &MemberModel, index: LogIndex) -> Result<(), String> {
+    fn check_durable_index(&mut self, logs: &Lineage, model: &MemberModel, index: LogIndex) -> Result<(), Finding> {
         let is_unchanged = std::mem::replace(&mut self.durable, index) == index;
         let term = self.log_end.and_then(|log| logs.term_at(log, index));
         if model.is_installing && is_unchanged || term.is_some_and(|term| logs.has(model.disk_end, (index, term))) {
             return Ok(());
         }
-        Err(format!("reports index {index} of its log as durable, but {}", describe_disk(logs, model, index)))
+        Err(finding!("reports index {index} of its log as durable")
+            .but(Source::Disk, describe_disk(logs, model, index))
+            .about(index))
     }
 
-    fn stepped(&mut self, logs: &Lineage, model: &MemberModel, notes: &[Note]) -> Result<(), String> {
+    fn stepped(&mut self, logs: &Lineage, model: &MemberModel, notes: &[Note]) -> Result<(), Finding> {
         self.log_end.get_or_insert(model.disk_end);
         for note in notes {
             match *note {
@@ -112,7 +116,9 @@ impl Member {
                 }
                 Note::Durable { index, term, vote } => {
                     if term > model.disk_term || vote != NodeId(0) && !self.has_vote(term, vote) {
-                        return Err(format!("reports term {term} and its vote as durable, but its disk lacks them"));
+                        return Err(finding!("reports term {term} and its vote as durable")
+                            .but(Source::Disk, "its disk lacks them")
+                            .about(Topic::Votes));
                     }
                     self.check_durable_index(logs, model, index)?;
                 }
@@ -120,14 +126,21 @@ impl Member {
                     if index > self.commit && model.confs_of_step().first().is_some_and(|before| before != conf) =>
                 {
                     let commit = self.commit;
-                    return Err(format!("applies membership change {index}, but has fsynced commit index {commit}"));
+                    return Err(finding!("applies membership change {index}")
+                        .but(Source::Disk, format!("has fsynced commit index {commit}"))
+                        .about(index)
+                        .about(commit)
+                        .about(Topic::Membership));
                 }
                 _ => {}
             }
         }
         let (status, on_disk) = (&model.status, model.disk_end.0);
         if status.phase == Phase::Serving && on_disk < self.kept {
-            return Err(format!("is not in repair, but has lost the committed entry {}", self.kept));
+            return Err(finding!("is not in repair")
+                .but(Source::Disk, format!("has lost the committed entry {}", self.kept))
+                .about(self.kept)
+                .about(Topic::Recovery));
         }
         self.kept = self.kept.max(status.commit.min(status.durable).min(on_disk));
         if status.durable == self.durable { Ok(()) } else { self.check_durable_index(logs, model, status.durable) }
@@ -156,7 +169,7 @@ impl AcknowledgementsCheck {
         machine: MachineId,
         to: NodeId,
         message: &RaftHeader<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (member, model, term) = (&self.members[machine], &cluster[machine], message.term);
         let is_voting = match message.kind {
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
@@ -164,7 +177,10 @@ impl AcknowledgementsCheck {
             _ => false,
         };
         if is_voting && model.disk_end.0 < member.kept {
-            return Err(format!("votes in term {term}, but has lost the committed entry {}", member.kept));
+            return Err(finding!("votes in term {term}")
+                .but(Source::Disk, format!("has lost the committed entry {}", member.kept))
+                .about(member.kept)
+                .about(Topic::Votes));
         }
         let vote = match message.kind {
             MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => return Ok(()),
@@ -177,10 +193,13 @@ impl AcknowledgementsCheck {
             _ => None,
         };
         if let Some(vote) = vote.filter(|vote| !member.has_vote(term, *vote)) {
-            return Err(format!("votes for {} in term {term}, but has not fsynced the vote", cluster.ids.name(vote)));
+            return Err(finding!("votes for {} in term {term}", cluster.ids.name(vote))
+                .but(Source::Disk, "has not fsynced the vote")
+                .about(Topic::Votes));
         }
         if term > model.disk_term {
-            return Err(format!("sends a message in term {term}, but has fsynced only term {}", model.disk_term));
+            return Err(finding!("sends a message in term {term}")
+                .but(Source::Disk, format!("has fsynced only term {}", model.disk_term)));
         }
         Ok(())
     }
@@ -196,7 +215,7 @@ impl ModelChecker for AcknowledgementsCheck {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
-        let violation = |machine| move |what| Violation::safety(NAME, seen.at, format!("{machine} {what}"));
+        let violation = |machine| move |what: Finding| what.by(machine).safety(NAME, seen.at);
         match seen.what {
             Observation::Io { machine, event: IoEvent::Fsynced(records) } => self.members[machine].fsynced(records),
             Observation::Io { machine, event: IoEvent::Sent { to, frame: PeerFrame::Raft(message) } } => {

@@ -12,6 +12,7 @@ use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::{NodeConfig, NodeStatus, Note, Phase, StoreView};
 
+use super::Finding;
 use super::configurations::Configurations;
 use super::lineage::{Lineage, Position};
 use crate::disk::WalRecord;
@@ -34,7 +35,7 @@ pub struct ClusterModel {
     /// Whether any member has applied cluster version 6, from which on voters are bound to their directories.
     pub(super) binds: bool,
     /// How a configuration of the last step contradicts that of another member, if it does.
-    pub(super) conflict: Option<String>,
+    pub(super) conflict: Option<Finding>,
 }
 
 /// The members and the directories to which an applied state binds them, or `None` before cluster version 6.

@@ -22,7 +22,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::{BOOTSTRAP_TERM, Position};
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
@@ -73,35 +73,40 @@ impl CommitRuleCheck {
     }
 
     /// Checks that the member on `machine` may take the entry at `index` as committed.
-    fn check_commit(&mut self, cluster: &ClusterModel, machine: MachineId, index: LogIndex) -> Result<(), String> {
+    fn check_commit(&mut self, cluster: &ClusterModel, machine: MachineId, index: LogIndex) -> Result<(), Finding> {
         let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
         let Some(term) = cluster.logs.term_at(member.log_end, index) else {
-            return Err(format!("commits index {index}, but its log ends at {}", member.log_end.0));
+            return Err(finding!("commits index {index}")
+                .but(Source::Log, format!("its log ends at {}", member.log_end.0))
+                .about(index));
         };
         let (entry, known) = ((index, term), self.committed);
         self.committed = known.max(entry);
         if !cluster.logs.has(self.committed, known.min(entry)) {
-            return Err(format!(
-                "commits index {index} of term {term}, but another log is committed up to {}",
-                known.0
-            ));
+            return Err(finding!("commits index {index} of term {term}")
+                .but(Source::Log, format!("another log is committed up to {}", known.0))
+                .about(index));
         }
         // A leader steps down in the step in which it commits its own removal.
         let has_led = (before.role, before.term) == (Role::Leader, status.term);
         if before.phase.takes_part() && (status.role == Role::Leader || has_led && index > known.0) {
             self.check_leader(cluster, machine, entry)
         } else if index > known.0 && term != BOOTSTRAP_TERM {
-            Err(format!("commits index {index} as a follower, but no leader is beyond {}", known.0))
+            Err(finding!("commits index {index} as a follower")
+                .but(Source::Log, format!("no leader is beyond {}", known.0))
+                .about(index))
         } else {
             Ok(())
         }
     }
 
-    fn check_leader(&self, cluster: &ClusterModel, machine: MachineId, entry: Position) -> Result<(), String> {
+    fn check_leader(&self, cluster: &ClusterModel, machine: MachineId, entry: Position) -> Result<(), Finding> {
         let (leader, (index, of_term)) = (&cluster[machine], entry);
         let term = leader.status.term;
         if of_term != term {
-            return Err(format!("commits index {index} in term {term}, but that entry is of term {of_term}"));
+            return Err(finding!("commits index {index} in term {term}")
+                .but(Source::Log, format!("that entry is of term {of_term}"))
+                .about(index));
         }
         let holds = |voter: &&NodeId| {
             if **voter == leader.id {
@@ -117,12 +122,13 @@ impl CommitRuleCheck {
             return Ok(());
         }
         let (holders, voters) = leader.confs_of_step().first().map(count).unwrap_or_default();
-        Err(format!(
-            "commits index {index} in term {term}, but only {holders} of {voters} voters are known to have fsynced it"
-        ))
+        Err(finding!("commits index {index} in term {term}")
+            .but(Source::Disk, format!("only {holders} of {voters} voters are known to have fsynced it"))
+            .about(index)
+            .about(Topic::Fsyncs))
     }
 
-    fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         match event {
             IoEvent::Received { from, frame: PeerFrame::Raft(message) }
                 if message.kind == MessageType::MsgAppendResponse && !message.reject && message.index > LogIndex(0) =>
@@ -137,7 +143,8 @@ impl CommitRuleCheck {
                     && *commit > LogIndex(0)
                     && self.acknowledgers(machine, to, (*commit, *term)).next().is_none()
                 {
-                    return Err(format!("tells m{} to commit index {commit}, which it has not acknowledged", to.0));
+                    return Err(finding!("tells m{} to commit index {commit}, which it has not acknowledged", to.0)
+                        .about(commit));
                 }
             }
             _ => {}
@@ -166,7 +173,7 @@ impl ModelChecker for CommitRuleCheck {
             Observation::Io { machine, event } => (machine, self.io(cluster, machine, event)),
             _ => return Ok(()),
         };
-        checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))
+        checked.map_err(|what| what.by(machine).safety(NAME, seen.at))
     }
 }
 

@@ -3,7 +3,7 @@
 use detcd_core::config::AutoCompaction;
 use detcd_core::time::nanos;
 
-use crate::history::Nanos;
+use crate::history::{MS, Nanos};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::plan::Plan;
@@ -65,6 +65,8 @@ pub struct SimulationConfig {
     pub(super) is_core_level: bool,
     /// The longest time that a write and its fsync take on a disk without faults.
     pub(super) durable_within: Nanos,
+    /// The longest latency of a peer message on a link without faults.
+    pub(super) delivered_within: Nanos,
     /// The election timeout.
     pub(super) election_timeout: Nanos,
     /// How long a client waits for a response.
@@ -87,6 +89,13 @@ pub struct SimulationConfig {
     pub(super) holds_version: bool,
     /// The settings of the archivers, if the members have them.
     pub(super) archive: Option<crate::plan::ArchivePlan>,
+}
+
+impl SimulationConfig {
+    /// Returns the documented limit on the duration of a request.
+    pub(super) fn request_timeout(&self) -> Nanos {
+        5_000 * MS + 2 * self.election_timeout
+    }
 }
 
 impl CheckConfig {
@@ -161,6 +170,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             quota_bytes_min: quotas.min().filter(|_| plan.has_quota() || plan.has_low_memory()),
             is_core_level: true,
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
+            delivered_within: plan.topology.latency_max_ns(),
             election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),
             client_timeout: plan.workload.timeout_ns,
             ops_per_second: plan.workload.ops_per_second,

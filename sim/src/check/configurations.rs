@@ -1,5 +1,6 @@
 //! The history of Raft configurations (voters and learners) by log index, as the members report it.
 
+use super::{Finding, Topic};
 use std::collections::BTreeMap;
 
 use detcd_core::log::ConfState;
@@ -23,7 +24,7 @@ impl Configurations {
     ///
     /// # Errors
     /// Another member reported a different configuration.
-    pub fn learn(&mut self, index: LogIndex, conf: &ConfState) -> Result<bool, String> {
+    pub fn learn(&mut self, index: LogIndex, conf: &ConfState) -> Result<bool, Finding> {
         if conf.voters.is_empty() {
             // The member has just been added, and has no log yet.
             return Ok(false);
@@ -32,7 +33,9 @@ impl Configurations {
         match self.since.range(..=index).next_back() {
             Some((_, known)) if known == conf => Ok(false),
             Some((_, known)) if !is_newest => {
-                Err(format!("after index {index} the members are {}, and elsewhere {}", show(conf), show(known)))
+                Err(finding!("after index {index} the members are {}, and elsewhere {}", show(conf), show(known))
+                    .about(index)
+                    .about(Topic::Membership))
             }
             _ => {
                 self.since.insert(index, conf.clone());

@@ -24,7 +24,7 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 use prost::Message as _;
 
-use super::{Checker, Excuse, Excuses, Interest, Violation};
+use super::{Checker, Excuse, Excuses, Finding, Interest, Source, Topic, Violation};
 use crate::describe;
 use crate::history::{HistoryEvent, Outcome};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -135,7 +135,7 @@ impl Contents {
         crc32c::crc32c(&stored)
     }
 
-    fn check_hash(&mut self, response: &HashKvResponse) -> Result<(), String> {
+    fn check_hash(&mut self, response: &HashKvResponse) -> Result<(), Finding> {
         let HashKvResponse { hash, hash_revision: revision, compact_revision: compacted, .. } = *response;
         if !self.knows(revision) || !spend(&mut self.hash_reads, self.records, HASH_READS) {
             self.excuses.count(Excuse::ContentsSampled);
@@ -145,11 +145,13 @@ impl Contents {
         if hash == expected {
             return Ok(());
         }
-        Err(format!("HashKV of revision {revision}, compacted at {compacted}, is {hash:08x} instead of {expected:08x}"))
+        Err(finding!("HashKV of revision {revision}, compacted at {compacted}, is {hash:08x}")
+            .instead_of(Source::Model, format!("{expected:08x}"))
+            .about(Topic::Compaction))
     }
 
     /// Checks the versions of the key that was written at the compacted revision, or else last.
-    fn check_versions(&self, view: &StoreView) -> Result<(), String> {
+    fn check_versions(&self, view: &StoreView) -> Result<(), Finding> {
         let (revision, compacted) = (view.revision(), view.compacted());
         let Some(Record { kv: KeyValue { key, .. }, .. }) =
             self.records_until(if compacted > 1 { compacted } else { revision }).next()
@@ -166,17 +168,19 @@ impl Contents {
         let listed: Vec<Revision> = view.versions(key).map(|record| record.at().revision).collect();
         let [listed, expected] = [listed, expected].map(BTreeSet::from_iter);
         match listed.symmetric_difference(&expected).next() {
-            Some(wrong) => Err(format!("lists the versions of a key wrongly at revision {wrong}")),
+            Some(wrong) => Err(finding!("lists the versions of a key wrongly at revision {wrong}")),
             None => Ok(()),
         }
     }
 
-    fn check_store(&mut self, view: &StoreView) -> Result<(), String> {
+    fn check_store(&mut self, view: &StoreView) -> Result<(), Finding> {
         let (revision, compacted) = (view.revision(), view.compacted());
         let (_, digest) = view.digests().into_iter().find(|(part, _)| *part == "alarms").expect("alarms have a digest");
         let alarms = view.alarms();
         if *self.alarms.entry(digest).or_insert_with(|| alarms.clone()) != alarms {
-            return Err(format!("has the digest of other alarms at index {}", view.applied()));
+            return Err(finding!("has the digest of other alarms at index {}", view.applied())
+                .about(view.applied())
+                .about(Topic::Alarms));
         }
         if !self.knows(revision) || !spend(&mut self.store_reads, self.records, STORE_READS) {
             self.excuses.count(Excuse::ContentsSampled);
@@ -188,16 +192,21 @@ impl Contents {
         let live: i64 = self.live_at(revision).map(size_bytes).sum();
         let (all_bytes, live_bytes) = view.logical_bytes();
         if live_bytes != live {
-            return Err(format!("has {live_bytes} bytes of live keys at revision {revision} instead of {live}"));
+            return Err(
+                finding!("has {live_bytes} bytes of live keys at revision {revision}").instead_of(Source::Model, live)
+            );
         }
         if all_bytes < kept || all_bytes > kept && !view.is_sweeping() {
-            return Err(format!("has {all_bytes} bytes in revisions {compacted} to {revision} instead of {kept}"));
+            return Err(finding!("has {all_bytes} bytes in revisions {compacted} to {revision}")
+                .instead_of(Source::Model, kept)
+                .about(Topic::Compaction));
         }
         self.check_versions(view)?;
         match catch_unwind(AssertUnwindSafe(|| view.recompute_digest())) {
             Ok(digest) if digest == view.digest() => Ok(()),
-            Ok(_) => Err(format!("has a digest at index {} that is not that of its state", view.applied())),
-            Err(why) => Err(format!("has an inconsistent store: {}", describe::panic(&*why))),
+            Ok(_) => Err(finding!("has a digest at index {} that is not that of its state", view.applied())
+                .about(view.applied())),
+            Err(why) => Err(finding!("has an inconsistent store: {}", describe::panic(&*why))),
         }
     }
 }
@@ -226,12 +235,10 @@ impl Checker for Contents {
             Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(Response::HashKv(response)), .. }) => {
                 self.check_hash(response)
             }
-            Observation::Stepped { machine, view, .. } => {
-                self.check_store(view).map_err(|why| format!("{machine} {why}"))
-            }
+            Observation::Stepped { machine, view, .. } => self.check_store(view).map_err(|why| why.by(machine)),
             _ => Ok(()),
         };
-        checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        checked.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

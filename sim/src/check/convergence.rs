@@ -23,9 +23,9 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{NodeStatus, Phase, Role};
 
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Topic, Violation};
 use crate::describe;
-use crate::history::{MS, Nanos};
+use crate::history::{MS, Nanos, OpId};
 use crate::machine::MachineId;
 use crate::observe::{HostState, KernelEvent, Observation, Observed, Pending, Survey};
 
@@ -68,7 +68,7 @@ impl Convergence {
         }
     }
 
-    fn surveyed(&mut self, now: Nanos, survey: &Survey<'_>) -> Result<(), String> {
+    fn surveyed(&mut self, now: Nanos, survey: &Survey<'_>) -> Result<(), Finding> {
         self.record_head(now, survey);
         let Err(why) = self.check_converged(now, survey) else {
             if now >= *self.settled_since.get_or_insert(now) + SETTLED_NS {
@@ -89,7 +89,7 @@ impl Convergence {
             self.ending = Some(Ending::QuorumLost);
             return Ok(());
         }
-        Err(format!("{} ms after all faults: {why}", within / MS))
+        Err(finding!("{} ms after all faults: ", within / MS).then(why))
     }
 
     fn record_head(&mut self, now: Nanos, survey: &Survey<'_>) {
@@ -106,25 +106,26 @@ impl Convergence {
     }
 
     /// Fails with the first condition of convergence that does not hold.
-    fn check_converged(&self, now: Nanos, survey: &Survey<'_>) -> Result<(), String> {
+    fn check_converged(&self, now: Nanos, survey: &Survey<'_>) -> Result<(), Finding> {
         let listed = survey.listed.iter().map(|machine| &survey.hosts[*machine]);
         let mut hosts = listed.filter(|host| host.is_connected && !host.refuses());
         if let Some(host) = hosts.clone().find(|host| host.status.phase != Phase::Serving) {
-            return Err(format!("{} is {}", host.machine, describe::phase(host.status.phase)));
+            return Err(finding!("{} is {}", host.machine, describe::phase(host.status.phase)).about(host.machine));
         }
-        let leader = newest_leader(hosts.clone()).ok_or("nobody leads")?;
+        let leader = newest_leader(hosts.clone()).ok_or_else(|| finding!("nobody leads").about(Topic::Leadership))?;
         let had = if checkpoints_leases(leader) { self.had(leader.status, now) } else { Some(leader.status.last) };
         hosts.try_for_each(|host| {
             let machine = host.machine;
             if !follows(host.status, leader.status, had) {
                 let [its, theirs] = [host, leader].map(|host| describe::status(host.status, &self.config.members));
                 let leader = leader.machine;
-                return Err(format!(
+                return Err(finding!(
                     "{machine} differs from the leader {leader}: it is {its}, and {leader} is {theirs}"
-                ));
+                )
+                .about(machine));
             }
             let flaw = lasting_damage(host).or_else(|| self.missing_identity(survey, host).map(String::from));
-            flaw.map_or(Ok(()), |flaw| Err(format!("{machine} {flaw}")))
+            flaw.map_or(Ok(()), |flaw| Err(Finding::from(flaw).by(machine)))
         })?;
         survey.pending.map_or(Ok(()), |pending| Err(describe_pending(pending)))
     }
@@ -241,18 +242,19 @@ fn lasting_damage(host: &HostState<'_>) -> Option<String> {
     (preallocated > 1).then(|| "keeps a WAL segment that it will never use".into())
 }
 
-fn describe_pending(pending: Pending) -> String {
+fn describe_pending(pending: Pending) -> Finding {
     match pending {
-        Pending::WriteProbe(machine) => format!("nobody can write at {machine}"),
-        Pending::ReadProbe(machine) => format!("nobody can read at {machine}"),
-        Pending::ClusterProbe(machine) => format!("nobody can change the cluster at {machine}"),
+        Pending::WriteProbe(machine) => finding!("nobody can write at {machine}").about(machine),
+        Pending::ReadProbe(machine) => finding!("nobody can read at {machine}").about(machine),
+        Pending::ClusterProbe(machine) => finding!("nobody can change the cluster at {machine}").about(machine),
         Pending::Operation(client, op) => {
-            format!("client {client} still waits for operation {}", op.map_or(0, |op| op.0))
+            let op = op.unwrap_or(OpId(0));
+            finding!("client {client} still waits for operation {}", op.0).about(op)
         }
-        Pending::LockSession(worker) => format!("lock worker {worker} has not ended its session"),
-        Pending::LockCall(machine) => format!("{machine} has not ended all conversations about locks"),
-        Pending::Archive(machine) => format!("the archive has not caught up, according to {machine}"),
-        Pending::Watch(op) => format!("nobody confirmed the watch of operation {op}"),
+        Pending::LockSession(worker) => finding!("lock worker {worker} has not ended its session"),
+        Pending::LockCall(machine) => finding!("has not ended all conversations about locks").by(machine),
+        Pending::Archive(machine) => finding!("the archive has not caught up, according to {machine}").about(machine),
+        Pending::Watch(op) => finding!("nobody confirmed the watch of operation {op}").about(OpId(op)),
     }
 }
 
@@ -275,7 +277,7 @@ impl Checker for Convergence {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let Observation::Kernel(KernelEvent::Surveyed(survey)) = seen.what else { return Ok(()) };
-        self.surveyed(seen.at, survey).map_err(|detail| Violation::liveness(NAME, seen.at, detail))
+        self.surveyed(seen.at, survey).map_err(|finding| finding.liveness(NAME, seen.at))
     }
 }
 
@@ -311,7 +313,10 @@ mod tests {
             checker.surveyed(SETTLED_NS, &survey).map(|()| checker.ending)
         };
         assert_eq!(result(Role::Leader, true), Ok(Some(Ending::Converged)));
-        assert_eq!(result(Role::Follower, true), Err("3000 ms after all faults: nobody leads".into()));
+        assert_eq!(
+            result(Role::Follower, true),
+            Err(finding!("3000 ms after all faults: nobody leads").about(Topic::Leadership))
+        );
         assert_eq!(result(Role::Follower, false), Ok(Some(Ending::QuorumLost)));
     }
 

@@ -32,7 +32,9 @@ use super::lineage::Position;
 use super::model::has_effect;
 use super::recent::Recent;
 use super::serializability::{header_revision, may_write};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{
+    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation,
+};
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -106,7 +108,7 @@ impl DurabilityCheck {
         machine: MachineId,
         notes: &[Note],
         revision: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let member @ MemberModel { status, status_before: before, .. } = &cluster[machine];
         for note in notes {
             if let Note::Role { role: Role::Leader, term, .. } = note {
@@ -129,15 +131,15 @@ impl DurabilityCheck {
         machine: MachineId,
         applied: LogIndex,
         revision: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if revision < self.required_revision_max
             && let Some(needed) = self.required_revision.at_or_before(applied)
             && revision < *needed
         {
-            return Err(format!(
-                "{machine} has applied index {applied} and is at revision {revision}, \
-                 but revision {needed} was acknowledged and lies before that index"
-            ));
+            return Err(finding!("{machine} has applied index {applied} and is at revision {revision}")
+                .but(Source::History, format!("revision {needed} was acknowledged and lies before that index"))
+                .about(applied)
+                .about_revision(needed));
         }
         Ok(())
     }
@@ -147,23 +149,23 @@ impl DurabilityCheck {
         machine: MachineId,
         MemberModel { status, applied_term, .. }: &MemberModel,
         revision: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if status.role == Role::Leader
             && *applied_term == status.term
             && let Some((needed, op)) = self.newest_ack_by_term.before(status.term)
             && revision < *needed
         {
-            return Err(format!(
-                "{machine} leads term {} at revision {revision}, \
-                 but revision {needed} of operation {} was acknowledged before",
-                status.term, op.0
-            ));
+            return Err(finding!("{machine} leads term {} at revision {revision}", status.term)
+                .but(Source::History, format!("revision {needed} of operation {} was acknowledged before", op.0))
+                .about_revision(needed)
+                .about(op)
+                .about(Topic::Votes));
         }
         Ok(())
     }
 
     /// Records that a client received the acknowledgement of a write, and checks that the write is durable.
-    fn record_ack(&mut self, cluster: &ClusterModel, op: OpId, revision: Revision) -> Result<(), String> {
+    fn record_ack(&mut self, cluster: &ClusterModel, op: OpId, revision: Revision) -> Result<(), Finding> {
         let ack = (revision, op);
         let of_older_terms = self.newest_ack_by_term.before(self.newest_leader).copied();
         let newest = self.newest_ack_by_term.get_or_insert(self.newest_leader, ack);
@@ -180,10 +182,12 @@ impl DurabilityCheck {
         }
         self.required_revision_max = self.required_revision_max.max(revision);
         self.check_durable_on_a_majority(cluster, reached).map_err(|lack| {
-            let (op, index) = (op.0, reached.first);
-            format!(
-                "operation {op} was acknowledged with revision {revision}, which lies at index {index} or later, {lack}"
-            )
+            let index = reached.first;
+            let acknowledged = finding!(
+                "operation {} was acknowledged with revision {revision}, which lies at index {index} or later",
+                op.0
+            );
+            acknowledged.but(Source::Disk, lack).about(op).about(index)
         })
     }
 
@@ -192,7 +196,7 @@ impl DurabilityCheck {
         cluster: &ClusterModel,
         machine: MachineId,
         event: IoEvent<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let applied = cluster[machine].status.applied;
         match event {
             IoEvent::Called { call, request, .. } if may_create_no_revision(request) => {
@@ -203,11 +207,14 @@ impl DurabilityCheck {
             {
                 let checked = match applied > before {
                     true => self.check_durable_on_a_majority(cluster, Reached::at(cluster, &cluster[machine], applied)),
-                    false => Err("but has applied nothing since it arrived".into()),
+                    false => Err("has applied nothing since it arrived".into()),
                 };
                 let name = || name.replace('_', " ");
-                return checked
-                    .map_err(|lack| format!("{machine} acknowledges a {} request at index {applied}, {lack}", name()));
+                return checked.map_err(|lack| {
+                    finding!("{machine} acknowledges a {} request at index {applied}", name())
+                        .but(Source::Disk, lack)
+                        .about(applied)
+                });
             }
             IoEvent::Answered { call, .. } | IoEvent::Canceled(call) => drop(self.writes[machine].remove(&call)),
             _ => {}
@@ -235,7 +242,7 @@ impl DurabilityCheck {
         cluster.configurations.committing(reached.first, reached.last).map(count)
     }
 
-    fn check_durable_on_a_majority(&mut self, cluster: &ClusterModel, reached: Reached) -> Result<(), String> {
+    fn check_durable_on_a_majority(&mut self, cluster: &ClusterModel, reached: Reached) -> Result<(), Finding> {
         let is_majority = |(holders, voters): (usize, usize)| holders > voters / 2;
         if self.holders(cluster, reached, false).any(is_majority) {
             return Ok(());
@@ -245,7 +252,7 @@ impl DurabilityCheck {
             return Ok(());
         }
         let (holders, voters) = self.holders(cluster, reached, true).next().unwrap_or_default();
-        Err(format!("but only {holders} of {voters} members have it in their durable log"))
+        Err(finding!("only {holders} of {voters} members have it in their durable log"))
     }
 }
 
@@ -293,7 +300,7 @@ impl ModelChecker for DurabilityCheck {
             Observation::Io { machine, event } => self.check_entry_is_durable(cluster, machine, event),
             _ => Ok(()),
         };
-        result.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        result.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

@@ -27,7 +27,7 @@ use detcd_core::{Note, Role};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -94,10 +94,10 @@ impl FromConfig for ElectionsCheck {
 }
 
 impl ElectionsCheck {
-    fn note(&mut self, machine: MachineId, note: &Note, voters: &[NodeId]) -> Result<(), String> {
+    fn note(&mut self, machine: MachineId, note: &Note, voters: &[NodeId]) -> Result<(), Finding> {
         match note {
             Note::Role { role: Role::Leader, .. } | Note::Voted { .. } if self.members[machine].is_emptied => {
-                Err(format!("{machine} has a say in an election, and does not know how it voted before"))
+                Err(finding!("{machine} has a say in an election, and does not know how it voted before"))
             }
             Note::Role { role, term, .. } => {
                 self.term(machine, *term)?;
@@ -107,14 +107,14 @@ impl ElectionsCheck {
             Note::Durable { term, vote, .. } => {
                 let member = &mut self.members[machine];
                 if *term < member.durable {
-                    return Err(format!("{machine} has durable term {term} after {}", member.durable));
+                    return Err(finding!("{machine} has durable term {term} after {}", member.durable));
                 }
                 member.durable = *term;
                 if *vote == NodeId(0) {
                     return match member.vote {
                         Some((voted, candidate)) if voted == *term => {
                             let candidate = self.cluster.name(candidate);
-                            Err(format!("{machine} forgot its vote for {candidate} in term {term}"))
+                            Err(finding!("{machine} forgot its vote for {candidate} in term {term}"))
                         }
                         _ => Ok(()),
                     };
@@ -125,15 +125,17 @@ impl ElectionsCheck {
         }
     }
 
-    fn leads(&mut self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), String> {
+    fn leads(&mut self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), Finding> {
         match self.leaders.insert(term, machine) {
-            Some(other) if other != machine => Err(format!("term {term} has two leaders, {other} and {machine}")),
+            Some(other) if other != machine => {
+                Err(finding!("term {term} has two leaders, {other} and {machine}").about(other))
+            }
             Some(_) => Ok(()),
             None => self.elected(machine, term, voters).and_then(|()| self.check_grants(machine, term, voters)),
         }
     }
 
-    fn elected(&self, machine: MachineId, term: Term, all: &[NodeId]) -> Result<(), String> {
+    fn elected(&self, machine: MachineId, term: Term, all: &[NodeId]) -> Result<(), Finding> {
         let candidate = self.cluster.on(machine);
         let may_have = |id: &&NodeId| {
             let voter = self.cluster.machine_of(**id).map(|machine| &self.members[machine]);
@@ -143,24 +145,23 @@ impl ElectionsCheck {
         if all.len() == 1 || voters > all.len() / 2 {
             return Ok(());
         }
-        Err(format!(
-            "{machine} leads term {term}, but only {voters} of {} members can have a durable vote for it",
-            all.len()
-        ))
+        Err(finding!("{machine} leads term {term}")
+            .but(Source::Disk, format!("only {voters} of {} members can have a durable vote for it", all.len())))
     }
 
     /// Checks that a new leader has received the votes of a majority, its own included.
-    fn check_grants(&self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), String> {
+    fn check_grants(&self, machine: MachineId, term: Term, voters: &[NodeId]) -> Result<(), Finding> {
         let Some(grants) = &self.grants[machine] else { return Ok(()) };
         let candidate = self.cluster.on(machine);
         let votes = voters.iter().filter(|id| **id == candidate || grants.contains(&(term, **id))).count();
         if votes > voters.len() / 2 {
             return Ok(());
         }
-        Err(format!("{machine} leads term {term}, but only {votes} of {} votes have reached it", voters.len()))
+        Err(finding!("{machine} leads term {term}")
+            .but(Source::Frames, format!("only {votes} of {} votes have reached it", voters.len())))
     }
 
-    fn io(&mut self, machine: MachineId, member: &MemberModel, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, machine: MachineId, member: &MemberModel, event: IoEvent<'_>) -> Result<(), Finding> {
         match (event, &mut self.grants[machine]) {
             (IoEvent::Recovered(_), grants) => *grants = Some(Vec::new()),
             (IoEvent::Fsynced(records), _) => {
@@ -185,22 +186,22 @@ impl ElectionsCheck {
                     && member.status.role == Role::PreCandidate
                     && !member.counts(member.id, message.directory) =>
             {
-                return Err(format!("{machine} campaigns, although its data directory is not bound"));
+                return Err(finding!("{machine} campaigns").although(Source::State, "its data directory is not bound"));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn voted(&mut self, machine: MachineId, term: Term, candidate: NodeId) -> Result<(), String> {
+    fn voted(&mut self, machine: MachineId, term: Term, candidate: NodeId) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match member.vote {
             Some((voted, other)) if voted == term && other != candidate => {
                 let (other, candidate) = (self.cluster.name(other), self.cluster.name(candidate));
-                Err(format!("{machine} voted for {other} and for {candidate} in term {term}"))
+                Err(finding!("{machine} voted for {other} and for {candidate} in term {term}"))
             }
             Some((voted, _)) if voted > term => {
-                Err(format!("{machine} voted in term {term} after it had voted in term {voted}"))
+                Err(finding!("{machine} voted in term {term} after it had voted in term {voted}"))
             }
             Some(vote) if vote == (term, candidate) => Ok(()),
             _ => {
@@ -210,18 +211,18 @@ impl ElectionsCheck {
         }
     }
 
-    fn term(&mut self, machine: MachineId, term: Term) -> Result<(), String> {
+    fn term(&mut self, machine: MachineId, term: Term) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         let voted = member.vote.map_or(Term(0), |(voted, _)| voted);
         let least = member.term.unwrap_or(Term(0)).max(member.durable).max(voted);
         if term < least {
-            return Err(format!("{machine} is in term {term} after term {least}"));
+            return Err(finding!("{machine} is in term {term} after term {least}"));
         }
         member.term = Some(term);
         Ok(())
     }
 
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), String> {
+    fn stepped(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), Finding> {
         for (note, conf) in member.confs_at(notes) {
             self.note(machine, note, &conf.voters)?;
         }
@@ -255,14 +256,14 @@ impl ModelChecker for ElectionsCheck {
             Observation::Stepped { machine, notes, .. } => {
                 self.members[machine].is_emptied &= !cluster.binds;
                 let checked = self.stepped(machine, notes.all(), &cluster[machine]);
-                checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                checked.map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.members[machine].term = None;
                 Ok(())
             }
             Observation::Io { machine, event } => {
-                self.io(machine, &cluster[machine], event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                self.io(machine, &cluster[machine], event).map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Damaged { machine, is_emptied: true, is_known } => {
                 self.excuses.count_if(!is_known && !cluster.binds, Excuse::UndetectedWipe);

@@ -25,7 +25,7 @@ use detcd_core::types::CallId;
 use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
 
@@ -139,14 +139,16 @@ impl ErrorsCheck {
         member: &MemberModel,
         call: &Call,
         error: Option<Status>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let name = || call.name.replace('_', " ");
         if call.is_over_limit && !matches!(error, Some(Status::TooManyRequests | Status::Stopped)) {
-            return Err(format!("{machine} accepts a {} request beyond its limit of pending requests", name()));
+            return Err(finding!("{machine} accepts a {} request beyond its limit of pending requests", name()));
         }
         let Some(error) = error else {
             if call.at_learner == Some(true) && call.kind != CallKind::ForLearners {
-                return Err(format!("{machine} is a learner, but serves a {} request", name()));
+                return Err(
+                    finding!("{machine} is a learner").but(Source::State, format!("serves a {} request", name()))
+                );
             }
             return Ok(());
         };
@@ -181,10 +183,10 @@ impl ErrorsCheck {
         if has_cause {
             return Ok(());
         }
-        Err(format!("{machine} fails a {} request with \"{error}\", which nothing explains", name()))
+        Err(finding!("{machine} fails a {} request with \"{error}\", which nothing explains", name()))
     }
 
-    fn io(&mut self, machine: MachineId, cluster: &ClusterModel, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, machine: MachineId, cluster: &ClusterModel, event: IoEvent<'_>) -> Result<(), Finding> {
         let (calls, member) = (&mut self.calls[machine], &cluster[machine]);
         match event {
             IoEvent::Called { call, request, .. } => {
@@ -258,7 +260,7 @@ impl ModelChecker for ErrorsCheck {
         match seen.what {
             Observation::Io { machine, event } => {
                 let checked = self.io(machine, cluster, event);
-                return checked.map_err(|detail| Violation::safety(NAME, seen.at, detail));
+                return checked.map_err(|finding| finding.safety(NAME, seen.at));
             }
             Observation::Stepped { machine, notes, view, .. } => {
                 self.stepped(machine, &cluster[machine], notes.with_rare(), view)

@@ -104,8 +104,6 @@ excuses! {
     /// or may have been removed.
     Skips NotForced = "recovery: not forced",
 
-    /// Timeouts and "no leader" are accepted at a call's deadline, whether or not a fault is active.
-    Excuses TimeoutAtDeadline = "requests: timeout",
     /// A request that is pending during a change of leader or configuration is checked only against its deadline.
     Skips RequestDuringTransition = "requests: transition",
     /// Any write that times out may fail with DeadlineExceeded.
@@ -152,7 +150,28 @@ excuses! {
     /// In a history that a clone has written to, only shared revisions and new reports are restored.
     Skips ArchiveOfClone = "archive: clone",
 
+    /// A request may time out after a fault of the process, clock or disk of its member, the leader, or too many
+    /// voters.
+    Excuses FaultOnPath = "answers: fault",
+    /// A request may time out after the leader was cut off from its member, or from too many voters.
+    Excuses PartitionOnPath = "answers: partition",
+    /// A request may time out after any peer message was lost at random, or had to wait for bandwidth.
+    Excuses LossOnPath = "answers: loss",
+    /// A request may time out after its member, the leader, or too many voters were down, removed or not ready.
+    Excuses RestartOnPath = "answers: restart",
+    /// A request may time out after an election, or a request that may start a leadership transfer.
+    Excuses ElectionOnPath = "answers: election",
+    /// A request may time out while a member is catching up: by a snapshot, by old entries, or by applying in slices.
+    Excuses BacklogOnPath = "answers: backlog",
+    /// A write may time out if its member installs a snapshot, which may contain the entry but not its result.
+    Excuses WriteInSnapshot = "answers: snapshot",
+    /// A write may time out if a leader's refusal to its member was lost. The leader does not repeat it.
+    Excuses RefusalLost = "answers: lost refusal",
+    /// A request may time out if its deadline is shorter than the run's worst latencies and one retry.
+    Excuses ShortDeadline = "answers: short deadline",
+
     @retired
+    TimeoutAtDeadline = "requests: timeout",
     AcknowledgedThenOverwritten = "acknowledgements: overwritten since",
     AcknowledgedTermUnknown = "acknowledgements: unknown term",
     DurableWhileInstalling = "acknowledgements: during an installation",

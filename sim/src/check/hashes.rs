@@ -9,7 +9,7 @@ use detcd_core::api::Response;
 use detcd_core::proto::etcdserverpb::HashKvResponse;
 use detcd_core::types::Revision;
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Topic, Violation};
 use crate::history::{HistoryEvent, Outcome};
 use crate::observe::{Observation, Observed};
 
@@ -32,10 +32,12 @@ impl Hashes {
         Hashes { known: BTreeMap::new() }
     }
 
-    fn check_response(&mut self, response: &HashKvResponse) -> Result<(), String> {
+    fn check_response(&mut self, response: &HashKvResponse) -> Result<(), Finding> {
         let at = (response.hash_revision, response.compact_revision);
         if at.1 > at.0 {
-            return Err(format!("a hash of revision {}, which is compacted at {}", at.0, at.1));
+            return Err(
+                finding!("a hash of revision {}, which is compacted at {}", at.0, at.1).about(Topic::Compaction)
+            );
         }
         let known = *self.known.entry(at).or_insert(response.hash);
         if self.known.len() > KNOWN_MAX {
@@ -45,7 +47,13 @@ impl Hashes {
             return Ok(());
         }
         let hash = response.hash;
-        Err(format!("the keys of revision {}, compacted at {}, have the hashes {known:08x} and {hash:08x}", at.0, at.1))
+        Err(finding!(
+            "the keys of revision {}, compacted at {}, have the hashes {known:08x} and {hash:08x}",
+            at.0,
+            at.1
+        )
+        .about_revision(at.0)
+        .about(Topic::Compaction))
     }
 }
 
@@ -64,7 +72,7 @@ impl Checker for Hashes {
         else {
             return Ok(());
         };
-        self.check_response(response).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        self.check_response(response).map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 
@@ -85,7 +93,7 @@ mod tests {
         assert_eq!(hashes.check_response(&checked(2, 10, 9)), Ok(()), "a compaction makes another history of it");
         assert_eq!(hashes.check_response(&checked(1, 10, -1)), Ok(()));
         let wrong = "the keys of revision 10, compacted at 9, have the hashes 00000002 and 00000001";
-        assert_eq!(hashes.check_response(&checked(1, 10, 9)), Err(wrong.into()));
+        assert_eq!(hashes.check_response(&checked(1, 10, 9)).expect_err("they differ").to_string(), wrong);
         assert!(hashes.check_response(&checked(3, 10, 11)).is_err());
     }
 }

@@ -48,7 +48,7 @@ use detcd_core::{Note, Role, StoreView};
 use self::deadlines::Deadlines;
 use self::lifetimes::Lifetimes;
 use super::serializability::leases_of;
-use super::{CheckConfig, Checker, Excuses, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuses, Finding, Interest, RevisionSource, Source, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
@@ -215,7 +215,7 @@ impl Leases {
         self.open.insert(op, Open { at, request: request.clone(), promised });
     }
 
-    fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), String> {
+    fn returned(&mut self, op: OpId, at: Nanos, outcome: &Outcome) -> Result<(), Finding> {
         let Some(open) = self.open.remove(&op) else { return Ok(()) };
         if self.is_simulated {
             self.lifetimes.returned(open.at, &open.request, outcome)?;
@@ -269,7 +269,7 @@ impl Leases {
         }
     }
 
-    fn granted(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), String> {
+    fn granted(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), Finding> {
         let earliest = from.saturating_add(self.shortest(ttl_s));
         let before = self.incarnations.entry(lease).or_default();
         match (before.renewed, before.gone) {
@@ -292,7 +292,7 @@ impl Leases {
     }
 
     /// Records an acknowledgement, received at `at`, that the lease lasts at least until `earliest`.
-    fn extend(&mut self, lease: i64, at: Nanos, ttl_s: i64, earliest: Nanos) -> Result<(), String> {
+    fn extend(&mut self, lease: i64, at: Nanos, ttl_s: i64, earliest: Nanos) -> Result<(), Finding> {
         let incarnation = self.incarnations.entry(lease).or_default();
         incarnation.ttl_s = ttl_s;
         incarnation.earliest = incarnation.earliest.max(earliest);
@@ -304,7 +304,7 @@ impl Leases {
     }
 
     /// Checks that a new leader, which starts from the lease's checkpoint, would not expire it early.
-    fn check_checkpoint(&self, lease: i64) -> Result<(), String> {
+    fn check_checkpoint(&self, lease: i64) -> Result<(), Finding> {
         let incarnation = self.incarnations.get(&lease).filter(|_| !self.lifetimes.is_reused(lease));
         let Some((incarnation, (at, remaining_s))) =
             incarnation.and_then(|incarnation| Some((incarnation, incarnation.checkpoint?)))
@@ -315,10 +315,11 @@ impl Leases {
         if early == 0 {
             return Ok(());
         }
-        Err(format!(
+        Err(finding!(
             "lease {lease:x} has a checkpointed TTL of {remaining_s} s, so a new leader would expire it {early} ms \
              before the end of its acknowledged TTL"
-        ))
+        )
+        .about(LeaseId(lease)))
     }
 
     fn time_to_live(
@@ -328,7 +329,7 @@ impl Leases {
         at: Nanos,
         lease: i64,
         response: &LeaseTimeToLiveResponse,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let incarnation =
             self.incarnations.get(&lease).filter(|_| open.promised > 0 && !self.lifetimes.is_reused(lease));
         let Some(incarnation) = incarnation else { return Ok(()) };
@@ -341,26 +342,30 @@ impl Leases {
             return Ok(());
         }
         let (ttl_s, granted_s) = (response.ttl, response.granted_ttl);
-        Err(format!("operation {} was told that lease {lease:x} has only {ttl_s} of {granted_s} s left", op.0))
+        Err(finding!("operation {} was told that lease {lease:x} has only {ttl_s} of {granted_s} s left", op.0)
+            .about(op)
+            .about(LeaseId(lease)))
     }
 
-    fn renewed(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), String> {
+    fn renewed(&mut self, op: OpId, from: Nanos, at: Nanos, lease: i64, ttl_s: i64) -> Result<(), Finding> {
         let earliest = from.saturating_add(self.shortest(ttl_s));
         let incarnation = self.incarnations.entry(lease).or_default();
         if let Some(gone) = incarnation.gone
             && gone.at < from
         {
-            return Err(format!(
+            return Err(finding!(
                 "operation {} kept lease {lease:x} alive, which was gone {} ms before",
                 op.0,
                 (from - gone.at) / 1_000_000
-            ));
+            )
+            .about(op)
+            .about(LeaseId(lease)));
         }
         self.extend(lease, at, ttl_s, earliest)
     }
 
     /// Checks a response that shows the lease as gone, to an operation that was invoked at `from`.
-    fn check_reported_gone(&mut self, op: OpId, lease: i64, from: Nanos, at: Nanos, how: &str) -> Result<(), String> {
+    fn check_reported_gone(&mut self, op: OpId, lease: i64, from: Nanos, at: Nanos, how: &str) -> Result<(), Finding> {
         let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
         // Before its grant was acknowledged it may not have existed; while it is revoked it may be gone.
         let known = incarnation.renewed.is_some_and(|renewed| renewed < from);
@@ -368,23 +373,27 @@ impl Leases {
             return Ok(());
         }
         let early = (incarnation.earliest - at) / 1_000_000;
-        Err(format!("operation {} {how}, as if lease {lease:x} were gone, {early} ms too early", op.0))
+        Err(finding!("operation {} {how}, as if lease {lease:x} were gone, {early} ms too early", op.0)
+            .about(op)
+            .about(LeaseId(lease)))
     }
 
     /// Checks that the lease for which a keepalive from `from` got TTL 0 has ended. That is known only if members are
     /// observed.
-    fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), String> {
+    fn check_revoked(&self, op: OpId, lease: i64, from: Nanos) -> Result<(), Finding> {
         let incarnation =
             self.incarnations.get(&lease).filter(|_| self.leader.0 > Term(0) && !self.lifetimes.is_reused(lease));
         if incarnation.is_some_and(|incarnation| {
             incarnation.gone.is_none() && incarnation.renewed.is_some_and(|renewed| renewed < from)
         }) {
-            return Err(format!("operation {} was answered with TTL 0 before lease {lease:x} was revoked", op.0));
+            return Err(finding!("operation {} was answered with TTL 0 before lease {lease:x} was revoked", op.0)
+                .about(op)
+                .about(LeaseId(lease)));
         }
         Ok(())
     }
 
-    fn note(&mut self, at: Nanos, note: &Note) -> Result<(), String> {
+    fn note(&mut self, at: Nanos, note: &Note) -> Result<(), Finding> {
         match note {
             Note::LeaseGone { lease, index } if *index > self.gone_index => {
                 self.gone_index = *index;
@@ -419,7 +428,7 @@ impl Leases {
         }
     }
 
-    fn note_end(&mut self, lease: &LeaseId, index: LogIndex, at: Nanos) -> Result<(), String> {
+    fn note_end(&mut self, lease: &LeaseId, index: LogIndex, at: Nanos) -> Result<(), Finding> {
         self.ending.push((lease.0, at));
         self.ended.push_back((lease.0, index));
         if self.ended.len() > ENDED_MAX
@@ -438,9 +447,11 @@ impl Leases {
             let earliest = granted_at.saturating_add(self.shortest(ttl_s));
             if at < earliest {
                 let (lease, early) = (lease.0, (earliest - at) / 1_000_000);
-                return Err(format!(
+                return Err(finding!(
                     "lease {lease:x}, whose ID was reused, ended at index {index}, {early} ms too early"
-                ));
+                )
+                .about(LeaseId(lease))
+                .about(index));
             }
         }
         let gone = Gone { at, index };
@@ -449,7 +460,7 @@ impl Leases {
     }
 
     /// Checks that a lease did not end early. It is called again whenever a response adds evidence.
-    fn check_gone(&self, lease: i64, gone: Gone) -> Result<(), String> {
+    fn check_gone(&self, lease: i64, gone: Gone) -> Result<(), Finding> {
         let Some(incarnation) = self.incarnations.get(&lease) else { return Ok(()) };
         if incarnation.excused() {
             return Ok(());
@@ -461,7 +472,9 @@ impl Leases {
             return Ok(());
         }
         let early = (earliest - gone.at) / 1_000_000;
-        Err(format!("lease {lease:x} ended at index {}, {early} ms too early", gone.index))
+        Err(finding!("lease {lease:x} ended at index {}, {early} ms too early", gone.index)
+            .about(LeaseId(lease))
+            .about(gone.index))
     }
 
     fn revision(&mut self, at: Nanos, events: &[Event]) {
@@ -480,12 +493,15 @@ impl Leases {
     }
 
     /// Checks that the keys of the leases that ended before `now`, or of `all` ended leases, are gone.
-    fn moment_over(&mut self, now: Nanos, all: bool) -> Result<(), String> {
+    fn moment_over(&mut self, now: Nanos, all: bool) -> Result<(), Finding> {
         while let Some((lease, at)) = self.ending.last().copied().filter(|(_, at)| all || *at < now) {
             self.ending.pop();
             let left = self.keys.get(&lease).into_iter().flatten().find(|key| self.attached[*key].1 < at);
             if let Some(key) = left {
-                return Err(format!("lease {lease:x} ended, but its key {} did not", super::model::show(key)));
+                return Err(finding!("lease {lease:x} ended")
+                    .but(Source::History, format!("its key {} did not", super::model::show(key)))
+                    .about(LeaseId(lease))
+                    .about(key));
             }
             if self.keys.get(&lease).is_some_and(BTreeSet::is_empty) {
                 self.keys.remove(&lease);
@@ -494,7 +510,7 @@ impl Leases {
         Ok(())
     }
 
-    fn judge(&mut self, seen: &Observed<'_>) -> Result<(), String> {
+    fn judge(&mut self, seen: &Observed<'_>) -> Result<(), Finding> {
         if !self.ending.is_empty() {
             self.moment_over(seen.at, false)?;
         }
@@ -527,7 +543,7 @@ impl Leases {
     }
 
     /// Describes a lease that should have expired by `now`, if there is one.
-    fn overdue(&self, now: Nanos) -> Option<String> {
+    fn overdue(&self, now: Nanos) -> Option<Finding> {
         let (healed, clock_began) = (self.healed?, self.clock_began?);
         self.incarnations.iter().find_map(|(lease, incarnation)| {
             let renewed = incarnation.renewed?;
@@ -545,7 +561,9 @@ impl Leases {
             let taken_over = clock_began.saturating_add(self.longest(after_change_s));
             let slack = self.message_life.saturating_add(RETRY).saturating_add(self.settle);
             let due = renewed.max(taken_over).saturating_add(slack);
-            (now > due).then(|| format!("lease {lease:x} of {} s should have ended by now", incarnation.ttl_s))
+            (now > due).then(|| {
+                finding!("lease {lease:x} of {} s should have ended by now", incarnation.ttl_s).about(LeaseId(*lease))
+            })
         })
     }
 }
@@ -576,13 +594,13 @@ impl Checker for Leases {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        self.judge(seen).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        self.judge(seen).map_err(|finding| finding.safety(NAME, seen.at))
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
-        self.moment_over(at, true).map_err(|detail| Violation::safety(NAME, at, detail))?;
+        self.moment_over(at, true).map_err(|finding| finding.safety(NAME, at))?;
         match self.overdue(at) {
-            Some(detail) => Err(Violation::liveness(NAME, at, detail)),
+            Some(finding) => Err(finding.liveness(NAME, at)),
             None => Ok(()),
         }
     }

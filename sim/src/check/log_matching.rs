@@ -34,7 +34,7 @@ use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::log_terms::LogTerms;
 use super::recent::Recent;
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
@@ -115,7 +115,7 @@ impl FromConfig for LogMatchingCheck {
 }
 
 impl LogMatchingCheck {
-    fn note(&mut self, cluster: &ClusterModel, machine: MachineId, note: &Note) -> Result<(), String> {
+    fn note(&mut self, cluster: &ClusterModel, machine: MachineId, note: &Note) -> Result<(), Finding> {
         match note {
             Note::Appended { index, term, entry } => self.appended(machine, *index, *term, *entry),
             Note::Applied { index, term, .. } => self.applied(machine, *index, *term),
@@ -138,7 +138,8 @@ impl LogMatchingCheck {
                 let log = &mut self.logs[machine];
                 if index.0 > log.last() {
                     let last = log.last();
-                    return Err(format!("{machine} has a log up to {last}, but says that it is durable up to {index}"));
+                    return Err(finding!("{machine} has a log up to {last}")
+                        .but(Source::State, format!("says that it is durable up to {index}")));
                 }
                 log.durable = index.0;
                 log.durable_term = *term;
@@ -153,14 +154,14 @@ impl LogMatchingCheck {
         }
     }
 
-    fn appended(&mut self, machine: MachineId, index: LogIndex, term: Term, entry: Digest) -> Result<(), String> {
+    fn appended(&mut self, machine: MachineId, index: LogIndex, term: Term, entry: Digest) -> Result<(), Finding> {
         let log = &mut self.logs[machine];
         if log.leads.is_some() && index.0 <= log.last() {
-            return Err(format!("{machine} leads and overwrites index {index} of its own log"));
+            return Err(finding!("{machine} leads and overwrites index {index} of its own log").about(index));
         }
         let previous = log.term(index.0 - 1);
         if previous.is_some_and(|previous| previous > term) {
-            return Err(format!("{machine} has term {term} at index {index} after a newer term"));
+            return Err(finding!("{machine} has term {term} at index {index} after a newer term").about(index));
         }
         // Most entries go where the log ends.
         if log.last() != index.0 - 1 {
@@ -174,13 +175,16 @@ impl LogMatchingCheck {
         // An entry that is too old to be kept is also outside the window of every log.
         let Some(known) = self.entries.get_or_insert_near((index, term), newer, now) else { return Ok(()) };
         if known.entry != entry {
-            return Err(format!("index {index} of term {term} is another entry on {machine} than elsewhere"));
+            return Err(
+                finding!("index {index} of term {term} is another entry on {machine} than elsewhere").about(index)
+            );
         }
         match (known.previous, previous) {
             (Some(theirs), Some(ours)) if theirs != ours => {
-                return Err(format!(
+                return Err(finding!(
                     "index {index} of term {term} follows term {ours} on {machine}, term {theirs} elsewhere"
-                ));
+                )
+                .about(index));
             }
             (None, _) => known.previous = previous,
             _ => {}
@@ -188,11 +192,13 @@ impl LogMatchingCheck {
         Ok(())
     }
 
-    fn applied(&mut self, machine: MachineId, index: LogIndex, term: Term) -> Result<(), String> {
+    fn applied(&mut self, machine: MachineId, index: LogIndex, term: Term) -> Result<(), Finding> {
         if let Some(stands) = self.logs[machine].term(index.0)
             && stands != term
         {
-            return Err(format!("{machine} applied index {index} of term {term}, but its log has term {stands}"));
+            return Err(finding!("{machine} applied index {index} of term {term}")
+                .but(Source::Log, format!("its log has term {stands}"))
+                .about(index));
         }
         if index > self.applied.0 {
             self.applied = (index, term);
@@ -201,26 +207,30 @@ impl LogMatchingCheck {
         Ok(())
     }
 
-    fn elected(&mut self, cluster: &ClusterModel, machine: MachineId, term: Term) -> Result<(), String> {
+    fn elected(&mut self, cluster: &ClusterModel, machine: MachineId, term: Term) -> Result<(), Finding> {
         let log = &mut self.logs[machine];
         log.leads = Some(term);
         self.newest_leader = self.newest_leader.max(term);
         let Some((index, of_term)) = self.committed.before(term) else { return Ok(()) };
         if log.last() < index.0 {
-            return Err(format!("{machine} leads term {term} without index {index}, which was applied"));
+            return Err(finding!("{machine} leads term {term} without index {index}, which was applied")
+                .about(index)
+                .about(Topic::Votes));
         }
         match log.term(index.0).or_else(|| cluster.logs.leaders_term_at(term, *index)) {
-            Some(stands) if stands != *of_term => Err(format!(
+            Some(stands) if stands != *of_term => Err(finding!(
                 "{machine} leads term {term} with term {stands} at index {index}, where term {of_term} was applied"
-            )),
+            )
+            .about(index)
+            .about(Topic::Votes)),
             None if cluster[machine].has_recovered => {
-                Err(format!("{machine} leads term {term} without an entry of it"))
+                Err(finding!("{machine} leads term {term} without an entry of it").about(Topic::Votes))
             }
             _ => Ok(()),
         }
     }
 
-    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, notes: &[Note]) -> Result<(), String> {
+    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, notes: &[Note]) -> Result<(), Finding> {
         let member @ MemberModel { status, .. } = &cluster[machine];
         if member.has_status && self.logs[machine].reopened {
             self.reopened(machine, notes, member)?;
@@ -232,7 +242,7 @@ impl LogMatchingCheck {
     }
 
     /// Checks a log in the first step after a restart. It must have the durable entries, and may have the others.
-    fn reopened(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), String> {
+    fn reopened(&mut self, machine: MachineId, notes: &[Note], member: &MemberModel) -> Result<(), Finding> {
         let status = &member.status;
         // The entries that this step has appended were not recovered.
         let appended = notes.iter().find_map(|note| match note {
@@ -253,7 +263,9 @@ impl LogMatchingCheck {
         }
         if appended.is_none() && last < log.durable {
             let durable = log.durable;
-            return Err(format!("{machine} has a log up to {last} after a crash, but {durable} was durable"));
+            return Err(finding!("{machine} has a log up to {last} after a crash")
+                .but(Source::Disk, format!("{durable} was durable"))
+                .about(LogIndex(durable)));
         }
         log.end_at(log.durable.min(last));
         log.end_at(last);
@@ -283,7 +295,7 @@ impl ModelChecker for LogMatchingCheck {
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
         match seen.what {
             Observation::Stepped { machine, notes, .. } => {
-                self.stepped(cluster, machine, notes.all()).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                self.stepped(cluster, machine, notes.all()).map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Crashed { machine } | Observation::Opened { machine } => {
                 self.crashed(machine, cluster[machine].conf().is_alone());

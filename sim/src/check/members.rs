@@ -24,7 +24,7 @@ use detcd_core::{HaltReason, StoreView};
 
 use super::cluster_model::ClusterModel;
 use super::configurations::show;
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Standalone, Violation};
 use crate::machine::MachineId;
 use crate::observe::{KernelEvent, Observation, Observed};
 
@@ -58,7 +58,7 @@ impl FromConfig for MembersAgreeCheck {
 }
 
 impl MembersAgreeCheck {
-    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
+    fn stepped(&mut self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), Finding> {
         check_changes(cluster)?;
         let (own, confs) = (cluster[machine].id, cluster[machine].applied_confs());
         if confs.iter().any(|conf| conf.voters.contains(&own)) {
@@ -70,36 +70,36 @@ impl MembersAgreeCheck {
         };
         let listed = |learn| view.members().filter(move |member| member.is_learner == learn).map(|m| NodeId(m.id));
         if listed(false).ne(conf.voters.iter().copied()) || listed(true).ne(conf.learners.iter().copied()) {
-            return Err(format!("{machine} tells clients of other members than {}", show(conf)));
+            return Err(finding!("{machine} tells clients of other members than {}", show(conf)));
         }
         Ok(())
     }
 
-    fn check_unbinding(&self, cluster: &ClusterModel) -> Result<(), String> {
+    fn check_unbinding(&self, cluster: &ClusterModel) -> Result<(), Finding> {
         for (index, before, after) in cluster.changes() {
             let demoted = before.voters.iter().filter(|id| after.learners.contains(id) && self.bound.contains(id));
             if let Some(intact) = demoted.filter_map(|id| cluster.member(*id)).find(|member| !member.is_damaged) {
-                return Err(format!("index {index} unbinds m{}, whose disk is intact", intact.id.0));
+                return Err(finding!("index {index} unbinds m{}, whose disk is intact", intact.id.0).about(index));
             }
         }
         Ok(())
     }
 
     /// Checks that a removed member, whose store is `view`, may exit.
-    fn check_exit(&self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), String> {
+    fn check_exit(&self, cluster: &ClusterModel, machine: MachineId, view: &StoreView) -> Result<(), Finding> {
         let Some((_, newest)) = cluster.configurations.newest() else { return Ok(()) };
         // One that lags so far that it does not know all members is not needed for a quorum.
         let knows = |id: &NodeId| view.members().any(|member| member.id == id.0);
         let is_current = view.applied() > LogIndex(0) && newest.voters.iter().chain(&newest.learners).all(knows);
         if is_current && !self.released.contains(&cluster[machine].id) {
-            return Err(format!("{machine} exited before any voter had applied its removal"));
+            return Err(finding!("{machine} exited before any voter had applied its removal"));
         }
         Ok(())
     }
 }
 
 /// Checks the configurations of the last step against those before them.
-fn check_changes(cluster: &ClusterModel) -> Result<(), String> {
+fn check_changes(cluster: &ClusterModel) -> Result<(), Finding> {
     cluster.conflict.clone().map_or(Ok(()), Err)?;
     let roles = |conf: &ConfState| -> BTreeSet<(NodeId, bool)> {
         let learners = conf.learners.iter().map(|id| (*id, true));
@@ -108,10 +108,11 @@ fn check_changes(cluster: &ClusterModel) -> Result<(), String> {
     for (index, before, after) in cluster.changes() {
         let changed: BTreeSet<NodeId> = roles(before).symmetric_difference(&roles(after)).map(|(id, _)| *id).collect();
         if changed.len() > 1 {
-            return Err(format!("index {index} changes the members from {} to {} at once", show(before), show(after)));
+            return Err(finding!("index {index} changes the members from {} to {} at once", show(before), show(after))
+                .about(index));
         }
         if let Some(back) = changed.iter().find(|id| cluster.configurations.was_removed(**id, LogIndex(index.0 - 1))) {
-            return Err(format!("index {index} brings m{} back, which was removed", back.0));
+            return Err(finding!("index {index} brings m{} back, which was removed", back.0).about(index));
         }
     }
     Ok(())
@@ -144,7 +145,7 @@ impl ModelChecker for MembersAgreeCheck {
             }
             _ => Ok(()),
         };
-        checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        checked.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 
@@ -165,7 +166,7 @@ mod tests {
         notes.iter().find_map(|(machine, note)| {
             let notes = Notes::new(std::slice::from_ref(note));
             cluster.update(&Observation::Stepped { machine: *machine, notes, status, view });
-            check_changes(&cluster).err()
+            check_changes(&cluster).err().map(|finding| finding.to_string())
         })
     }
 

@@ -5,10 +5,14 @@
 //! The two exceptions are `kernel`, the event loop's limit on the number of events, and `expect`, the comparison of a
 //! report with the bounds of its scenario. [`all`] lists the checkers.
 
+#[macro_use]
+mod finding;
+
 #[doc(hidden)]
 pub mod acknowledgements;
 #[doc(hidden)]
 pub mod alarms;
+mod answers;
 mod archive;
 mod by_term;
 mod cluster_model;
@@ -102,6 +106,8 @@ pub use config::{SimulationConfig, check_config};
 #[doc(hidden)]
 pub use convergence::Ending;
 pub use excuses::{Excuse, ExcuseKind, Excuses};
+#[doc(hidden)]
+pub use finding::{Expectation, Finding, Source, Subject, Topic};
 pub use interest::{Interest, Kind};
 pub use model::{KeyRange, has_effect};
 pub use serializability::{header_revision, is_linearizable};
@@ -187,6 +193,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
         Box::new(progress::Progress::new(config)),
         // It also reports as `timers`.
         Box::new(requests::Requests::new(config)),
+        Box::new(answers::Answers::new(config)),
         Box::new(responses::Responses::new(config)),
         Box::new(reports::Reports::new(config)),
         Box::new(raft_messages::RaftMessages::new(config)),
@@ -241,22 +248,42 @@ pub struct Violation {
     /// A one-line description, which is the same in every replay. Failure signatures are derived from it, so rewording
     /// it changes how failures are grouped.
     pub detail: String,
+    /// The facts and subjects from which `detail` was formatted.
+    #[doc(hidden)]
+    pub finding: Finding,
 }
 
 impl Violation {
     /// Creates a safety violation.
     pub fn safety(checker: &'static str, at: Nanos, detail: String) -> Violation {
-        Violation { kind: ViolationKind::Safety, checker, at, detail }
-    }
-
-    /// Creates the violation of a member that panicked, or halted without a valid reason.
-    fn crash(checker: &'static str, at: Nanos, detail: String) -> Violation {
-        Violation { kind: ViolationKind::Crash, checker, at, detail }
+        Finding::from(detail).safety(checker, at)
     }
 
     /// Creates a liveness violation.
     pub fn liveness(checker: &'static str, at: Nanos, detail: String) -> Violation {
-        Violation { kind: ViolationKind::Liveness, checker, at, detail }
+        Finding::from(detail).liveness(checker, at)
+    }
+}
+
+impl Finding {
+    /// Makes this the violation that `checker` reports at the time `at`.
+    pub fn violation(self, kind: ViolationKind, checker: &'static str, at: Nanos) -> Violation {
+        Violation { kind, checker, at, detail: self.to_string(), finding: self }
+    }
+
+    /// Makes this a safety violation.
+    pub fn safety(self, checker: &'static str, at: Nanos) -> Violation {
+        self.violation(ViolationKind::Safety, checker, at)
+    }
+
+    /// Makes this a liveness violation.
+    pub fn liveness(self, checker: &'static str, at: Nanos) -> Violation {
+        self.violation(ViolationKind::Liveness, checker, at)
+    }
+
+    /// Makes this the violation of a member that panicked, or halted without a valid reason.
+    fn crash(self, checker: &'static str, at: Nanos) -> Violation {
+        self.violation(ViolationKind::Crash, checker, at)
     }
 }
 

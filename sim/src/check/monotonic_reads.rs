@@ -9,7 +9,7 @@
 use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Readiness};
 
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Source, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
 
@@ -28,15 +28,15 @@ impl MonotonicReads {
         MonotonicReads { shown: PerMachine::new(config.members.count(), |_| 0) }
     }
 
-    fn stepped(&mut self, machine: MachineId, status: &NodeStatus, revision: Revision) -> Result<(), String> {
+    fn stepped(&mut self, machine: MachineId, status: &NodeStatus, revision: Revision) -> Result<(), Finding> {
         if !status.phase.takes_part() || status.readiness == Readiness::CatchingUp {
             return Ok(());
         }
         let shown = self.shown[machine];
         if revision < shown {
-            return Err(format!(
-                "{machine} serves clients at revision {revision}, and has shown revision {shown} before"
-            ));
+            return Err(finding!("{machine} serves clients at revision {revision}")
+                .but(Source::History, format!("has shown revision {shown} before"))
+                .about_revision(shown));
         }
         self.shown[machine] = revision;
         Ok(())
@@ -54,7 +54,7 @@ impl Checker for MonotonicReads {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let Observation::Stepped { machine, status, view, .. } = seen.what else { return Ok(()) };
-        self.stepped(machine, status, view.revision()).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        self.stepped(machine, status, view.revision()).map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
         };
         assert_eq!(restarted(Readiness::CatchingUp), Ok(()));
         let why = restarted(Readiness::CaughtUp).expect_err("its clients see less than before");
-        assert_eq!(why.detail, "m1 serves clients at revision 1, and has shown revision 2 before");
+        assert_eq!(why.detail, "m1 serves clients at revision 1, but has shown revision 2 before");
         assert!(restarted(Readiness::Ready).is_err());
     }
 

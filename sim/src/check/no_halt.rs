@@ -16,7 +16,10 @@ use detcd_core::voters::Binding;
 use detcd_core::{HaltReason, Phase, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation, durability};
+use super::{
+    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation,
+    durability,
+};
 use crate::disk::MARKS_FILE;
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
@@ -67,12 +70,17 @@ impl NoHaltCheck {
             return Ok(());
         }
         if !member.may_lack_data {
-            let detail = format!("{machine} is in repair, and nothing was wrong with its disk since it last served");
-            return Err(Violation::crash(NAME, now, detail));
+            let finding = finding!("{machine} is in repair")
+                .but(Source::Faults, "nothing was wrong with its disk since it last served")
+                .about(machine)
+                .about(Topic::Recovery);
+            return Err(finding.crash(NAME, now));
         }
         if member.is_repairable.take() == Some(false) {
-            let detail = format!("{machine} discarded data for a repair, although no leader can be elected without it");
-            return Err(Violation::safety(durability::NAME, now, detail));
+            let finding = finding!("{machine} discarded data for a repair")
+                .although(Source::Faults, "no leader can be elected without it")
+                .about(machine);
+            return Err(finding.safety(durability::NAME, now));
         }
         Ok(())
     }
@@ -89,7 +97,7 @@ impl NoHaltCheck {
         });
     }
 
-    fn check_halt(&mut self, host: &HostState<'_>, reason: &HaltReason, is_removed: bool) -> Result<(), String> {
+    fn check_halt(&mut self, host: &HostState<'_>, reason: &HaltReason, is_removed: bool) -> Result<(), Finding> {
         let damages = &host.drive.damages;
         match reason {
             HaltReason::Damaged { file, offset, .. } if damages.are_there() => {
@@ -102,7 +110,7 @@ impl NoHaltCheck {
                 self.excuses.count(Excuse::HaltAfterWipe);
             }
             HaltReason::Disk { .. } if host.has_disk_failed => {}
-            _ => return Err(format!("halted: {reason}")),
+            _ => return Err(finding!("halted: {reason}")),
         }
         Ok(())
     }
@@ -113,15 +121,17 @@ impl NoHaltCheck {
         host: &HostState<'_>,
         reason: &HaltReason,
         (file, offset): (&str, u64),
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let is_corrupt = |file: &str| host.drive.damages.files.iter().any(|damaged| &**damaged == file);
         // The checksums are one chain, so what is missing at the end of a segment shows at the start of the next.
         let is_segment_start = offset == 0 && file.ends_with(".wal");
         if !is_corrupt(file) && !is_corrupt(MARKS_FILE) && !is_segment_start {
-            return Err(format!("halted, and nothing is wrong with that file: {reason}"));
+            return Err(finding!("halted").but(Source::Faults, format!("nothing is wrong with that file: {reason}")));
         }
         match self.members[host.machine].is_repairable.take().filter(|_| !is_corrupt(MARKS_FILE)) {
-            Some(true) => return Err(format!("halted, although its peers could repair it: {reason}")),
+            Some(true) => {
+                return Err(finding!("halted").although(Source::Faults, format!("its peers could repair it: {reason}")));
+            }
             Some(false) => {}
             None => self.excuses.count(Excuse::RefusalInsteadOfRepair),
         }
@@ -163,10 +173,13 @@ impl ModelChecker for NoHaltCheck {
                     None if host.is_stopping => Ok(()),
                     None => Err("stopped without being asked".into()),
                 };
-                return checked.map_err(|what| Violation::crash(NAME, seen.at, format!("{} {what}", host.machine)));
+                return checked
+                    .map_err(|what| finding!("{} ", host.machine).about(host.machine).then(what).crash(NAME, seen.at));
             }
             Observation::Kernel(KernelEvent::DiskFailed { machine, op, is_running: true }) => {
-                return Err(Violation::safety(NAME, seen.at, format!("{machine} went on after disk {op} had failed")));
+                return Err(finding!("{machine} went on after disk {op} had failed")
+                    .about(machine)
+                    .safety(NAME, seen.at));
             }
             _ => {}
         }

@@ -30,6 +30,6 @@ impl Checker for NoPanic {
             Task::Job => " in a background job",
             Task::Hash => " while it hashed",
         };
-        Err(Violation::crash(NAME, seen.at, format!("{machine} panicked{when}: {message}")))
+        Err(finding!("{machine} panicked{when}: {message}").about(machine).crash(NAME, seen.at))
     }
 }

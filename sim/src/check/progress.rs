@@ -31,7 +31,7 @@ use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
 
 use super::alarms::DELETION_BYTES_MAX;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Source, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
@@ -118,8 +118,10 @@ impl Progress {
         }
         let quorum: Vec<String> = self.conditions.reaching_quorum.iter().map(ToString::to_string).collect();
         let (quorum, waited_ms) = (quorum.join(", "), waited_ns / MS);
-        let detail = format!("{quorum} form a connected quorum, but nothing was committed for {waited_ms} ms");
-        Err(Violation::liveness(NAME, now, detail))
+        let finding = finding!("{quorum} form a connected quorum")
+            .but(Source::Log, format!("nothing was committed for {waited_ms} ms"))
+            .about(self.newest.next());
+        Err(finding.liveness(NAME, now))
     }
 }
 

@@ -25,7 +25,7 @@ use raft::eraftpb::MessageType;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::Position;
 use super::reports::may_hide_campaign;
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader, StepEnd};
 
@@ -113,7 +113,7 @@ impl Member {
         }
     }
 
-    fn stepped(&mut self, model: &MemberModel, notes: &[Note]) -> Result<(), String> {
+    fn stepped(&mut self, model: &MemberModel, notes: &[Note]) -> Result<(), Finding> {
         let is_handed_over = std::mem::take(&mut self.step.is_handed_over);
         let log_before = std::mem::replace(&mut self.log_end, model.log_end);
         for note in notes {
@@ -125,7 +125,7 @@ impl Member {
             let has_won = |conf| is_quorum(model, conf, |id| pre_votes.contains(id));
             match role {
                 Role::Candidate if !is_handed_over && !model.confs_of_step().iter().any(has_won) => {
-                    return Err(format!("campaigns in term {term} without a quorum of pre-votes"));
+                    return Err(finding!("campaigns in term {term} without a quorum of pre-votes").about(Topic::Votes));
                 }
                 Role::Candidate => _ = self.campaigns.insert((term, model.log_end)),
                 Role::PreCandidate => _ = self.campaigns.insert((term.next(), model.log_end)),
@@ -141,16 +141,15 @@ impl Member {
         model: &MemberModel,
         to: NodeId,
         message: &RaftHeader<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (term, index) = (message.term, message.index);
         let response = match message.kind {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if !self.campaigns.contains(&(term, (index, message.log_term))) =>
             {
                 let of_term = message.log_term;
-                return Err(format!(
-                    "campaigns for term {term}, but its log does not end at {index} of term {of_term}"
-                ));
+                return Err(finding!("campaigns for term {term}")
+                    .but(Source::Log, format!("its log does not end at {index} of term {of_term}")));
             }
             MessageType::MsgAppend => return check_append(cluster, model, message),
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
@@ -173,9 +172,15 @@ impl Member {
                 Ok(())
             }
             None => Err(match response {
-                Response::Grant { .. } => format!("votes for m{} in term {term}, whose log is behind its own", to.0),
-                Response::Refusal { .. } => format!("refuses m{} its vote in term {term} without a cause", to.0),
-                Response::Mismatch(_) => format!("rejects an append in term {term}, although it has entry {index}"),
+                Response::Grant { .. } => {
+                    finding!("votes for m{} in term {term}, whose log is behind its own", to.0).about(Topic::Votes)
+                }
+                Response::Refusal { .. } => {
+                    finding!("refuses m{} its vote in term {term} without a cause", to.0).about(Topic::Votes)
+                }
+                Response::Mismatch(_) => finding!("rejects an append in term {term}")
+                    .although(Source::Log, format!("it has entry {index}"))
+                    .about(index),
             }),
         }
     }
@@ -186,7 +191,7 @@ impl Member {
         config: &NodeConfig,
         end: &StepEnd<'_>,
         has_full_disks: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (step, status, before) = (std::mem::take(&mut self.step), &model.status, &model.status_before);
         let may_install = self.may_install || model.is_installing;
         self.may_install &= !end.notes.iter().any(|note| matches!(note, Note::Installing { .. }));
@@ -207,32 +212,36 @@ impl Member {
                 && is_quorum(model, model.conf(), is_active)
                 && !(has_full_disks && end.notes.contains(&Note::Mark(Mark::LeaderBlockedByFullDisks.text())))
             {
-                return Err(format!("steps down in term {}, although a quorum answers it", status.term));
+                return Err(
+                    finding!("steps down in term {}", status.term).although(Source::Frames, "a quorum answers it")
+                );
             }
         } else if step.has_sent_heartbeat && status.role == Role::Leader {
             // A member that has stepped down may still send the heartbeats of its last tick.
             tenure.heartbeat_at = Some(end.now);
         } else if tenure.heartbeat_at.is_some_and(|at| end.now >= at + config.heartbeat_interval) {
-            return Err(format!("leads term {}, and lets a heartbeat interval pass in silence", status.term));
+            return Err(finding!("leads term {}, and lets a heartbeat interval pass in silence", status.term)
+                .about(Topic::Votes));
         } else if step.owes_heartbeat_response && !may_install {
-            return Err(format!("does not answer a heartbeat of term {} at once", status.term));
+            return Err(finding!("does not answer a heartbeat of term {} at once", status.term));
         }
         Ok(())
     }
 }
 
-fn check_append(cluster: &ClusterModel, model: &MemberModel, message: &RaftHeader<'_>) -> Result<(), String> {
+fn check_append(cluster: &ClusterModel, model: &MemberModel, message: &RaftHeader<'_>) -> Result<(), Finding> {
     let is_foreign = |(index, term): &Position| cluster.logs.leaders_term_at(message.term, *index) != Some(*term);
     if let Some((index, term)) =
         message.last_entry.into_iter().chain([(message.index, message.log_term)]).find(is_foreign)
     {
-        return Err(format!("sends an append with index {index} of term {term}, which is not in its log"));
+        return Err(finding!("sends an append with index {index} of term {term}, which is not in its log").about(index));
     }
     let limit = model.config.as_ref().map_or(u64::MAX, |config| config.append_bytes_max);
     if message.encoded.len() as u64 > limit && message.last_entry.is_some_and(|(last, _)| last > message.index.next()) {
         let bytes: u64 = message.entries().map(|entry| entry.data.len() as u64).sum();
         if bytes > limit {
-            return Err(format!("sends {bytes} bytes of entries in one append, and the limit is {limit}"));
+            return Err(finding!("sends {bytes} bytes of entries in one append")
+                .but(Source::Settings, format!("the limit is {limit}")));
         }
     }
     Ok(())
@@ -255,7 +264,7 @@ impl FromConfig for RaftMessagesCheck {
 }
 
 impl RaftMessagesCheck {
-    fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, cluster: &ClusterModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let (member, model) = (&mut self.members[machine], &cluster[machine]);
         match event {
             IoEvent::Received { from, frame: PeerFrame::Raft(message) } => {
@@ -292,7 +301,7 @@ impl ModelChecker for RaftMessagesCheck {
             }
             _ => return Ok(()),
         };
-        checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))
+        checked.map_err(|what| what.by(machine).safety(NAME, seen.at))
     }
 }
 

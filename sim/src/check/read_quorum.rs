@@ -31,7 +31,7 @@ use raft::eraftpb::MessageType;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::requests::read_index_of;
 use super::serializability::{is_linearizable, may_write};
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput};
 
@@ -157,7 +157,7 @@ impl Member {
         }
     }
 
-    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>, voters: &[NodeId]) -> Result<(), String> {
+    fn sent(&mut self, to: NodeId, frame: &PeerFrame<'_>, voters: &[NodeId]) -> Result<(), Finding> {
         match *frame {
             PeerFrame::Raft(message) if message.kind == MessageType::MsgHeartbeat => {
                 if let (Some(leadership), Some(id)) = (&mut self.leadership, round_id(message.context)) {
@@ -177,24 +177,23 @@ impl Member {
     }
 
     /// Checks the read indexes that a step sends to followers.
-    fn check_read_indexes(&self, out: &Outputs) -> Result<(), String> {
+    fn check_read_indexes(&self, out: &Outputs) -> Result<(), Finding> {
         for effect in &out.effects {
             if let Effect::Send { to, kind: "forward-reply", frame } = effect
                 && let Some(PeerFrame::ForwardReply { id, .. }) = PeerFrame::decode(frame)
                 && let Some((_, committed)) = self.received.get(to).and_then(|requests| requests.get(id))
                 && let Some(index) = read_index_of(frame).filter(|index| *index < committed)
             {
-                return Err(format!(
-                    "answers a forwarded read request with ReadIndex {index}, but entry {committed} was committed \
-                     before it arrived"
-                ));
+                return Err(finding!("answers a forwarded read request with ReadIndex {index}")
+                    .but(Source::Log, format!("entry {committed} was committed before it arrived"))
+                    .about(committed));
             }
         }
         Ok(())
     }
 
     /// Processes an input or output. `committed` is the highest commit index of any member.
-    fn io(&mut self, event: IoEvent<'_>, model: &MemberModel, committed: LogIndex) -> Result<(), String> {
+    fn io(&mut self, event: IoEvent<'_>, model: &MemberModel, committed: LogIndex) -> Result<(), Finding> {
         let (voters, applied) = (&model.conf().voters, model.status.applied);
         self.now += 1;
         match event {
@@ -212,10 +211,10 @@ impl Member {
                     return Err(unconfirmed(name));
                 } else if applied < committed {
                     let name = name.replace('_', " ");
-                    return Err(format!(
-                        "answers a {name} request at applied index {applied}, but entry {committed} was committed \
-                         before it arrived"
-                    ));
+                    return Err(finding!("answers a {name} request at applied index {applied}")
+                        .but(Source::Log, format!("entry {committed} was committed before it arrived"))
+                        .about(applied)
+                        .about(committed));
                 }
             }
             IoEvent::Answered { call, .. } | IoEvent::Canceled(call) => drop(self.reads.remove(&call)),
@@ -225,8 +224,9 @@ impl Member {
     }
 }
 
-fn unconfirmed(request: &str) -> String {
-    format!("answers a {} request, but no quorum has confirmed a leader since it arrived", request.replace('_', " "))
+fn unconfirmed(request: &str) -> Finding {
+    finding!("answers a {} request", request.replace('_', " "))
+        .but(Source::Frames, "no quorum has confirmed a leader since it arrived")
 }
 
 /// Checks that a quorum has confirmed a leader before each linearizable read is answered.
@@ -256,7 +256,7 @@ impl ModelChecker for ReadQuorumCheck {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
-        let violation = |machine| move |what| Violation::safety(NAME, seen.at, format!("{machine} {what}"));
+        let violation = |machine| move |what: Finding| what.by(machine).safety(NAME, seen.at);
         match seen.what {
             Observation::Io { machine, event } => {
                 if let IoEvent::Received { from, frame: PeerFrame::Raft(message) } = event

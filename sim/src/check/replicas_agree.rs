@@ -24,7 +24,7 @@ use detcd_core::{NodeStatus, Note};
 
 use super::recovery::Readable;
 use super::window::Window;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Source, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{KernelEvent, Observation, Observed, Survey};
 
@@ -46,9 +46,12 @@ struct Point {
 }
 
 impl Point {
-    fn mismatch(&self, machine: MachineId, index: LogIndex) -> String {
+    fn mismatch(&self, machine: MachineId, index: LogIndex, state: Digest) -> Finding {
         let other = if self.first == machine { "it had before".into() } else { self.first.to_string() };
-        format!("at index {index} {machine} has a different state than {other}")
+        let [actual, expected] = [state, self.state].map(|digest| digest.0 as u32);
+        finding!("at index {index} {machine} has a different state than {other}, with the digest {actual}")
+            .instead_of(Source::Applied(self.first, index), expected)
+            .about(index)
     }
 }
 
@@ -72,29 +75,31 @@ impl ReplicasAgree {
         }
     }
 
-    fn point(&mut self, machine: MachineId, index: LogIndex, term: Term, state: Digest) -> Result<(), String> {
+    fn point(&mut self, machine: MachineId, index: LogIndex, term: Term, state: Digest) -> Result<(), Finding> {
         let now = Point { term, state, first: machine, parts: None };
         let Some(point) = self.points.get_or_insert(index.0, now) else { return Ok(()) };
         if point.term != term {
             let first = point.first;
-            return Err(format!(
+            return Err(finding!(
                 "at index {index} {first} applied an entry of term {}, {machine} one of term {term}",
                 point.term
-            ));
+            )
+            .about(index)
+            .about(machine));
         }
         if point.state != state {
-            return Err(point.mismatch(machine, index));
+            return Err(point.mismatch(machine, index, state));
         }
         Ok(())
     }
 
-    fn note(&mut self, machine: MachineId, note: &Note) -> Result<(), String> {
+    fn note(&mut self, machine: MachineId, note: &Note) -> Result<(), Finding> {
         match note {
             Note::Applied { index, term, state } => {
                 if let Some(before) = self.applied[machine]
                     && *index != before.next()
                 {
-                    return Err(format!("{machine} applied index {index} after {before}"));
+                    return Err(finding!("{machine} applied index {index} after {before}").about(machine).about(index));
                 }
                 self.applied[machine] = Some(*index);
                 self.point(machine, *index, *term, *state)
@@ -103,20 +108,27 @@ impl ReplicasAgree {
                 if let Some(before) = self.applied[machine]
                     && *index < before
                 {
-                    return Err(format!("{machine} installed a snapshot of index {index} after applying {before}"));
+                    return Err(finding!("{machine} installed a snapshot of index {index} after applying {before}")
+                        .about(machine)
+                        .about(index)
+                        .about(Topic::Snapshots));
                 }
                 self.applied[machine] = Some(*index);
                 self.point(machine, *index, *term, *state)
             }
             Note::MembersDiffer { revision, .. } => {
-                Err(format!("{machine} found that members have different histories up to revision {revision}"))
+                Err(finding!("{machine} found that members have different histories up to revision {revision}")
+                    .about(machine)
+                    .about_revision(revision))
             }
-            Note::StateDiffers { member } => Err(format!("{machine} was told that m{} has another state", member.0)),
+            Note::StateDiffers { member } => {
+                Err(finding!("{machine} was told that m{} has another state", member.0).about(machine))
+            }
             _ => Ok(()),
         }
     }
 
-    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), String> {
+    fn stepped(&mut self, machine: MachineId, notes: &[Note], status: &NodeStatus) -> Result<(), Finding> {
         for note in notes {
             self.note(machine, note)?;
         }
@@ -125,13 +137,13 @@ impl ReplicasAgree {
         }
         // Its status must agree, too. The state of a loaded checkpoint shows only there.
         match self.points.get(status.applied.0) {
-            Some(point) if point.state != status.state => Err(point.mismatch(machine, status.applied)),
+            Some(point) if point.state != status.state => Err(point.mismatch(machine, status.applied, status.state)),
             _ => Ok(()),
         }
     }
 
     /// Compares the stores that have caught up with the newest one.
-    fn compare_stores(&mut self, survey: &Survey<'_>) -> Result<(), String> {
+    fn compare_stores(&mut self, survey: &Survey<'_>) -> Result<(), Finding> {
         let stores = survey.hosts.iter().filter_map(|host| Some((host.machine, host.view.as_ref()?)));
         let Some((first, newest)) = stores.clone().max_by_key(|(_, view)| view.applied()) else { return Ok(()) };
         let index = newest.applied();
@@ -145,7 +157,9 @@ impl ReplicasAgree {
                 [("members", view.members().eq(newest.members())), ("alarms", view.alarms() == newest.alarms())];
             let differs = expected.get_or_insert_with(|| Readable::of(newest)).difference(view);
             if let Some(what) = differs.or(lists.into_iter().find(|(_, is_equal)| !is_equal).map(|(what, _)| what)) {
-                return Err(format!("at index {index} {machine} has different {what} than {first}"));
+                return Err(finding!("at index {index} {machine} has different {what} than {first}")
+                    .about(index)
+                    .about(machine));
             }
         }
         Ok(())
@@ -172,9 +186,9 @@ impl Checker for ReplicasAgree {
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::Stepped { machine, notes, status, view } => {
-                if let Err(mut detail) = self.stepped(machine, notes.all(), status) {
-                    detail.extend(self.differing_parts(view));
-                    return Err(Violation::safety(NAME, seen.at, detail));
+                if let Err(mut finding) = self.stepped(machine, notes.all(), status) {
+                    finding.expected.iter_mut().for_each(|it| it.text.extend(self.differing_parts(view)));
+                    return Err(finding.safety(NAME, seen.at));
                 }
                 if let Some(point) = self.points.get_mut(view.applied().0) {
                     point.parts.get_or_insert_with(|| view.digests().map(|(_, digest)| digest.0 as u32));
@@ -186,7 +200,7 @@ impl Checker for ReplicasAgree {
                 Ok(())
             }
             Observation::Kernel(KernelEvent::Surveyed(survey)) => {
-                self.compare_stores(survey).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                self.compare_stores(survey).map_err(|finding| finding.safety(NAME, seen.at))
             }
             _ => Ok(()),
         }

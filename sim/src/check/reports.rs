@@ -27,7 +27,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, members_digest};
 use super::configurations::show;
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
@@ -73,41 +73,49 @@ impl Member {
         }
     }
 
-    fn check_role(&self, model: &MemberModel, leaders: &BTreeMap<Term, NodeId>) -> Result<(), String> {
+    fn check_role(&self, model: &MemberModel, leaders: &BTreeMap<Term, NodeId>) -> Result<(), Finding> {
         let (role, term, leader) = self.noted;
         let status = &model.status;
         if (status.role, status.term, status.leader) != self.noted {
-            return Err(format!("has changed its role, term or leader in term {} without a note", status.term));
+            return Err(finding!("has changed its role, term or leader in term {} without a note", status.term));
         } else if term < model.disk_term {
-            return Err(format!("reports term {term}, but its WAL has term {}", model.disk_term));
+            return Err(
+                finding!("reports term {term}").but(Source::Disk, format!("its WAL has term {}", model.disk_term))
+            );
         } else if term > self.known_term.max(self.recovered_term) {
-            return Err(format!("reports term {term}, which it has neither recovered, received nor campaigned for"));
+            return Err(finding!("reports term {term}, which it has neither recovered, received nor campaigned for"));
         }
         let is_known = leader == NodeId(0) || leaders.get(&term) == Some(&leader);
         if !is_known || (role == Role::Leader) != (leader == model.id) {
-            return Err(format!("reports m{} as the leader of term {term}, which it is not", leader.0));
+            return Err(finding!("reports m{} as the leader of term {term}, which it is not", leader.0));
         }
         Ok(())
     }
 
-    fn check_log(&self, cluster: &ClusterModel, model: &MemberModel) -> Result<(), String> {
+    fn check_log(&self, cluster: &ClusterModel, model: &MemberModel) -> Result<(), Finding> {
         let (status, last) = (&model.status, model.log_end.0);
         if status.last != last {
-            return Err(format!("reports a log up to {}, but has recovered and written one up to {last}", status.last));
+            return Err(finding!("reports a log up to {}", status.last)
+                .but(Source::State, format!("has recovered and written one up to {last}")));
         } else if status.commit < status.applied {
-            return Err(format!("reports commit index {}, but has applied {}", status.commit, status.applied));
+            return Err(finding!("reports commit index {}", status.commit)
+                .but(Source::State, format!("has applied {}", status.applied))
+                .about(status.commit));
         }
         let is_repaired = |term| term >= self.recovered_term;
         if status.phase == Phase::Repairing
             && !model.is_installing
             && cluster.logs.term_at(model.log_end, status.durable).is_some_and(is_repaired)
         {
-            return Err(format!("stays in repair, although entry {} is of a term after its loss", status.durable));
+            return Err(finding!("stays in repair")
+                .although(Source::State, format!("entry {} is of a term after its loss", status.durable))
+                .about(status.durable)
+                .about(Topic::Recovery));
         }
         Ok(())
     }
 
-    fn check_sent(&mut self, model: &MemberModel, message: &RaftHeader<'_>) -> Result<(), String> {
+    fn check_sent(&mut self, model: &MemberModel, message: &RaftHeader<'_>) -> Result<(), Finding> {
         let (status, kind) = (&model.status, message.kind);
         let (term, role) = match kind {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => (message.term, Some(Role::Leader)),
@@ -117,15 +125,20 @@ impl Member {
             _ => (senders_term(message), None),
         };
         if !model.has_status {
-            return Err(format!("sends {kind:?}, but reports that it has not recovered"));
+            return Err(finding!("sends {kind:?}").but(Source::State, "reports that it has not recovered"));
         } else if term > status.term {
-            return Err(format!("sends {kind:?} in term {term}, but reports term {}", status.term));
+            return Err(
+                finding!("sends {kind:?} in term {term}").but(Source::State, format!("reports term {}", status.term))
+            );
         } else if let Some(role) = role.filter(|it| (*it, term) != (self.noted.0, self.noted.1))
             && !self.roles.contains(&(term, role))
         {
-            return Err(format!("sends {kind:?} in term {term}, but has not reported the role {role:?} there"));
+            return Err(finding!("sends {kind:?} in term {term}")
+                .but(Source::State, format!("has not reported the role {role:?} there")));
         } else if message.commit > status.commit && status.phase != Phase::Halted {
-            return Err(format!("sends commit index {}, but reports {}", message.commit, status.commit));
+            return Err(finding!("sends commit index {}", message.commit)
+                .but(Source::State, format!("reports {}", status.commit))
+                .about(message.commit));
         }
         let is_new = |(first, _): &(LogIndex, Digest)| message.last_entry.is_some_and(|(last, _)| *first <= last);
         if term != status.term || !self.unsent.front().is_some_and(is_new) {
@@ -135,7 +148,7 @@ impl Member {
             while let Some((index, digest)) = self.unsent.pop_front_if(|(index, _)| *index <= entry.index) {
                 // A membership change has another encoding in frames. `members` checks its effect.
                 if index == entry.index && !entry.is_change && Digest::of(entry.data).then(Digest(0)) != digest {
-                    return Err(format!("sends entry {index} with other data than it has reported"));
+                    return Err(finding!("sends entry {index} with other data than it has reported").about(index));
                 }
             }
         }
@@ -158,7 +171,7 @@ fn senders_term(message: &RaftHeader<'_>) -> Term {
     }
 }
 
-fn check_store(model: &MemberModel, notes: &[Note], view: &StoreView) -> Result<(), String> {
+fn check_store(model: &MemberModel, notes: &[Note], view: &StoreView) -> Result<(), Finding> {
     let (status, before, applied) = (&model.status, &model.status_before, view.applied());
     let noted = notes.iter().rev().find_map(|note| match *note {
         Note::Applied { index, state, .. } | Note::Installed { index, state, .. } => Some((index, state)),
@@ -166,17 +179,21 @@ fn check_store(model: &MemberModel, notes: &[Note], view: &StoreView) -> Result<
     });
     let expected = noted.or(before.phase.takes_part().then_some((before.applied, before.state)));
     if status.applied != applied || expected.is_some_and(|it| it != (applied, status.state)) {
-        return Err(format!("has a store at index {applied}, but its status or its notes show another state"));
+        return Err(finding!("has a store at index {applied}")
+            .but(Source::State, "its status or its notes show another state")
+            .about(applied));
     } else if noted.is_none() && expected.is_some() && status.members == before.members {
         return Ok(());
     } else if (status.state, status.members) != (view.digest(), members_digest(view)) {
-        return Err(format!("reports a digest at index {applied} that is not that of its store"));
+        return Err(finding!("reports a digest at index {applied} that is not that of its store").about(applied));
     }
     // A member without data knows the others only from its flags.
     let may_differ = status.members != before.members || !model.applied_confs().is_empty();
     if may_differ && applied > LogIndex(0) && *model.conf() != view.conf_state() {
         let (reported, stored) = (show(model.conf()), show(&view.conf_state()));
-        return Err(format!("reports the members {reported}, but its store has {stored}"));
+        return Err(finding!("reports the members {reported}")
+            .but(Source::State, format!("its store has {stored}"))
+            .about(Topic::Membership));
     }
     Ok(())
 }
@@ -204,7 +221,7 @@ impl ReportsCheck {
         machine: MachineId,
         notes: &[Note],
         view: &StoreView,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (member, model) = (&mut self.members[machine], &cluster[machine]);
         if !model.status_before.phase.takes_part() {
             member.recovered_term = model.disk_term.max(model.disk_end.1);
@@ -220,13 +237,14 @@ impl ReportsCheck {
         check_store(model, notes, view)
     }
 
-    fn io(&mut self, model: &MemberModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, model: &MemberModel, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match event {
             IoEvent::Fsynced(_) if let Some((index, term)) = model.unreported => {
-                return Err(format!(
+                return Err(finding!(
                     "has written entry {index} of term {term}, which is not the next that it reported"
-                ));
+                )
+                .about(index));
             }
             IoEvent::Received { frame: PeerFrame::Raft(message), .. } => {
                 member.known_term = member.known_term.max(senders_term(message));
@@ -259,7 +277,7 @@ impl ModelChecker for ReportsCheck {
             }
             _ => return Ok(()),
         };
-        checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))
+        checked.map_err(|what| what.by(machine).safety(NAME, seen.at))
     }
 }
 

@@ -27,7 +27,7 @@ use detcd_core::{NodeStatus, StoreView};
 
 use super::serializability::header;
 use super::window::Window;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -125,7 +125,7 @@ impl Revisions {
         }
     }
 
-    fn stepped(&mut self, machine: MachineId, status: &NodeStatus, view: &StoreView) -> Result<(), String> {
+    fn stepped(&mut self, machine: MachineId, status: &NodeStatus, view: &StoreView) -> Result<(), Finding> {
         if !status.phase.takes_part() {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl Revisions {
             ];
             for (what, before, now) in pairs {
                 if now < before {
-                    return Err(format!("the {what} of {machine} went back from {before} to {now}"));
+                    return Err(finding!("the {what} of {machine} went back from {before} to {now}"));
                 }
             }
             if before.revision == now.revision {
@@ -151,7 +151,13 @@ impl Revisions {
     }
 
     /// Compares the events of `first..=last` on a member with what they were first, as far as that is still known.
-    fn compare(&mut self, machine: MachineId, first: Revision, last: Revision, view: &StoreView) -> Result<(), String> {
+    fn compare(
+        &mut self,
+        machine: MachineId,
+        first: Revision,
+        last: Revision,
+        view: &StoreView,
+    ) -> Result<(), Finding> {
         let records = view.records_between(first, last);
         let mut records = &records[..];
         for revision in first..=last {
@@ -172,7 +178,7 @@ impl Revisions {
         records.first().map_or(Ok(()), |record| Err(differs_on(machine, record.at().revision, view)))
     }
 
-    fn check_history(&mut self, event: &HistoryEvent) -> Result<(), String> {
+    fn check_history(&mut self, event: &HistoryEvent) -> Result<(), Finding> {
         self.seq += 1;
         match event {
             HistoryEvent::Invoke { op, client, .. } => {
@@ -193,14 +199,14 @@ impl Revisions {
                 let first = first.map(|reported| &reported.events);
                 match first.is_none_or(|first| Arc::ptr_eq(first, events) || shown(first).eq(shown(events))) {
                     true => Ok(()),
-                    false => Err(format!("{}, as the witness tells", differs(*revision, events))),
+                    false => Err(differs(*revision, events).then(", according to the reference watcher")),
                 }
             }
             _ => Ok(()),
         }
     }
 
-    fn answered(&mut self, client: ClientId, invoked: u64, member: NodeId, revision: Revision) -> Result<(), String> {
+    fn answered(&mut self, client: ClientId, invoked: u64, member: NodeId, revision: Revision) -> Result<(), Finding> {
         let born = self.members.machine_of(member).map_or(0, |machine| self.crashed[machine]);
         if invoked < born {
             return Ok(());
@@ -214,7 +220,8 @@ impl Revisions {
         let before = std::mem::replace(session, now);
         if before.seq > born && revision < before.revision {
             let (before, member) = (before.revision, self.members.name(member));
-            return Err(format!("client {} was told revision {revision} by {member} after {before}", client.0));
+            return Err(finding!("client {} was told revision {revision} by {member} after {before}", client.0)
+                .about_revision(revision));
         }
         Ok(())
     }
@@ -249,16 +256,17 @@ fn number(revision: Revision) -> u64 {
     u64::try_from(revision).expect("revisions begin at 1")
 }
 
-fn differs_on(machine: MachineId, revision: Revision, view: &StoreView) -> String {
+fn differs_on(machine: MachineId, revision: Revision, view: &StoreView) -> Finding {
     let its: Vec<Event> = view.events_between(revision, revision).collect();
     let compacted = if view.compacted() == revision { ", which is compacted at that revision" } else { "" };
-    format!("{} on {machine}{compacted}", differs(revision, &its))
+    differs(revision, &its).then(format!(" on {machine}{compacted}"))
 }
 
-fn differs(revision: Revision, events: &[Event]) -> String {
+fn differs(revision: Revision, events: &[Event]) -> Finding {
     let key = events.first().and_then(|event| event.kv.as_ref()).map(super::model::show_kv);
     let shown = key.unwrap_or_else(|| "nothing".into());
-    format!("revision {revision} has other events than when it was made, {} of them: {shown}", events.len())
+    finding!("revision {revision} has other events than when it was made, {} of them: {shown}", events.len())
+        .about_revision(revision)
 }
 
 impl Checker for Revisions {
@@ -282,7 +290,7 @@ impl Checker for Revisions {
             Observation::History(event) => self.check_history(event),
             _ => Ok(()),
         };
-        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        judged.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

@@ -43,7 +43,8 @@ impl<'a> Suite<'a> {
     pub fn dispatch(&mut self, seen: &Observed<'_>) {
         self.cluster.update(&seen.what);
         for place in &self.interested[Kind::of(&seen.what) as usize] {
-            if let Err(found) = self.all[*place].check(seen, &self.cluster) {
+            if let Err(mut found) = self.all[*place].check(seen, &self.cluster) {
+                found.finding.locate(&seen.what);
                 self.violation.get_or_insert(found);
             }
         }

@@ -25,7 +25,7 @@ use detcd_core::{Readiness, StoreView};
 
 use super::elapsed::Clocks;
 use super::reconfiguration::CHANGES_SINCE;
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Source, Violation};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -83,15 +83,15 @@ impl Versions {
     }
 
     /// Checks the state of the first member that has applied this far.
-    fn advanced(&mut self, view: &StoreView) -> Result<(), String> {
+    fn advanced(&mut self, view: &StoreView) -> Result<(), Finding> {
         let (index, version) = (view.applied(), view.version());
         let (_, before, incarnation) = std::mem::replace(&mut self.newest, (index, version, view.founding()));
         if version < before || incarnation != 0 && incarnation != view.founding() {
-            return Err(format!("index {index} lowers the cluster version or changes the incarnation ID"));
+            return Err(finding!("index {index} lowers the cluster version or changes the incarnation ID").about(index));
         }
         let count = view.members().count();
         if self.member_count.replace(count).is_some_and(|before| count > before) && version < CHANGES_SINCE {
-            return Err(format!("index {index} adds a member at cluster version {version}"));
+            return Err(finding!("index {index} adds a member at cluster version {version}").about(index));
         }
         let served = view.members().filter(|member| !member.client_ur_ls.is_empty()).map(|member| member.id);
         if version == 1 {
@@ -105,15 +105,19 @@ impl Versions {
         for machine in served.filter_map(|id| self.ids.machine_of(NodeId(id))) {
             let Member { ever_supported: supported, holds, .. } = self.members[machine];
             if supported < version {
-                return Err(format!("the cluster version rises to {version}, but {machine} supports only {supported}"));
+                return Err(finding!("the cluster version rises to {version}")
+                    .but(Source::Settings, format!("{machine} supports only {supported}"))
+                    .about(machine));
             } else if holds && !self.is_finalizing {
-                return Err(format!("the cluster version rises to {version}, although {machine} holds it"));
+                return Err(finding!("the cluster version rises to {version}")
+                    .although(Source::Settings, format!("{machine} holds it"))
+                    .about(machine));
             }
         }
         Ok(())
     }
 
-    fn io(&mut self, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match event {
             IoEvent::Recovered(config) => {
@@ -133,12 +137,15 @@ impl Versions {
                 let elapsed = member.finalizing.remove(&call).map(|arrived_at| self.clocks.at_most(at - arrived_at));
                 let holds = member.holds && member.supported == member.ever_supported;
                 if error.is_none() && elapsed.is_some() && holds && member.applied < member.supported {
-                    return Err(format!("{machine} acknowledges a finalization, but still holds the cluster version"));
+                    return Err(finding!("{machine} acknowledges a finalization")
+                        .but(Source::State, "still holds the cluster version")
+                        .about(machine));
                 }
                 let may_time_out =
                     member.applied_before < member.supported && elapsed >= Some(3 * member.election_timeout);
                 if error == Some(Status::NotFinalized) && !may_time_out {
-                    return Err(format!("{machine} fails a finalization that has succeeded or has not timed out"));
+                    return Err(finding!("{machine} fails a finalization that has succeeded or has not timed out")
+                        .about(machine));
                 }
             }
             IoEvent::Canceled(call) => drop(member.finalizing.remove(&call)),
@@ -173,7 +180,7 @@ impl Checker for Versions {
             }
             _ => Ok(()),
         };
-        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        judged.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

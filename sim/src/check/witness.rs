@@ -10,7 +10,7 @@
 
 use detcd_core::types::Revision;
 
-use super::{Checker, Interest, Violation};
+use super::{Checker, Interest, Topic, Violation};
 use crate::observe::{Observation, Observed};
 
 const NAME: &str = "witness";
@@ -37,8 +37,10 @@ impl Checker for CompleteHistory {
         let first = self.newest.max(1) + 1;
         self.newest = self.newest.max(view.revision());
         if view.revision() >= first && view.compacted() > first {
-            let detail = format!("{machine} compacted revision {first} before anybody saw it");
-            return Err(Violation::safety(NAME, seen.at, detail));
+            let finding = finding!("{machine} compacted revision {first} before anybody saw it")
+                .about_revision(first)
+                .about(Topic::Compaction);
+            return Err(finding.safety(NAME, seen.at));
         }
         Ok(())
     }

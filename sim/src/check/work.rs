@@ -18,7 +18,7 @@ use detcd_core::types::LogIndex;
 use detcd_core::{NodeConfig, Note};
 
 use super::cluster_model::ClusterModel;
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::HistoryEvent;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
@@ -47,7 +47,7 @@ impl FromConfig for WorkCheck {
 
 impl WorkCheck {
     /// Checks the reported deletions of a step after which the store has `keys`.
-    fn check_deletions(&mut self, machine: MachineId, notes: &[Note], keys: u64) -> Result<(), String> {
+    fn check_deletions(&mut self, machine: MachineId, notes: &[Note], keys: u64) -> Result<(), Finding> {
         let ((mut before, mut sliced), mut deleted) = (self.keys[machine], 0);
         for note in notes {
             match note {
@@ -59,12 +59,13 @@ impl WorkCheck {
         }
         self.keys[machine] = (keys, sliced);
         if before > keys + deleted {
-            return Err(format!("lost {} keys in one step, but reports {deleted} as deleted", before - keys));
+            return Err(finding!("lost {} keys in one step", before - keys)
+                .but(Source::State, format!("reports {deleted} as deleted")));
         }
         Ok(())
     }
 
-    fn check_step(&self, config: &NodeConfig, notes: &[Note]) -> Result<(), String> {
+    fn check_step(&self, config: &NodeConfig, notes: &[Note]) -> Result<(), Finding> {
         let (mut scanned_keys, mut deleted_keys) = (0, 0);
         for note in notes {
             match note {
@@ -75,11 +76,12 @@ impl WorkCheck {
         }
         let slice_keys = config.apply_slice_keys;
         if deleted_keys > 0 && deleted_keys >= slice_keys.saturating_mul(2) {
-            return Err(format!("deleted {deleted_keys} keys in one step, with slices of {slice_keys}"));
+            return Err(finding!("deleted {deleted_keys} keys in one step, with slices of {slice_keys}"));
         }
         let keys_max = config.scan_keys_max.max(self.keys_max).saturating_mul(2);
         if scanned_keys > keys_max {
-            return Err(format!("scanned {scanned_keys} keys in one step, and the limit is {keys_max}"));
+            return Err(finding!("scanned {scanned_keys} keys in one step")
+                .but(Source::Settings, format!("the limit is {keys_max}")));
         }
         Ok(())
     }
@@ -117,10 +119,11 @@ impl QuotaBound {
                 self.kept_bytes += more;
                 if more > 0 && before > self.quota_bytes {
                     let quota = self.quota_bytes;
-                    let detail = format!(
+                    let finding = finding!(
                         "revision {revision} stores values again, after {before} such bytes beyond a quota of {quota}"
-                    );
-                    return Err(Violation::safety(NAME, seen.at, detail));
+                    )
+                    .about_revision(revision);
+                    return Err(finding.safety(NAME, seen.at));
                 }
             }
             _ => {}
@@ -147,7 +150,7 @@ impl ModelChecker for WorkCheck {
         {
             let checked = self.check_step(config, notes.with_rare());
             let checked = checked.and_then(|()| self.check_deletions(machine, notes.all(), view.key_count()));
-            checked.map_err(|what| Violation::liveness(NAME, seen.at, format!("{machine} {what}")))?;
+            checked.map_err(|what| what.by(machine).liveness(NAME, seen.at))?;
         }
         self.quota.as_mut().map_or(Ok(()), |quota| quota.observe(seen))
     }

@@ -8,9 +8,6 @@ use crate::scenario::{After, Count, Cue, FaultKind, FaultSpec, FaultTarget, Grou
 /// Draws the fault templates of a swarm run: several random kinds, each with its own rate and strength, and always one
 /// that targets the leader.
 pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
-    if nodes >= 3 && below(nth(draw, 2), 8) == 0 {
-        return held_partition(nth(draw, 3), nodes);
-    }
     let kinds = 3 + below(nth(draw, 0), 5);
     let mut specs = vec![leader_fault(nth(draw, 1), nodes)];
     let mut pool = kinds_of(Level::Core);
@@ -56,7 +53,8 @@ pub(crate) fn of_server_level(draw: u64, nodes: u64) -> Vec<FaultSpec> {
 /// Draws the fault templates of a run with many membership changes. Most of the faults aim at those changes.
 pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
     use FaultKind::{Crash, DiskStall, Isolate, NoSpace, PowerLoss, Rot, RotTail, Wipe};
-    let mut specs = vec![leader_fault(nth(draw, 1), 1)];
+    let [restart, _] = first_and_last();
+    let mut specs = vec![leader_fault(nth(draw, 1), 1), restart];
     let aimed = |kind, n: u64| {
         let when = [None, Some(When::MembershipChange), Some(When::MembershipChange), Some(When::Join)];
         FaultSpec { when: one_of(nth(draw, 10 + n), &when), ..template(kind, nth(draw, 20 + n)) }
@@ -70,19 +68,37 @@ pub(crate) fn around_changes(draw: u64) -> Vec<FaultSpec> {
 /// Draws the fault templates of a run that tests whether quorums intersect while members join and leave.
 pub(crate) fn flips_at_changes(draw: u64) -> Vec<FaultSpec> {
     let when = if permille(nth(draw, 0), 750) { When::Join } else { When::MembershipChange };
-    quorum_flip(nth(draw, 1), Some(when)).into()
+    [&quorum_flip(nth(draw, 1), Some(when))[..], &first_and_last()].concat()
+}
+
+/// Draws the fault templates of a run in which followers are wiped. In most runs, the leader outlives their old
+/// directories. In the others, an election takes place before the new ones are bound.
+pub(crate) fn wipes(draw: u64) -> Vec<FaultSpec> {
+    let at_ms = [0, 1, 2].map(|round| 4_000 + 7_500 * round + below(nth(draw, round), 2_000));
+    let wipe = timed(FaultKind::Wipe, FaultTarget::one_of(Group::Follower), &at_ms, Span::new(10, 100));
+    let election_ms = at_ms.map(|at_ms| at_ms + 200 + below(nth(draw, at_ms), 800));
+    let election = timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &election_ms, Span::new(500, 2_500));
+    let other = template(one_of(nth(draw, 3), &kinds_of(Level::Core)), nth(draw, 4));
+    // The old directories have then been started more often than the new ones.
+    let reboot = timed(FaultKind::PowerLoss, FaultTarget::one_of(Group::Any), &[200], Span::new(50, 500));
+    let mut specs = vec![reboot, wipe, other];
+    specs.extend(permille(nth(draw, 5), 300).then_some(election));
+    specs
+}
+
+/// Returns two short outages of the leader, at the beginning and at the end of the faults.
+fn first_and_last() -> [FaultSpec; 2] {
+    let outage = |(kind, at_ms)| timed(kind, FaultTarget::one_of(Group::Leader), &[at_ms], Span::new(100, 1_500));
+    [(FaultKind::Restart, 200), (FaultKind::Crash, 28_500)].map(outage)
 }
 
 /// Draws the fault templates of a run in which several disks stay full for longer than the timeout of the `progress`
-/// checker. The leader crashes before and after that.
+/// checker. The leader restarts before and after that.
 pub(crate) fn held_full_disks(draw: u64) -> Vec<FaultSpec> {
     let all = FaultTarget::all_of;
     let all_but_one = FaultTarget { but: vec![Group::Machine(MachineId::at(0))], ..all(Group::Any) };
     let place = one_of(draw, &[all(Group::Follower), all(Group::Any), all_but_one]);
-    vec![
-        timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &[200, 28_500], Span::new(100, 1_500)),
-        timed(FaultKind::NoSpace, place, &[3_000], Span::fixed(25_200)),
-    ]
+    first_and_last().into_iter().chain([timed(FaultKind::NoSpace, place, &[3_000], Span::fixed(25_200))]).collect()
 }
 
 /// Draws the fault templates of a run in which snapshots replace logs, and members crash soon after an installation.
@@ -117,14 +133,12 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
     vec![deposed, along("deposed", ClientCut, others, timeouts(3, 4)), crash, corrupt, full]
 }
 
-/// Moves the corruption of disks to the last two seconds of the faults. In a cluster that can spare no member, it would
-/// otherwise end the run before the other faults have tested anything.
-pub(crate) fn corrupt_last(specs: &mut [FaultSpec], faults_ms: u64, draw: u64) {
+/// Repeats each corruption of disks in the last two seconds of the faults, when it may cost the quorum.
+pub(crate) fn corrupt_last(specs: &mut Vec<FaultSpec>, faults_ms: u64, draw: u64) {
     let at_ms = (faults_ms + below(draw, 1_500)).saturating_sub(2_000).min(faults_ms - 1);
-    let is_fatal = |spec: &&mut FaultSpec| spec.kind.damage().is_some() && spec.kind != FaultKind::Wipe;
-    for spec in specs.iter_mut().filter(is_fatal).filter(|spec| spec.per_minute.is_some()) {
-        *spec = timed(spec.kind, spec.place.clone(), &[at_ms], Span::new(10, 500));
-    }
+    let fatal = specs.iter().map(|spec| spec.kind).filter(|kind| kind.damage().is_some() && *kind != FaultKind::Wipe);
+    let last = Vec::from_iter(fatal.map(|kind| timed(kind, FaultTarget::default(), &[at_ms], Span::new(10, 500))));
+    specs.extend(last);
 }
 
 /// Draws the template of members that are low on memory now and then.
@@ -181,17 +195,17 @@ fn timed(kind: FaultKind, place: FaultTarget, at_ms: &[u64], duration_ms: Span) 
 }
 
 /// A partition that outlasts the timeout of the `progress` checker, with no concurrent fault that would suspend that
-/// checker. The leader crashes before and after it.
-fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
+/// checker. The leader restarts before and after it.
+pub(crate) fn held_partition(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     let shapes = [FaultKind::Isolate, FaultKind::Split, FaultKind::OneWayCut, FaultKind::Bridge, FaultKind::Ring];
     // Among three members, a ring cuts no link, and a bridge often cuts none.
     let choice = if nodes < 4 { 3 } else { 5 };
     let shape = one_of(draw, &shapes[..choice]);
     let place = if below(nth(draw, 0), 4) == 0 { Group::Any } else { Group::Leader };
-    vec![
-        timed(FaultKind::Crash, FaultTarget::one_of(Group::Leader), &[200, 28_500], Span::new(100, 1_500)),
-        timed(shape, FaultTarget::one_of(place), &[3_000], Span::fixed(25_200)),
-    ]
+    first_and_last()
+        .into_iter()
+        .chain([timed(shape, FaultTarget::one_of(place), &[3_000], Span::fixed(25_200))])
+        .collect()
 }
 
 /// Draws the template that every swarm run has: it strikes the leader twice, for long enough to force an election.

@@ -106,6 +106,12 @@ impl Topology {
         let of_clients = self.clients.iter().flatten().flatten().map(|odds| odds.message_life_ns(0));
         self.between.iter().flatten().map(in_flight_ns).chain(of_clients).max().unwrap_or(0)
     }
+
+    /// Returns the longest latency between two members, without faults and queues.
+    pub(crate) fn latency_max_ns(&self) -> u64 {
+        let latency_ns = |odds: &LinkOdds| odds.delay_min_ns + odds.delay_spread_ns + odds.tail_ns;
+        self.between.iter().flatten().map(latency_ns).max().unwrap_or(0)
+    }
 }
 
 #[cfg(test)]

@@ -75,6 +75,10 @@ pub enum KernelEvent<'a> {
     },
     /// A snapshot chunk waits for bandwidth until this time, and the leader has no quorum without its receiver.
     SnapshotQueued(Nanos),
+    /// The network has lost a peer message at random, or lets it wait for bandwidth until this time.
+    MessageHindered(Nanos),
+    /// The announcement or a chunk of a snapshot is sent to this machine.
+    SnapshotSent(MachineId),
     /// The state of the whole cluster. It is taken at short intervals after all faults have ended.
     Surveyed(&'a Survey<'a>),
     /// The contents of the object store, and the reason why they are shown.
@@ -237,6 +241,10 @@ pub struct Conditions {
     pub has_clique: bool,
     /// The serving voters that each reach a quorum.
     pub reaching_quorum: Vec<MachineId>,
+    /// The machines that a fault other than a partition slows down or stops.
+    pub faulty: Vec<MachineId>,
+    /// The directed links that are cut.
+    pub cut_links: Vec<(MachineId, MachineId)>,
     /// The number of voters.
     pub voters: usize,
 }

@@ -77,13 +77,16 @@ impl ArchivePlan {
 pub(super) fn of_swarm(prng: Prng) -> Option<ArchiveSpec> {
     let (draw, usual) = (prng.choose(Choice::Archive, [0]), ArchiveSpec::default());
     let buffer_bytes = if permille(nth(draw, 0), 300) { Span::new(10_000, 200_000) } else { usual.buffer_bytes };
-    let sometimes = |number, span, usual| if permille(nth(draw, number), 400) { span } else { usual };
-    permille(draw, 200).then_some(ArchiveSpec {
+    let sometimes = |number, span, usual| if permille(nth(draw, number), 600) { span } else { usual };
+    permille(draw, 250).then_some(ArchiveSpec {
         buffer_bytes,
         page_names: sometimes(1, Span::new(2, 20), usual.page_names),
         clock_jump_permille: sometimes(2, Span::new(300, 1_000), usual.clock_jump_permille),
-        losses_per_minute: sometimes(3, Span::new(2, 10), usual.losses_per_minute),
+        losses_per_minute: sometimes(3, Span::new(4, 20), usual.losses_per_minute),
         clones_per_minute: sometimes(4, Span::new(1, 4), usual.clones_per_minute),
+        // An outage of six times the lag makes a member abandon its base.
+        max_lag_ms: sometimes(5, Span::new(400, 900), usual.max_lag_ms),
+        outage_permille: sometimes(5, Span::new(200, 500), usual.outage_permille),
         ..usual
     })
 }

@@ -18,18 +18,25 @@ impl Scenario {
         if self.swarm && self.server.is_some() {
             settled.draw_server_sections(prng, nodes);
         } else if self.swarm {
-            settled.network.get_or_insert_with(|| swarm_network(prng));
-            settled.disk.get_or_insert_with(|| swarm_disk(prng));
-            settled.clock.get_or_insert_with(|| swarm_clock(prng));
             let focus = Focus::draw(prng, nodes);
+            settled.network.get_or_insert_with(|| focus.network(swarm_network(prng)));
+            // A run ends soon after it has lost its quorum, so in most that happens only when the other faults are
+            // done.
+            let late_ms = (self.phases.warmup_ms.min + self.phases.faults_ms.min).saturating_sub(3_000);
+            let keeps_quorum = permille(prng.choose(Choice::SwarmDisks, [1]), 850);
+            let intact_quorum_until_ms = keeps_quorum.then_some(Span::fixed(late_ms));
+            settled.disk.get_or_insert_with(|| DiskSpec { intact_quorum_until_ms, ..swarm_disk(prng) });
+            settled.clock.get_or_insert_with(|| swarm_clock(prng));
             let workload = settled.workload.get_or_insert_with(|| focus.workload(swarm_workload(prng), nodes));
             settled.knobs.get_or_insert_with(|| focus.knobs(swarm_knobs(prng, workload)));
             settled.faults.get_or_insert_with(|| {
                 let draw = prng.choose(Choice::SwarmAlarms, [1]);
-                // The `progress` checker judges full disks only while there is no other fault.
-                let is_low = has_alarms(prng) && focus != Focus::FullDisks && permille(draw, 600);
+                // The `progress` checker judges full disks and partitions only while there is no other fault.
+                let is_low = has_alarms(prng)
+                    && !matches!(focus, Focus::FullDisks | Focus::LongPartition)
+                    && permille(draw, 600);
                 let mut faults = focus.faults(prng, nodes);
-                if nodes < 3 && permille(nth(draw, 3), 750) {
+                if keeps_quorum && (nodes < 3 || matches!(focus, Focus::Reconfiguration | Focus::QuorumFlips)) {
                     swarm_faults::corrupt_last(&mut faults, self.phases.faults_ms.min, nth(draw, 4));
                 }
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
@@ -88,8 +95,9 @@ impl Scenario {
                 heartbeat_interval_ms: Some(Span::new(50, 100)),
                 election_timeout_ms: Some(Span::new(500, 1_000)),
                 wal_segment_bytes: drawn.wal_segment_bytes.or(Some(Span::fixed(1 << 20))),
-                // It would rule out the drills.
+                // These would rule out the drills.
                 request_bytes_max: None,
+                strict_reconfig_check: None,
                 ..drawn
             }
         });
@@ -116,6 +124,10 @@ enum Focus {
     Growth,
     /// Two members replace each other through learners, so that voters are removed while a learner is present.
     Replacement,
+    /// Followers lose their data directories, and come back with new ones.
+    NewDirectories,
+    /// A partition outlasts the timeout of the `progress` checker.
+    LongPartition,
     /// Several disks stay full for long enough that the WAL runs out of space.
     FullDisks,
     /// Members keep hardly any log in memory, so that snapshots are frequent. Faults aim at them.
@@ -130,7 +142,12 @@ enum Focus {
 
 impl Focus {
     fn draw(prng: Prng, nodes: u64) -> Focus {
-        match below(prng.choose(Choice::SwarmFocus, []), 10) {
+        match below(prng.choose(Choice::SwarmFocus, []), 14) {
+            10 | 11 if nodes >= 3 => Focus::NewDirectories,
+            12 if nodes >= 3 => Focus::LongPartition,
+            13 if nodes >= 3 => Focus::LateStart,
+            2 if nodes >= 3 => Focus::Snapshots,
+            10..=13 => Focus::Reconfiguration,
             0..=1 if nodes <= 4 => Focus::Reconfiguration,
             4 | 5 | 9 if nodes == 1 => Focus::Growth,
             7 | 8 if nodes == 2 => Focus::Replacement,
@@ -140,10 +157,17 @@ impl Focus {
             _ if swarm_members(prng).is_some() || swarm_users(prng).is_some() => Focus::Nothing,
             _ => match below(prng.choose(Choice::SwarmFocus, [2]), 8) {
                 0..=2 => Focus::Upgrade,
-                3 if nodes >= 3 => Focus::LateStart,
-                4 if nodes >= 4 => Focus::AbsentMember,
+                3..=4 if nodes >= 4 => Focus::AbsentMember,
                 _ => Focus::Nothing,
             },
+        }
+    }
+
+    fn network(self, drawn: NetworkSpec) -> NetworkSpec {
+        match self {
+            // Any lost message excuses a missing answer.
+            Focus::NewDirectories => NetworkSpec { loss_permille: Span::fixed(0), ..drawn },
+            _ => drawn,
         }
     }
 
@@ -151,6 +175,7 @@ impl Focus {
         match self {
             Focus::FullDisks => KnobSpec { wal_segment_bytes: Some(Span::new(16 << 10, 64 << 10)), ..drawn },
             Focus::Snapshots => KnobSpec {
+                log_bytes_max: drawn.log_bytes_max.or(Some(Span::new(1 << 10, 8 << 10))),
                 catchup_entries: Some(Span::new(0, 1)),
                 checkpoint_entries: Some(Span::new(1, 3)),
                 checkpoint_growth_percent: Some(Span::new(30, 100)),
@@ -168,10 +193,17 @@ impl Focus {
         match self {
             Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
             Focus::Nothing | Focus::Upgrade | Focus::LateStart | Focus::AbsentMember => {}
+            // The `answers` checker judges only the requests whose clients wait long enough.
+            Focus::NewDirectories => drawn.timeout_ms = Span::new(3_000, 6_000),
+            Focus::LongPartition => drawn.timeout_ms = Span::new(500, 1_000),
             Focus::Reconfiguration | Focus::QuorumFlips | Focus::Growth | Focus::Replacement => {
                 drawn.ops_per_second = Span::new(35, 50)
             }
             Focus::FullDisks => (drawn.timeout_ms, drawn.mix.delete) = (Span::new(500, 1_000), drawn.mix.delete.max(4)),
+        }
+        // Alarms refuse about half of the writes.
+        if drawn.mix.alarm > 0 {
+            drawn.ops_per_second = Span::new(drawn.ops_per_second.min + 25, drawn.ops_per_second.max + 25);
         }
         drawn
     }
@@ -185,6 +217,8 @@ impl Focus {
             Focus::Upgrade => [swarm_faults::mixed(draw, nodes), vec![swarm_faults::rolling_restart(draw)]].concat(),
             Focus::Reconfiguration => swarm_faults::around_changes(draw),
             Focus::QuorumFlips => swarm_faults::flips_at_changes(draw),
+            Focus::NewDirectories => swarm_faults::wipes(draw),
+            Focus::LongPartition => swarm_faults::held_partition(draw, nodes),
             Focus::FullDisks => swarm_faults::held_full_disks(draw),
             Focus::Snapshots => {
                 let timeout_ms = KnobSpec::of_swarm(prng).election_timeout_ms.map_or(1_000, |span| span.max);
@@ -213,8 +247,8 @@ impl Focus {
                 ..few
             }),
             Focus::LateStart => Some(MemberSpec {
-                late_start_ms: Span::new(500, 8_000),
-                old_members: Span::fixed(u64::from(permille(nth(draw, 0), 750))),
+                late_start_ms: Span::new(500, 20_000),
+                old_members: Span::fixed(u64::from(permille(nth(draw, 0), 250))),
                 upgrade_after_ms: Span::fixed(20_000),
                 ..few
             }),
@@ -228,10 +262,17 @@ impl Focus {
                 let size = one_of(nth(draw, 0), &[(1, 2), (1, 3), (2, 3), (2, 4)]);
                 Some(busy(size, one_of(nth(draw, 1), &[0, 400, 800])))
             }
+            // Before cluster version 6, other rules protect the quorum.
+            Focus::QuorumFlips if permille(nth(draw, 2), 500) => Some(MemberSpec {
+                old_members: Span::fixed(NODES_MAX),
+                old_version: Span::fixed(5),
+                upgrade_after_ms: Span::fixed(25_000),
+                ..busy((2, 3), 0)
+            }),
             Focus::QuorumFlips => Some(busy((2, 3), one_of(nth(draw, 1), &[0, 300]))),
             Focus::Growth => Some(busy((3, 4), 0)),
             Focus::Replacement => Some(busy((2, 3), 1_000)),
-            Focus::FullDisks | Focus::Snapshots => None,
+            Focus::FullDisks | Focus::Snapshots | Focus::NewDirectories | Focus::LongPartition => None,
         }
     }
 }
@@ -284,10 +325,11 @@ fn swarm_disk(prng: Prng) -> DiskSpec {
         tail_permille: Span::new(0, 30),
         tail_us: Span::new(1_000, 300_000),
         crash_keeps_permille: Span::new(0, 900),
-        crash_tears_permille: Span::new(0, 900),
+        crash_tears_permille: Span::new(200, 900),
         pages_permille: 400,
         // With more than a minority corrupted, a cluster may rightly get stuck. The checkers decide whether it may.
         damaged_members_max: permille(nth(draw, 1), 200).then(|| Span::new(0, NODES_MAX)),
+        intact_quorum_until_ms: None,
     }
 }
 
@@ -342,14 +384,14 @@ fn swarm_workload(prng: Prng) -> WorkloadSpec {
         spec.mix.alarm = 2;
         // Without compactions, a store that has reached its quota would stay there.
         spec.mix.compact = spec.mix.compact.max(2);
-    } else if permille(nth(draw, 100), 500) {
+    } else if permille(nth(draw, 100), 600) {
         spec.locks = Some(LockSpec {
             workers: Span::new(2, 5),
             locks: Span::new(1, 2),
             session_ms: Span::new(1_000, 9_000),
-            hold_ms: Span::new(50, 3_000),
-            pause_permille: one_of(nth(draw, 102), &[150, 400]),
-            service_permille: one_of(nth(draw, 101), &[0, 500, 800, 1_000]),
+            hold_ms: Span::new(300, 3_000),
+            pause_permille: one_of(nth(draw, 102), &[150, 400, 600]),
+            service_permille: one_of(nth(draw, 101), &[0, 500, 800, 1_000, 1_000]),
         });
     }
     spec

@@ -90,8 +90,9 @@ knobs! {
     /// The approximate size of the records that one step compresses.
     compress_step_bytes: 1..=GIB, Member(62), Among(60, 400, [64, 2 << 10]);
     /// If 0, a member compresses nothing, and decompresses the snapshots that it receives.
-    compress_values in compresses_values: 0..=1, Member(63), Among(60, 80, [0, 1]);
-    /// If not 0, background jobs compress values, and encode and verify checkpoints. The server level has at least 1.
+    compress_values in compresses_values: 0..=1, Member(63), Among(60, 110, [0, 1]);
+    /// If not 0, background jobs compress values, and encode and verify checkpoints. With 0, three server-level
+    /// runs in four still have 1.
     background_threads: 0..=64, Member(64), Sometimes(64, 500, [1, 2]);
     /// If 1, the calls that arrive before a member's next wakeup form one batch, as they always do in the server.
     batch_calls in batches_calls: 0..=1, Member(65), Sometimes(65, 300, [1, 1]);
@@ -102,7 +103,7 @@ knobs! {
     /// The maximum number of unanswered messages with forwarded proposals. Beyond it, a follower batches new proposals.
     forwards_in_flight_max: 1..=1_000_000, Member(13), Small(11, [1, 2], [1, 8]);
     /// The maximum number of pending requests on a member. Further requests fail with "too many requests".
-    calls_waiting_max: 1..=1_000_000, Member(25), Small(16, [3, 8], [3, 50]);
+    calls_waiting_max: 1..=1_000_000, Member(25), Small(16, [3, 5], [3, 50]);
     /// The number of committed but unapplied entries above which proposals are rejected.
     apply_lag_max: 1..=u64::MAX, Member(26), Small(17, [3, 20], [3, 200]);
     /// The size of uncommitted proposals above which further proposals are rejected.
@@ -126,7 +127,9 @@ knobs! {
     /// The maximum size of a write, encoded as a log entry.
     request_bytes_max: 1_024..=GIB, Cluster(59), Sometimes(59, 100, [1_024, 4 << 10]);
     /// The maximum number of compares, and of operations in a branch, of a transaction.
-    txn_ops_max: 2..=128, Cluster(52), Sometimes(52, 60, [3, 8]);
+    txn_ops_max: 2..=128, Cluster(52), Sometimes(52, 80, [3, 8]);
+    /// 1 if the membership changes that the member receives get the checks of `--strict-reconfig-check`.
+    strict_reconfig_check in strict_reconfiguration: 0..=1, Member(67), Sometimes(67, 250, [0, 1]);
     /// The maximum number of learners.
     learners_max: 1..=1_000, Cluster(53), Sometimes(53, 300, [2, 3]);
     /// The interval at which the remaining TTL of a lease that is not renewed is checkpointed.

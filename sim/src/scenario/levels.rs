@@ -96,7 +96,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
                 "members.hold_permille"]),                                       [YES, IGN, NO,  NO,  IGN, IGN, IGN]),
     (Settings(&["network.duplicate_permille", "network.snapshot_scale"]),        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["[disk]", "[clock]"]),                                           [YES, YES, YES, YES, YES, YES, OUT]),
-    (Settings(&["disk.damaged_members_max"]),                                    [YES, YES, NO,  NO,  OUT, OUT, IGN]),
+    (Settings(&["disk.damaged_members_max", "disk.intact_quorum_until_ms"]),     [YES, YES, NO,  NO,  OUT, OUT, IGN]),
     (KnobsWithFlags,                                                             [YES, YES, YES, YES, YES, YES, YES]),
     (OtherKnobs,                                                                 [YES, YES, YES, YES, YES, YES, OUT]),
     (Settings(&["[workload]"]),                                                  [YES, YES, YES, IGN, IGN, IGN, YES]),

@@ -289,19 +289,19 @@ impl Round {
 
     /// Returns whether the worker passes no lease, so that the member grants one for the lock.
     pub fn by_own_lease(self) -> bool {
-        permille(nth(self.draw, 11), 40)
+        permille(nth(self.draw, 11), 80)
     }
 
     /// Returns how the worker queries the leader if it does so instead of contending for the lock, and otherwise
     /// `None`.
     pub fn looks_on(self, locks: &Locks) -> Option<LooksOn> {
-        let looks = self.by_service(locks) && permille(nth(self.draw, 12), 350);
+        let looks = self.by_service(locks) && permille(nth(self.draw, 12), 450);
         looks.then(|| if permille(nth(self.draw, 13), 700) { LooksOn::Observes } else { LooksOn::Asks })
     }
 
     /// Returns whether an elected worker that has `writes` writes left makes the next one with `Proclaim`.
     pub fn proclaims(self, writes: u64) -> bool {
-        self.by_election() && permille(nth(nth(self.draw, 14), writes), 600)
+        self.by_election() && permille(nth(nth(self.draw, 14), writes), 750)
     }
 
     /// Returns the timeout of a Lock or Election call that starts at `now`.

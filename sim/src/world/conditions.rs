@@ -51,7 +51,14 @@ impl World<'_> {
     }
 
     fn conditions(&self) -> Conditions {
-        let (now, cluster, faults) = (self.run.now(), &self.cluster, || self.nemesis.active_kinds());
+        let now = self.run.now();
+        let cluster = &self.cluster;
+        let faults = || self.nemesis.active_kinds();
+        let delays = |kind: FaultKind| !kind.cuts_links() && !matches!(kind, FaultKind::ClientCut | FaultKind::Loss);
+        let is_faulty = |machine: &MachineId| {
+            self.nemesis.schedule.active().any(|it| delays(it.fault.kind) && it.affects(*machine))
+        };
+        let links = cluster.hosts.machines().flat_map(|from| cluster.hosts.machines().map(move |to| (from, to)));
         let is_full_disk = |kind| kind == FaultKind::NoSpace;
         let is_calm =
             |host: &Host| !host.faults.is_paused() && !host.process.is_stopping && host.drive.stalls(now).is_none();
@@ -64,6 +71,8 @@ impl World<'_> {
             has_only_full_disks: faults().all(is_full_disk),
             has_clique: cluster.has_clique(),
             reaching_quorum: cluster.reaching_quorum(),
+            faulty: cluster.hosts.machines().filter(is_faulty).collect(),
+            cut_links: links.filter(|(from, to)| cluster.network.is_cut(*from, *to)).collect(),
             voters: cluster.membership.voters.len(),
         }
     }

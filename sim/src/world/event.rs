@@ -10,7 +10,7 @@ use detcd_core::proto::v3electionpb::{
 use detcd_core::proto::v3lockpb::{LockRequest, UnlockRequest};
 use detcd_core::types::{CallId, DiskOp, Revision, StreamId};
 use detcd_core::watch::WatchMessage;
-use detcd_core::{DiskError, DiskReply, StoreView, archive};
+use detcd_core::{DiskError, DiskReply, Job, StoreView, archive};
 
 use crate::disk::Durable;
 use crate::faults::Timer;
@@ -191,7 +191,7 @@ pub(super) enum Event {
     JobDue {
         machine: MachineId,
         boot: u32,
-        job: detcd_core::Job,
+        job: Job,
     },
     Arrive {
         client: u32,

@@ -9,7 +9,7 @@ use detcd_core::api::{Request, Response};
 use detcd_core::types::Revision;
 use detcd_history::format::{ClusterEvent, What};
 use detcd_history::recorder::{Endpoints, Log};
-use detcd_sim::check::{Violation, ViolationKind};
+use detcd_sim::check::{Finding, Violation, ViolationKind};
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::Plan;
@@ -79,7 +79,7 @@ impl World {
     }
 
     pub fn fail(&self, kind: ViolationKind, checker: &'static str, detail: String) {
-        self.violation.borrow_mut().get_or_insert(Violation { kind, checker, at: self.log.now(), detail });
+        self.violation.borrow_mut().get_or_insert(Finding::from(detail).violation(kind, checker, self.log.now()));
     }
 
     /// Returns the IDs of all members that the cluster has ever had.

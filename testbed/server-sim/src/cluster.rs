@@ -10,6 +10,7 @@ use detcd::flags::{Command, FlagValues, parse};
 use detcd::host::Host;
 use detcd::process::Signal;
 use detcd_sim::check::ViolationKind;
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Domain, below, nth, permille};
@@ -122,7 +123,7 @@ impl Cluster {
                 }
                 Exit::Failure(error) if error.contains("--discovery-srv") && began < world.plan.heal_at => {}
                 Exit::Success | Exit::Failure(_) => {
-                    return world.fail(ViolationKind::Crash, "no-halt", format!("{machine} exited: {exit:?}"));
+                    return world.fail(ViolationKind::Crash, "no-halt", finding!("exited: {exit:?}").by(machine));
                 }
             }
             sleep(200 * MS).await;
@@ -188,7 +189,7 @@ pub(crate) async fn run_process(world: &Arc<World>, machine: MachineId, argument
         }
         let Machine { slowed_until, signalled_at, .. } = world.lock().machines[machine];
         if signalled_at.is_some_and(|at| world.now() > at.max(slowed_until).saturating_add(limit)) {
-            let detail = format!("{machine} still runs {} s after SIGTERM", limit / SECOND);
+            let detail = finding!("still runs {} s after SIGTERM", limit / SECOND).by(machine);
             world.fail(ViolationKind::Liveness, "shutdown", detail);
         }
     }

@@ -11,6 +11,7 @@ use detcd_core::types::Revision;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::check::recovery::compare_restored;
 use detcd_sim::faults::some_of;
+use detcd_sim::finding;
 use detcd_sim::history::Outcome;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
@@ -123,7 +124,7 @@ async fn force_too_early(world: &Arc<World>, machine: MachineId, flags: Vec<Stri
             world.mark("server: a forced cluster was refused");
         }
         exit => {
-            let detail = format!("{machine} did not refuse to force a cluster beside the old one: {exit:?}");
+            let detail = finding!("did not refuse to force a cluster beside the old one: {exit:?}").by(machine);
             world.fail(ViolationKind::Safety, "recovery", detail);
         }
     }
@@ -218,7 +219,7 @@ fn serve(world: &Arc<World>, machine: MachineId, identity: Vec<String>) {
         if matches!(exit, Exit::Killed | Exit::Signalled) {
             exit = run_process(&world, machine, arguments).await;
         }
-        world.fail(ViolationKind::Crash, "recovery", format!("{machine} exited after the recovery: {exit:?}"));
+        world.fail(ViolationKind::Crash, "recovery", finding!("exited after the recovery: {exit:?}").by(machine));
     });
 }
 
@@ -246,7 +247,7 @@ async fn read_all(clients: &Rc<Clients>, machine: MachineId, revision: Revision)
         }
     };
     ending::retry(world, world.now(), read).await.unwrap_or_else(|obstacle| {
-        let detail = format!("{machine} does not serve revision {revision}: {obstacle}");
+        let detail = finding!("does not serve revision {revision}: {obstacle}").by(machine);
         world.fail(ViolationKind::Liveness, "recovery", detail);
         None
     })

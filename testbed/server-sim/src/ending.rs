@@ -9,7 +9,8 @@ use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_core::types::Revision;
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{Finding, ViolationKind};
+use detcd_sim::finding;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::workload;
@@ -118,7 +119,7 @@ pub(crate) async fn check_links(world: &World) {
     }
 }
 
-fn broken_link(world: &World) -> Option<String> {
+fn broken_link(world: &World) -> Option<Finding> {
     let (members, State { tcp, machines, .. }) = (world.members(), &*world.lock());
     let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (*from, *to)));
     pairs.filter(|(from, to)| from != to && tcp.is_routed(Some(*from), *to)).find_map(|(from, to)| {
@@ -130,8 +131,8 @@ fn broken_link(world: &World) -> Option<String> {
         let held: Vec<&Connection> =
             tcp.connections.values().filter(is_theirs).filter(|it| it.ends[0].is_held()).collect();
         match held.iter().filter(|connection| is_live(connection)).count() {
-            live if live < held.len() => Some(format!("{from} keeps a dead connection to {to}")),
-            0 => Some(format!("{from} has no connection to {to}")),
+            live if live < held.len() => Some(finding!("keeps a dead connection to {to}").by(from)),
+            0 => Some(finding!("has no connection to {to}").by(from)),
             _ => None,
         }
     })
@@ -151,7 +152,7 @@ pub(crate) async fn check_leaks(clients: &Rc<Clients>, crashes: bool) {
     }
 }
 
-async fn find_leak(clients: &Rc<Clients>) -> Option<String> {
+async fn find_leak(clients: &Rc<Clients>) -> Option<Finding> {
     let world = clients.world();
     for machine in world.members() {
         let owner = world.lock().machines[machine].process;
@@ -160,20 +161,20 @@ async fn find_leak(clients: &Rc<Clients>) -> Option<String> {
         let sockets = world.lock().tcp.connections.values().filter(is_leaked).count();
         let tasks = owner.and_then(|owner| world.scheduler.lock().client_tasks.get(&owner).copied()).unwrap_or(0);
         if sockets + tasks > 0 {
-            return Some(format!("{machine} has {sockets} sockets and {tasks} tasks for clients that are gone"));
+            return Some(finding!("has {sockets} sockets and {tasks} tasks for clients that are gone").by(machine));
         }
     }
     for machine in world.members() {
         let Some(metrics) = probes::scrape(clients, machine).await else {
-            return Some(format!("{machine} does not answer /metrics"));
+            return Some(finding!("does not answer /metrics").by(machine));
         };
         if let Some(gauge) = IDLE_GAUGES.iter().find(|gauge| probes::metric(&metrics, gauge) != Some(0.0)) {
-            return Some(format!("{gauge} of {machine} is not 0 without clients"));
+            return Some(finding!("{gauge} of {machine} is not 0 without clients").about(machine));
         }
         let [begun, ended] =
             ["started", "handled"].map(|it| probes::metric(&metrics, &format!("grpc_server_{it}_total")));
         if begun.unwrap_or(0.0) != ended.unwrap_or(0.0) {
-            return Some(format!("{machine} counts calls as open without clients"));
+            return Some(finding!("counts calls as open without clients").by(machine));
         }
     }
     None

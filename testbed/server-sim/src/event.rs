@@ -8,7 +8,7 @@ use detcd_core::api::{Request, Status};
 use detcd_core::proto::mvccpb;
 use detcd_core::types::Revision;
 use detcd_core::{NodeStatus, Note, StoreView};
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, WatcherId};
 use detcd_sim::machine::MachineId;
@@ -65,7 +65,7 @@ pub(crate) enum Event {
     /// The run reached this coverage mark.
     Mark(&'static str),
     /// A violation that was detected where it happened, and needs no checker.
-    Violation(ViolationKind, &'static str, String),
+    Violation(ViolationKind, &'static str, Finding),
 }
 
 /// The clusters of a run are numbered in the order of their [`Seen::Founded`].

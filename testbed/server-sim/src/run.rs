@@ -115,7 +115,7 @@ impl<'a> Simulation<'a> {
             }
             self.polls = (now, if now == self.polls.0 { self.polls.1 + 1 } else { 0 });
             if self.polls.1 == POLLS_PER_INSTANT_MAX {
-                world.fail(ViolationKind::Liveness, "kernel", "a task is in a busy loop".into());
+                world.fail(ViolationKind::Liveness, "kernel", "a task is in a busy loop");
             }
         }
     }

@@ -73,14 +73,15 @@ fn summary_lines(table: &Table) -> Vec<String> {
     let rules = |simulated: bool| {
         table.sections.iter().filter(move |section| section.simulated == simulated).flat_map(|section| &section.rules)
     };
-    let [fully, partly, not] = [Extent::Fully, Extent::Partly, Extent::NotAtAll]
+    let [fully, partly, claimed, not] = [Extent::Fully, Extent::Partly, Extent::Claimed, Extent::NotAtAll]
         .map(|extent| rules(true).filter(|rule| rule.extent() == extent).count());
     let (all, outside) = (rules(true).count() + rules(false).count(), rules(false).count());
     let [excuses, skips, trusts] = [ExcuseKind::Excuses, ExcuseKind::Skips, ExcuseKind::Trusts]
         .map(|kind| Excuse::in_use().filter(|excuse| excuse.kind() == kind).count());
     let (places, counted) = (excuses + skips + trusts, excuses + skips);
+    let judged = format!("{fully} judged, {partly} partly judged");
     vec![
-        format!("{all} rules: {fully} judged, {partly} partly judged, {not} not judged, {outside} not simulated"),
+        format!("{all} rules: {judged}, {claimed} claimed, {not} not judged, {outside} not simulated"),
         format!("{places} places: {excuses} excuse, {skips} skip, {trusts} trust a member; {counted} are counted"),
     ]
 }

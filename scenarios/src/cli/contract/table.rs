@@ -5,6 +5,9 @@ use serde::Deserialize;
 /// The entry for a direction without a checker.
 pub(super) const NONE: &str = "-";
 
+/// What precedes the checkers that claim a direction of a rule, and have not been seen to object.
+pub(super) const CLAIMED: &str = "claimed:";
+
 /// The whole file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -29,7 +32,7 @@ pub(super) struct Section {
 pub(super) struct Rule {
     pub name: String,
     /// The checkers that judge what must succeed and its result, separated by spaces. Those of the server level, and
-    /// its drills, begin with `server:`.
+    /// its drills, begin with `server:`. Those without evidence follow [`CLAIMED`].
     #[serde(skip)]
     pub succeeds: String,
     /// The checkers that judge what must be refused or must not happen.
@@ -38,7 +41,7 @@ pub(super) struct Rule {
     /// The part of the rule that those checkers do not judge. Empty if there is none.
     #[serde(default)]
     pub gap: String,
-    /// The name of a test of the rule, unless it is wholly judged.
+    /// The name of a test of the rule, if it has a gap.
     #[serde(default)]
     pub test: String,
 }
@@ -48,6 +51,8 @@ pub(super) struct Rule {
 pub(super) enum Extent {
     Fully,
     Partly,
+    /// In some direction, no checker has been seen to object.
+    Claimed,
     NotAtAll,
 }
 
@@ -57,7 +62,7 @@ impl Table {
         let mut table: Table = toml::from_str(include_str!("../../../contract.toml")).expect("a test parses it");
         let rows = include_str!("../../../rules.md").lines().skip_while(|line| !line.starts_with("|---")).skip(1);
         for (rule, row) in table.sections.iter_mut().flat_map(|section| &mut section.rules).zip(rows) {
-            let mut cells = row.split(" | ").skip(2).map(|cell| cell.trim_matches('`').to_string());
+            let mut cells = row.split(" | ").skip(2).map(|cell| cell.replace('`', ""));
             (rule.succeeds, rule.refused) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
         }
         table
@@ -75,12 +80,14 @@ impl Rule {
     /// Returns the names of the checkers in both directions.
     pub fn checkers(&self) -> impl Iterator<Item = &str> {
         let directions = [self.succeeds.as_str(), self.refused.as_str()].into_iter();
-        directions.filter(|entry| *entry != NONE).flat_map(str::split_whitespace)
+        directions.filter(|entry| *entry != NONE).flat_map(str::split_whitespace).filter(|word| *word != CLAIMED)
     }
 
     pub fn extent(&self) -> Extent {
         if self.checkers().next().is_none() {
             Extent::NotAtAll
+        } else if self.succeeds.starts_with(CLAIMED) || self.refused.starts_with(CLAIMED) {
+            Extent::Claimed
         } else if !self.gap.is_empty() {
             Extent::Partly
         } else {

@@ -58,6 +58,8 @@ fn every_named_checker_exists_and_every_checker_is_named() {
     assert_eq!(outside.flat_map(|rule| rule.checkers()).next(), None);
 }
 
+const DIRECTIONS: [&str; 2] = ["requires", "forbids"];
+
 /// The checkers and drills by rule, as `SECTION NAME`, and by direction.
 type Claims = BTreeMap<(String, &'static str), BTreeSet<String>>;
 
@@ -67,7 +69,7 @@ fn read_claims(path: &Path, level: &str, claims: &mut Claims) {
         return entries.for_each(|entry| read_claims(&entry.expect("it is listed").path(), level, claims));
     }
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    for (line, direction) in text.lines().flat_map(|line| [(line, "requires"), (line, "forbids")]) {
+    for (line, direction) in text.lines().flat_map(|line| DIRECTIONS.map(|direction| (line, direction))) {
         let claim = line.strip_prefix("// `").and_then(|line| line.split_once(&format!("` {direction}: ")));
         let Some((name, rules)) = claim else { continue };
         let is_here = [format!("\"{name}\""), format!("fn {name}(")].iter().any(|it| text.contains(it));
@@ -78,28 +80,55 @@ fn read_claims(path: &Path, level: &str, claims: &mut Claims) {
     }
 }
 
+/// Returns the checkers that have objected to a falsified observation. The tests of each level generate its file.
+fn evidence() -> Claims {
+    let mut evidence = Claims::new();
+    for level in ["core", "server"] {
+        let text = crate::doc_tables::read(&format!("scenarios/evidence/{level}.md"));
+        for row in text.lines().skip_while(|line| !line.starts_with("|---")).skip(1) {
+            let cells: Vec<&str> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
+            let direction = DIRECTIONS.into_iter().find(|it| *it == cells[2]).expect("a row has a direction");
+            evidence.entry((cells[1].into(), direction)).or_default().insert(cells[3].into());
+        }
+    }
+    evidence
+}
+
+/// Formats the checkers of a rule in one direction.
+fn cell(proven: &BTreeSet<String>, claiming: &BTreeSet<String>) -> String {
+    let list = |prefix: &str, names: Vec<String>| (!names.is_empty()).then(|| format!("{prefix}`{}`", names.join(" ")));
+    let claimed = list(&format!("{} ", table::CLAIMED), claiming.difference(proven).cloned().collect());
+    let parts = Vec::from_iter(list("", proven.iter().cloned().collect()).into_iter().chain(claimed));
+    if parts.is_empty() { table::NONE.into() } else { parts.join(" ") }
+}
+
 #[test]
-fn the_table_has_the_rules_that_the_checkers_of_both_levels_claim() {
-    let (root, mut claims, mut rows) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), Claims::new(), String::new());
+fn the_table_has_the_evidence_and_the_claims_of_both_levels() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut claims = Claims::new();
+    let mut evidence = evidence();
+    let mut rows = String::new();
     read_claims(&root.join("sim/src/check"), "", &mut claims);
     read_claims(&root.join("testbed/server-sim/src"), "server:", &mut claims);
     for section in Table::built_in().sections {
         for rule in &section.rules {
-            let [succeeds, refused] = ["requires", "forbids"].map(|direction| {
-                let names = claims.remove(&(format!("{} {}", section.number(), rule.name), direction));
-                names.map_or(table::NONE.into(), |names| format!("`{}`", Vec::from_iter(names).join(" ")))
+            let [succeeds, refused] = DIRECTIONS.map(|direction| {
+                let key = (format!("{} {}", section.number(), rule.name), direction);
+                cell(&evidence.remove(&key).unwrap_or_default(), &claims.remove(&key).unwrap_or_default())
             });
             rows += &format!("| {} | {} | {succeeds} | {refused} | {} |\n", section.number(), rule.name, rule.gap);
         }
     }
+    claims.append(&mut evidence);
     assert_eq!(claims, Claims::new(), "scenarios/contract.toml has no such rules");
     crate::doc_tables::check("scenarios/rules.md", "# Which checkers judge each rule", &rows);
 }
 
 #[test]
-fn a_rule_names_a_test_unless_it_is_wholly_judged() {
+fn a_rule_with_a_gap_names_a_test() {
     for rule in Table::built_in().sections.iter().flat_map(|section| &section.rules) {
-        assert_eq!(rule.test.is_empty(), rule.extent() == Extent::Fully, "{}", rule.name);
+        assert_eq!(rule.test.is_empty(), rule.gap.is_empty(), "{}", rule.name);
+        assert!(rule.extent() != Extent::NotAtAll || !rule.gap.is_empty(), "{}", rule.name);
     }
 }
 
@@ -113,7 +142,7 @@ fn the_manual_lists_the_excuses_of_the_code() {
 #[test]
 fn a_run_counts_the_excuses_that_it_uses() {
     let (mut counts, swarm) = (Excuses::default(), catalogue::one("swarm").expect("it is built in").scenario);
-    let expected = [Excuse::TimeoutAtDeadline, Excuse::StorageNotAtRest, Excuse::RequestDuringTransition];
+    let expected = [Excuse::ElectionOnPath, Excuse::StorageNotAtRest, Excuse::RequestDuringTransition];
     let is_complete = (0..20).any(|seed| {
         counts.merge(&run_counting_excuses(&swarm, seed, &RunOptions::default()).1);
         expected.iter().all(|excuse| counts.get(*excuse) > 0)

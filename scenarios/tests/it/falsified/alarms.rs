@@ -24,6 +24,14 @@ workload = { ops_per_second = 30, value_bytes = 400, mix = { put = 1, others = 0
 faults = [{ kind = "no-space", at_ms = 500, duration_ms = 2500 }]
 "#;
 
+const FULL_FOLLOWER: &str = r#"
+nodes = 3
+phases = { faults_ms = 3000 }
+knobs = { wal_segment_bytes = 4096 }
+workload = { ops_per_second = 30, value_bytes = 400, mix = { put = 1, others = 0 } }
+faults = [{ kind = "no-space", place = "follower", at_ms = 500, duration_ms = 2000 }]
+"#;
+
 /// Returns whether an alarm is active, if that was the same when the operation began.
 fn is_active(facts: &Facts, op: &Operation, kind: AlarmType) -> Option<bool> {
     let alarms = facts.view.alarms();
@@ -57,6 +65,12 @@ fn alarms(table: &mut Table) {
         only(matches!(op.request, Request::DeleteRange(_)) && is_active(facts, op, AlarmType::Corrupt)?)?;
         Some(Response::DeleteRange(Default::default()))
     });
+    table.requires(rules, "A range fails while CORRUPT is active.").fail(Status::Corrupt, |facts, op| {
+        only(matches!(op.request, Request::Range(_)) && is_active(facts, op, AlarmType::Corrupt)?)
+    });
+    table.requires("1.5 NOSPACE", "A range fails while NOSPACE is active.").fail(Status::NoSpace, |facts, op| {
+        only(matches!(op.request, Request::Range(_)) && is_active(facts, op, AlarmType::Nospace)?)
+    });
 }
 
 fn full_disks(table: &mut Table) {
@@ -71,4 +85,11 @@ fn full_disks(table: &mut Table) {
         only(*outcome == Outcome::Failed(Status::DiskFull))?;
         set(outcome, Outcome::Failed(Status::NoSpace))
     });
+
+    table.select("alarms", FULL_FOLLOWER);
+    table.requires(rule, "The only full follower of three members does not forward a put.").answer(
+        None,
+        Some(Status::DiskFull),
+        |_, call| call.status.is_disk_full && call.status.leader != call.status.member,
+    );
 }

@@ -4,7 +4,7 @@ use detcd_core::Note;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::log::ConfState;
 use detcd_core::types::NodeId;
-use detcd_sim::observe::{IoEvent, Observation};
+use detcd_sim::observe::{IoEvent, Observation, PeerFrame};
 
 use super::claim::{Part, Step, Table, only, set};
 use super::facts::{Call, Facts};
@@ -128,6 +128,23 @@ fn learners(table: &mut Table) {
             only(variant!(Request::MemberPromote, &pending.request).id == 4 && facts.view.is_learner(NodeId(4)))?;
             only(facts.status(machine).last > pending.status.last)?;
             show(Observation::Io { machine, event: IoEvent::Answered { call, error: Some(Status::LearnerNotReady) } })
+        },
+    );
+    // A single understated acknowledgement would be corrected by the next.
+    let claim =
+        table.forbids("1.4 Promote", "A learner is promoted whose every acknowledgement is at 85 % of the log.");
+    claim.repeated().observation(|_, what, show| {
+        let Observation::Io { machine, event: IoEvent::Received { from, frame } } = *what else { return None };
+        let mut message = *variant!(PeerFrame::Raft, frame);
+        only(from == NodeId(4))?;
+        message.index.0 = message.index.0 * 85 / 100;
+        let frame = &PeerFrame::Raft(message);
+        show(Observation::Io { machine, event: IoEvent::Received { from, frame } })
+    });
+    table.requires("1.4 Add, Update", "The response to an addition lacks an older member.").response(
+        |_, _, response| {
+            variant!(Response::MemberAdd, response).members.remove(0);
+            Some(())
         },
     );
 }

@@ -88,6 +88,12 @@ fn ownership(table: &mut Table) {
         .requires("1.7 Campaign", "Campaign returns the current revision as its key's.")
         .owner(true, use_current_revision);
     table.forbids("1.7 Campaign", "Campaign succeeds with a key that was deleted.").owner(true, use_deleted_key);
+    table.requires("1.7 Lock", "A waiter whose key exists fails with \"session is expired\".").observation(
+        |_, what, show| {
+            let Observation::Lock(LockEvent::Owns { mutex, .. }) = *what else { return None };
+            show(Observation::Lock(LockEvent::LosesKey { mutex }))
+        },
+    );
 }
 
 fn elections(table: &mut Table) {

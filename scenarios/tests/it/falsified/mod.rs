@@ -64,12 +64,12 @@ subjects! {
 }
 
 #[test]
-fn the_evidence_lists_the_first_falsification_of_each_rule_and_direction() {
+fn the_evidence_lists_the_first_falsification_of_each_rule_direction_and_checker() {
     let mut rows = BTreeMap::new();
     for label in whole_table().labels() {
         for rule in label.rules.split("; ") {
             let row = format!("| {rule} | {} | `{}` | {} |\n", label.direction, label.checker, label.description);
-            rows.entry((rule, label.direction)).or_insert(row);
+            rows.entry((rule, label.direction, label.checker)).or_insert(row);
         }
     }
     let rows: String = rows.into_values().collect();

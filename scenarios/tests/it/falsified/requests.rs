@@ -4,11 +4,13 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::types::NodeId;
 use detcd_core::{Effect, Phase, Readiness};
 use detcd_sim::check::{is_linearizable, monotonic_reads};
+use detcd_sim::disk::Disk;
+use detcd_sim::observe::{IoEvent, Observation, StepEnd};
 
 use super::claim::{Applied, Part, Table, only, set};
 use super::facts::{Call, Facts};
 
-pub const PARTS: &[Part] = &[fields, local_requests, deadlines, restarts];
+pub const PARTS: &[Part] = &[fields, local_requests, deadlines, restarts, missing_answers, bindings];
 
 const CALM: &str = "
 nodes = 1
@@ -132,5 +134,23 @@ fn restarts(table: &mut Table) {
     table.forbids("1 Readiness", "A restarted member is ready before it has reapplied its log.").step(|facts, step| {
         only(step.status.phase == Phase::Serving && step.view.revision() < facts.last_down.get(&step.machine)?.1)?;
         set(&mut step.status.readiness, Readiness::Ready)
+    });
+}
+
+fn missing_answers(table: &mut Table) {
+    table.select("answers", "nodes = 3\nphases = { faults_ms = 3000 }");
+    let claim = table.requires("1 Duration of a write or a linearizable read", "A put is never answered.");
+    claim.observation(|facts, what, _| {
+        let Observation::Io { machine, event: IoEvent::Answered { call, .. } } = *what else { return None };
+        only(matches!(facts.calls.get(&(machine, call))?.request, Request::Put(_)))
+    });
+}
+
+fn bindings(table: &mut Table) {
+    table.select("requests", RESTARTS);
+    let claim = table.forbids("1 Readiness", "A member becomes ready on a data directory that is not bound.");
+    claim.repeated().observation(|_, what, show| {
+        let Observation::Io { machine, event: IoEvent::StepEnded(end) } = *what else { return None };
+        show(Observation::Io { machine, event: IoEvent::StepEnded(&StepEnd { disk: &Disk::default(), ..*end }) })
     });
 }

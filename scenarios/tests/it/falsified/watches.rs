@@ -151,6 +151,22 @@ fn streams(table: &mut Table) {
             only(head.created && head.watch_id == 1)
         })
     });
+    table.requires("1.2 Create", "The created response of a replay has its start revision.").observation(
+        |facts, what, show| {
+            let Observation::Io { machine, event: IoEvent::Pushed { stream, batch, now } } = *what else { return None };
+            let mut batch = batch.to_vec();
+            let start = batch.get(1)?.events().first()?.revision();
+            let mut head = batch[0].head().clone();
+            only(head.created && head.watch_id == batch[1].head().watch_id && start < facts.view.revision() - 1)?;
+            head.header.as_mut()?.revision = start;
+            batch[0] = WatchMessage::new(head, Vec::new());
+            show(Observation::Io { machine, event: IoEvent::Pushed { stream, batch: &batch, now } })
+        },
+    );
+    table.requires("1.2 Compacted start revision", "The cancellation has a reason.").watched(|_, _, response| {
+        response.cancel_reason = "etcdserver: mvcc: required revision has been compacted".into();
+        only(response.compact_revision > 0)
+    });
     table.requires("1.2 fragment", "Two fragments are sent as one.").batch(|batch| {
         let place = batch.iter().position(|message| message.head().fragment)?;
         let first = batch.remove(place);

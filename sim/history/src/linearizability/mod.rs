@@ -12,6 +12,9 @@ mod search;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use detcd_sim::check::Finding;
+use detcd_sim::finding;
+use detcd_sim::history::OpId;
 
 pub(crate) use self::operations::of_history;
 pub(crate) use self::register::{Fact, Step};
@@ -39,7 +42,7 @@ pub(crate) struct Operation {
 pub(crate) struct Counterexample {
     pub index: usize,
     pub checker: &'static str,
-    pub detail: String,
+    pub finding: Finding,
 }
 
 /// The entry in [`Unchecked`] that counts the keys on which the search gave up.
@@ -70,9 +73,10 @@ pub(crate) fn find_non_linearizable(
         }
         Found::NotLinearizable(Call { number, returned, steps, .. }, could_be) => {
             let (key, steps) = (key.escape_ascii(), steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", "));
-            let detail =
-                format!("operation {number} ({steps}) cannot be linearized on \"{key}\", which can only be {could_be}");
-            Some(Counterexample { index: returned?, checker: "linearizability", detail })
+            let finding = finding!(
+                "operation {number} ({steps}) cannot be linearized on \"{key}\", which can only be {could_be}"
+            );
+            Some(Counterexample { index: returned?, checker: "linearizability", finding: finding.about(OpId(number)) })
         }
     });
     proofs.min_by_key(|proof| proof.index)

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
-use detcd_sim::check::{KeyRange, has_effect, is_linearizable, revisions, serializability, watches};
+use detcd_sim::check::{Finding, KeyRange, has_effect, is_linearizable, revisions, serializability, watches};
+use detcd_sim::finding;
 use detcd_sim::history::HistoryEvent;
 
 use super::Counterexample;
@@ -35,19 +36,24 @@ struct Claims {
 /// Checks the rules above. The error identifies the first line that contradicts other lines.
 pub(crate) fn check_revisions(lines: &[Line]) -> Result<(), Counterexample> {
     let (invocations, mut claims) = (invocations(lines), Claims::default());
-    let proof =
-        |index, checker, who: String| move |what| Counterexample { index, checker, detail: format!("{who}: {what}") };
+    let proof = |index, checker, who: Finding| {
+        move |what| Counterexample { index, checker, finding: who.then(format!(": {what}")) }
+    };
     for (index, event) in events(lines) {
         match event {
             HistoryEvent::Invoke { op, .. } if let Some(call) = invocations.get(&op.0) => claims.invoked(call),
             HistoryEvent::Return { op, .. } if let Some(call) = invocations.get(&op.0) => {
-                claims.returned(call).map_err(proof(index, serializability::NAME, format!("operation {}", op.0)))?;
+                claims.returned(call).map_err(proof(
+                    index,
+                    serializability::NAME,
+                    finding!("operation {}", op.0).about(op),
+                ))?;
             }
             HistoryEvent::WatchReceive { watcher, response } => {
                 claims.events(&response.events, 0).map_err(proof(
                     index,
                     watches::NAME,
-                    format!("watcher {}", watcher.0),
+                    finding!("watcher {}", watcher.0).about(watcher),
                 ))?;
             }
             HistoryEvent::Revision { revision, events } => {
@@ -68,7 +74,11 @@ pub(crate) fn check_revisions(lines: &[Line]) -> Result<(), Counterexample> {
         if let HistoryEvent::WatchReceive { watcher, response } = event
             && let Some(one) = watchers.get_mut(watcher)
         {
-            one.receive(response, &claims).map_err(proof(index, watches::NAME, format!("watcher {}", watcher.0)))?;
+            one.receive(response, &claims).map_err(proof(
+                index,
+                watches::NAME,
+                finding!("watcher {}", watcher.0).about(watcher),
+            ))?;
         }
     }
     Ok(())

@@ -7,8 +7,8 @@ use detcd_core::StoreView;
 use detcd_core::types::NodeId;
 
 use super::{Alarm, AlarmsCheck, NOMEMORY, NOSPACE, show};
-use crate::check::Excuse;
 use crate::check::cluster_model::ClusterModel;
+use crate::check::{Excuse, Finding, Source};
 use crate::history::Nanos;
 
 impl AlarmsCheck {
@@ -24,7 +24,7 @@ impl AlarmsCheck {
         entries: u64,
         view: &StoreView,
         cluster: &ClusterModel,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if self.alarms.is_empty() && !self.has_quota {
             return Ok(());
         }
@@ -52,21 +52,22 @@ impl AlarmsCheck {
                 }
             } else if !changes.causes.apply() {
                 let (alarm, how) = (show(alarm, &self.members), if is_on { "raised" } else { "cleared" });
-                return Err(format!("the alarm {alarm} was {how}, which no request explains"));
+                return Err(finding!("the alarm {alarm} was {how}, which no request explains"));
             }
         }
         Ok(())
     }
 
     /// Checks a NOSPACE alarm that no client has asked for.
-    fn check_quota(&mut self, alarm: Alarm, view: &StoreView, cluster: &ClusterModel) -> Result<(), String> {
+    fn check_quota(&mut self, alarm: Alarm, view: &StoreView, cluster: &ClusterModel) -> Result<(), Finding> {
         let quota_bytes = cluster.member(NodeId(alarm.1)).and_then(|it| it.config.as_ref()).map(|it| it.quota_bytes);
         let is_reached = quota_bytes.zip(self.quota_use.as_ref()).is_some_and(|(bytes, it)| it.may_reach(bytes, view));
         self.excuses.count(Excuse::NoSpace);
         if is_reached || self.resources.as_ref().is_some_and(|it| it.may_have_raised_nospace) {
             return Ok(());
         }
-        Err(format!("the alarm {} was raised, but the store is not near that quota", show(alarm, &self.members)))
+        Err(finding!("the alarm {} was raised", show(alarm, &self.members))
+            .but(Source::State, "the store is not near that quota"))
     }
 
     /// Checks the response to a change that was invoked at `from`.
@@ -76,7 +77,7 @@ impl AlarmsCheck {
         alarm: Alarm,
         activates: bool,
         is_ok: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if !self.is_followed(alarm) {
             return Ok(());
         }
@@ -89,6 +90,6 @@ impl AlarmsCheck {
             _ = if changes.applied_at >= Some(from) { changes.causes.acknowledged() } else { changes.causes.denied() };
             other_since.is_some_and(|since| since <= from).then_some("was acknowledged, but not applied")
         };
-        what.map_or(Ok(()), |what| Err(format!("a change of the alarm {} {what}", show(alarm, &self.members))))
+        what.map_or(Ok(()), |what| Err(finding!("a change of the alarm {} ", show(alarm, &self.members)).then(what)))
     }
 }

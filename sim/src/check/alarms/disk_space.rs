@@ -3,17 +3,20 @@
 //! * A member reports a full disk only if that disk has refused it an allocation.
 //! * A write fails with "no space left on device" only while some member reports that, or while a leader may still
 //!   believe such a report.
+//! * Only a leader decides that. A follower forwards the write, even if its own disk is full, unless it has an alarm.
 //! * A deletion, a compaction or a revocation fails only if a leader has also used up the reserve in its WAL.
 
 use std::time::Duration;
 
-use detcd_core::{DiskAction, Instant, NodeStatus, Role};
+use detcd_core::proto::detcdpeer::refused::Reason;
+use detcd_core::{DiskAction, Instant, NodeStatus, Role, StoreView};
 
 use super::Demand;
+use crate::check::Finding;
 use crate::check::cluster_model::MemberModel;
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::IoEvent;
+use crate::observe::{IoEvent, PeerFrame};
 
 /// An upper bound on the WAL space that a few deletions take. The last sixteenth of a segment is not theirs.
 pub(in crate::check) const DELETION_BYTES_MAX: u64 = 1 << 10;
@@ -23,10 +26,13 @@ pub(in crate::check) const DELETION_BYTES_MAX: u64 = 1 << 10;
 struct Member {
     is_up: bool,
     leads: bool,
+    /// When it last led, had an alarm and a full disk, or received a leader's refusal for lack of space.
+    decided_at: Option<Nanos>,
     was_refused: bool,
     /// The space after its last WAL write, in that segment.
     wal_free_bytes: u64,
     is_full: bool,
+    has_alarm: bool,
     /// Whether it leads, and may lack the WAL space for a deletion.
     lacks_wal_space: bool,
     /// Whether it may believe that a peer's disk is full.
@@ -77,11 +83,23 @@ impl DiskSpace {
         self.members[machine] = Member { is_up: true, has_report, ..Member::default() };
     }
 
-    pub fn stepped(&mut self, now: Nanos, machine: MachineId, model: &MemberModel) -> Result<(), String> {
+    pub fn stepped(
+        &mut self,
+        now: Nanos,
+        machine: MachineId,
+        model: &MemberModel,
+        view: &StoreView,
+    ) -> Result<(), Finding> {
         let NodeStatus { is_disk_full, role, last, durable, .. } = model.status;
         if self.members[machine].leads != (role == Role::Leader) {
             self.extend(now);
             self.members[machine].leads = role == Role::Leader;
+        }
+        let leads = role == Role::Leader || model.status_before.role == Role::Leader;
+        let had_alarm = self.members[machine].has_alarm;
+        self.members[machine].has_alarm = is_disk_full && !view.alarms().is_empty();
+        if leads || had_alarm || self.members[machine].has_alarm {
+            self.members[machine].decided_at = Some(now);
         }
         if !self.members[machine].was_refused {
             return if is_disk_full { Err("reports a full disk, which has refused it nothing".into()) } else { Ok(()) };
@@ -89,7 +107,6 @@ impl DiskSpace {
         self.extend(now);
         let member = &mut self.members[machine];
         let needed_bytes = model.config.as_ref().map_or(0, |config| config.wal_segment_bytes) / 16 + DELETION_BYTES_MAX;
-        let leads = role == Role::Leader || model.status_before.role == Role::Leader;
         member.is_full = is_disk_full;
         // Entries that are not written yet take an unknown part of the space.
         member.lacks_wal_space = leads && (member.wal_free_bytes < needed_bytes || durable < last);
@@ -100,6 +117,9 @@ impl DiskSpace {
     pub fn io(&mut self, now: Nanos, machine: MachineId, model: &MemberModel, event: IoEvent<'_>) {
         let member = &mut self.members[machine];
         match event {
+            IoEvent::Received { frame: PeerFrame::ForwardReply { refusal: Some(Reason::NoSpace), .. }, .. } => {
+                member.decided_at = Some(now)
+            }
             IoEvent::DiskDone { is_refused: true, .. } => member.was_refused = true,
             IoEvent::DiskIssued { action: DiskAction::Append { file, offset, bytes }, disk, .. }
                 if file.ends_with(".wal") =>
@@ -120,11 +140,21 @@ impl DiskSpace {
     }
 
     /// Checks that a full disk explains the refusal of a request that has been pending `since`.
-    pub fn check_refusal(&mut self, since: Nanos, now: Nanos, demand: Demand) -> Result<(), &'static str> {
+    pub fn check_refusal(
+        &mut self,
+        machine: MachineId,
+        since: Nanos,
+        now: Nanos,
+        demand: Demand,
+    ) -> Result<(), &'static str> {
         self.extend(now);
+        let member = &self.members[machine];
         match demand {
             Demand::Nothing => Err("it writes nothing"),
             _ if self.believed_at < Some(since) => Err("no disk was full while it was pending"),
+            _ if !member.leads && !member.has_alarm && member.decided_at < Some(since) => {
+                Err("it is a follower, and no leader has refused that")
+            }
             Demand::Relief if self.lacked_wal_space_at < Some(since) => {
                 Err("it frees space, and the leader's WAL has some")
             }

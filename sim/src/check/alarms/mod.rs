@@ -43,7 +43,7 @@ pub(super) use self::quota::{LEASE_BYTES, PUT_BYTES, put_bytes};
 use self::resources::Resources;
 use super::cluster_model::ClusterModel;
 use super::model::Causes;
-use super::{CheckConfig, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -219,7 +219,7 @@ impl AlarmsCheck {
     }
 
     /// Checks the first step that applies an entry. Within a step of several entries, the alarm may have changed.
-    fn stepped(&mut self, now: Nanos, notes: &[Note], view: &StoreView, cluster: &ClusterModel) -> Result<(), String> {
+    fn stepped(&mut self, now: Nanos, notes: &[Note], view: &StoreView, cluster: &ClusterModel) -> Result<(), Finding> {
         self.quota_use.iter_mut().for_each(|quota| quota.record_store(notes, view));
         let applied = view.applied();
         if applied <= self.newest.0 {
@@ -235,12 +235,12 @@ impl AlarmsCheck {
         let stores = view.revision() > revision
             && view.records_between(revision + 1, view.revision()).iter().any(|record| !record.is_tombstone());
         if stores || notes.iter().any(|note| matches!(note, Note::LeaseGranted { index, .. } if *index == applied)) {
-            return Err(format!("entry {applied} added data although NOMEMORY was active"));
+            return Err(finding!("entry {applied} added data although NOMEMORY was active").about(applied));
         }
         Ok(())
     }
 
-    fn take(&mut self, now: Nanos, event: &HistoryEvent) -> Result<(), String> {
+    fn take(&mut self, now: Nanos, event: &HistoryEvent) -> Result<(), Finding> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
                 self.quota_use.iter_mut().for_each(|quota| quota.record_request(request));
@@ -258,7 +258,15 @@ impl AlarmsCheck {
                 Ok(())
             }
             HistoryEvent::Return { op, outcome } => {
-                let Some(open) = self.open.remove(*op) else { return Ok(()) };
+                let Some(open) = self.open.remove(*op) else {
+                    return match outcome {
+                        Outcome::Failed(status @ (Status::NoSpace | Status::NoMemory | Status::Corrupt)) => {
+                            Err(finding!("a request fails with \"{status}\"")
+                                .but(Source::History, "no alarm forbids such a request"))
+                        }
+                        _ => Ok(()),
+                    };
+                };
                 match outcome {
                     Outcome::Ok(response) => self.succeeded(now, op.0, &open, response),
                     Outcome::Failed(status) => self.failed(now, &open, *status),
@@ -270,7 +278,7 @@ impl AlarmsCheck {
         }
     }
 
-    fn succeeded(&mut self, now: Nanos, op: u64, open: &Open, response: &Response) -> Result<(), String> {
+    fn succeeded(&mut self, now: Nanos, op: u64, open: &Open, response: &Response) -> Result<(), Finding> {
         if let Some((alarm, activates)) = open.change() {
             self.check_change(open.invoked, alarm, activates, true)?;
             self.changed(now, open.invoked, alarm, activates);
@@ -282,7 +290,9 @@ impl AlarmsCheck {
             let on = self.alarms.iter().find(|(alarm, known)| alarm.0 == kind && since(known));
             if let Some((alarm, _)) = on.filter(|_| forbids) {
                 let alarm = show(*alarm, &self.members);
-                return Err(format!("operation {op} succeeded, although the alarm {alarm} was active throughout"));
+                return Err(finding!("operation {op} succeeded")
+                    .although(Source::History, format!("the alarm {alarm} was active throughout"))
+                    .about(OpId(op)));
             }
         }
         Ok(())
@@ -300,23 +310,21 @@ impl AlarmsCheck {
         }
     }
 
-    fn listed(&mut self, now: Nanos, invoked: Nanos, kind: i32, list: &[pb::AlarmMember]) -> Result<(), String> {
+    fn listed(&mut self, now: Nanos, invoked: Nanos, kind: i32, list: &[pb::AlarmMember]) -> Result<(), Finding> {
         let returned: Vec<Alarm> = list.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
         let lacks = |of: &i32| (kind == 0 || kind == *of) && returned.iter().all(|alarm| alarm.0 != *of);
         let mut refused = self.refused_since.iter().filter(|(_, since)| **since <= invoked);
         if let Some((of, _)) = refused.find(|(of, _)| lacks(of)) {
-            return Err(format!(
-                "an alarm list has no {}, although a write was already refused because of it",
-                kind_name(*of)
-            ));
+            return Err(finding!("an alarm list has no {}", kind_name(*of))
+                .although(Source::History, "a write was already refused because of it"));
         }
         for alarm in &returned {
             if kind != 0 && alarm.0 != kind {
-                return Err(format!("an alarm list of another kind has {}", show(*alarm, &self.members)));
+                return Err(finding!("an alarm list of another kind has {}", show(*alarm, &self.members)));
             }
             let known = self.known(*alarm);
             if known.off_since.is_some_and(|since| since <= invoked) {
-                return Err(format!(
+                return Err(finding!(
                     "an alarm list has {}, which was inactive throughout",
                     show(*alarm, &self.members)
                 ));
@@ -326,7 +334,7 @@ impl AlarmsCheck {
         let missing = |alarm: &Alarm| (kind == 0 || alarm.0 == kind) && !returned.contains(alarm);
         for (alarm, known) in self.alarms.iter_mut().filter(|(alarm, _)| missing(alarm)) {
             if known.on_since.is_some_and(|since| since <= invoked) {
-                return Err(format!(
+                return Err(finding!(
                     "an alarm list lacks {}, which was active throughout",
                     show(*alarm, &self.members)
                 ));
@@ -336,7 +344,7 @@ impl AlarmsCheck {
         Ok(())
     }
 
-    fn failed(&mut self, now: Nanos, open: &Open, status: Status) -> Result<(), String> {
+    fn failed(&mut self, now: Nanos, open: &Open, status: Status) -> Result<(), Finding> {
         if let Some((alarm, activates)) = open.change() {
             // The change had no effect, and is no longer open.
             self.check_change(open.invoked, alarm, activates, false)?;
@@ -346,12 +354,20 @@ impl AlarmsCheck {
         }
         let (kind, may_be) = match status {
             Status::NoSpace | Status::NoMemory if !open.is_costly => {
-                return Err(format!("\"{status}\", but the request adds no data"));
+                return Err(
+                    finding!("a request fails with \"{status}\"").but(Source::History, "the request adds no data")
+                );
             }
             Status::DiskFull if self.has_full_disks => return Ok(()),
-            Status::DiskFull => return Err(format!("\"{status}\", but no disk was full")),
+            Status::DiskFull => {
+                return Err(finding!("a request fails with \"{status}\"").but(Source::Faults, "no disk was full"));
+            }
             Status::NoMemory if self.has_low_memory => return Ok(()),
-            Status::NoMemory => return Err(format!("\"{status}\", but no member was low on memory")),
+            Status::NoMemory => {
+                return Err(
+                    finding!("a request fails with \"{status}\"").but(Source::Faults, "no member was low on memory")
+                );
+            }
             Status::NoSpace => (NOSPACE, open.is_costly),
             Status::Corrupt => (CORRUPT, open.is_write),
             _ => return Ok(()),
@@ -362,7 +378,8 @@ impl AlarmsCheck {
         if kind == NOSPACE && self.has_quota {
             let is_for_memory = self.resources.as_ref().is_some_and(|it| it.may_have_raised_nospace);
             if !is_for_memory && self.quota_use.as_ref().is_some_and(|quota| !quota.may_have_alarm()) {
-                return Err(format!("\"{status}\", but no store has come near its quota"));
+                return Err(finding!("a request fails with \"{status}\"")
+                    .but(Source::History, "no store has come near its quota"));
             }
             if !self.is_simulated {
                 return Ok(());
@@ -372,7 +389,7 @@ impl AlarmsCheck {
         if may_be && self.alarms.iter().any(|(alarm, known)| alarm.0 == kind && may_be_on(known)) {
             return Ok(());
         }
-        Err(format!("\"{status}\", but no alarm forbade the operation"))
+        Err(finding!("a request fails with \"{status}\"").but(Source::History, "no alarm forbade the operation"))
     }
 
     /// Records the rejection of an operation that was invoked at `since`. An alarm of that type was active, and still
@@ -444,9 +461,7 @@ impl ModelChecker for AlarmsCheck {
     fn interest(&self) -> Interest {
         let stores = Interest::OPERATIONS.and(Interest::CHANGES);
         match (&self.resources, &self.quota_use) {
-            (Some(_), _) => {
-                stores.and(Interest::WALS).and(Interest::CALLS).and(Interest::DISKS).and(Interest::STEP_ENDS)
-            }
+            (Some(_), _) => stores.and(Interest::IO).and(Interest::DISKS).and(Interest::STEP_ENDS),
             (None, quota) if quota.is_some() || self.is_simulated => stores.and(Interest::WALS),
             (None, _) => Interest::OPERATIONS,
         }
@@ -463,7 +478,7 @@ impl ModelChecker for AlarmsCheck {
             _ => Ok(()),
         };
         let of_resources = self.resources.as_mut().map_or(Ok(()), |it| it.check(seen, cluster, &mut self.excuses));
-        checked.and(of_resources).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        checked.and(of_resources).map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

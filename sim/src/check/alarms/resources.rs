@@ -16,7 +16,7 @@ use detcd_core::{MemoryUse, StoreView};
 use super::disk_space::DiskSpace;
 use super::{Demand, NOMEMORY};
 use crate::check::cluster_model::{ClusterModel, MemberModel};
-use crate::check::{CheckConfig, Excuse, Excuses};
+use crate::check::{CheckConfig, Excuse, Excuses, Finding, Source};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -71,10 +71,10 @@ impl Resources {
         }
     }
 
-    pub fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel, excuses: &mut Excuses) -> Result<(), String> {
+    pub fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel, excuses: &mut Excuses) -> Result<(), Finding> {
         let (machine, checked) = match seen.what {
             Observation::Stepped { machine, view, .. } => {
-                let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine]);
+                let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine], view);
                 (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
             }
             Observation::Io { machine, event } => {
@@ -91,10 +91,10 @@ impl Resources {
             }
             _ => return Ok(()),
         };
-        checked.map_err(|what| format!("{machine} {what}"))
+        checked.map_err(|what| what.by(machine))
     }
 
-    fn stepped(&mut self, machine: MachineId, cluster: &ClusterModel, view: &StoreView) -> Result<(), String> {
+    fn stepped(&mut self, machine: MachineId, cluster: &ClusterModel, view: &StoreView) -> Result<(), Finding> {
         if !self.has_low_memory {
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl Resources {
         let owners: Vec<NodeId> = owners.collect();
         let was_low = |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(|owner| self.has_been_low[owner]);
         if let Some(owner) = owners.iter().find(|owner| !was_low(owner)) {
-            return Err(format!(
+            return Err(finding!(
                 "has the alarm NOMEMORY of {}, which was never low on memory",
                 cluster.ids.name(*owner)
             ));
@@ -135,7 +135,7 @@ impl Resources {
         model: &MemberModel,
         event: IoEvent<'_>,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match event {
             IoEvent::MemoryMeasured(memory) => self.measured(machine, model, memory),
@@ -149,7 +149,7 @@ impl Resources {
                 let (name, adds_data) = (|| call.name.replace('_', " "), call.demand == Demand::Data);
                 let checked = match error {
                     None if adds_data && call.was_always_low => {
-                        return Err(format!("accepts a {} request although it is low on memory", name()));
+                        return Err(finding!("accepts a {} request although it is low on memory", name()));
                     }
                     Some(Status::NoMemory) if !call.was_ever_low && call.may_have_met_alarm => {
                         excuses.count(Excuse::NoMemory);
@@ -160,12 +160,13 @@ impl Resources {
                     }
                     Some(Status::DiskFull) => {
                         excuses.count(Excuse::DiskFull);
-                        self.disk_space.check_refusal(call.arrived_at, now, call.demand)
+                        self.disk_space.check_refusal(machine, call.arrived_at, now, call.demand)
                     }
                     _ => Ok(()),
                 };
                 let error = error.map(Status::message).unwrap_or_default();
-                return checked.map_err(|why| format!("fails a {} request with \"{error}\", but {why}", name()));
+                return checked
+                    .map_err(|why| finding!("fails a {} request with \"{error}\"", name()).but(Source::State, why));
             }
             _ => self.disk_space.io(now, machine, model, event),
         }

@@ -11,7 +11,7 @@ use crate::observe::IoEvent;
 fn judge(has_quota: bool, events: &[HistoryEvent]) -> Result<(), String> {
     let mut alarms = Alarms::new(&CheckConfig { has_quota, ..CheckConfig::new(3) });
     // Time goes on with every event.
-    (1..).zip(events).try_for_each(|(at, event)| alarms.checker.take(at, event))
+    (1..).zip(events).try_for_each(|(at, event)| alarms.checker.take(at, event)).map_err(|finding| finding.to_string())
 }
 
 fn ask(op: u64, action: AlarmAction, kind: pb::AlarmType) -> HistoryEvent {
@@ -79,7 +79,7 @@ fn a_put_does_not_succeed_while_an_alarm_is_certainly_on() {
 
 #[test]
 fn nothing_is_refused_without_a_reason() {
-    let wrong = Err("\"etcdserver: mvcc: database space exceeded\", but no alarm forbade the operation".to_string());
+    let wrong = Err(format!("a request fails with \"{}\", but no alarm forbade the operation", Status::NoSpace));
     assert_eq!(judge(false, &[put(2), failed(2, NO_SPACE)]), wrong);
     assert_eq!(judge(true, &[put(2), failed(2, NO_SPACE)]), Ok(()), "a quota may be reached");
     assert_eq!(judge(false, &[on(1), put(2), failed(2, NO_SPACE)]), Ok(()));
@@ -116,7 +116,10 @@ fn who_is_refused_finds_an_alarm_until_somebody_may_have_put_it_off() {
 #[test]
 fn a_disk_is_full_only_where_one_may_be() {
     let refused = [put(1), failed(1, Status::DiskFull)];
-    assert_eq!(judge(true, &refused), Err("\"etcdserver: no space left on device\", but no disk was full".into()));
+    assert_eq!(
+        judge(true, &refused),
+        Err("a request fails with \"etcdserver: no space left on device\", but no disk was full".into())
+    );
     let mut alarms = Alarms::new(&CheckConfig { has_full_disks: true, ..CheckConfig::new(3) });
     assert_eq!(refused.iter().try_for_each(|event| alarms.checker.take(1, event)), Ok(()));
 }

@@ -31,7 +31,7 @@ use detcd_core::{NodeStatus, Note, Role, StoreView};
 
 use self::names::{Object, history_of};
 use self::times::Step;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{HistoryEvent, Nanos};
 use crate::key_file::KeyFile;
 use crate::machine::MachineId;
@@ -154,10 +154,10 @@ impl Archived {
         }
     }
 
-    fn changed(&mut self, now: Nanos, objects: &Store, change: ArchiveChange<'_>) -> Result<(), String> {
+    fn changed(&mut self, now: Nanos, objects: &Store, change: ArchiveChange<'_>) -> Result<(), Finding> {
         let history = match change {
             ArchiveChange::Sent { name, body, has_key: true, .. } if body.get(9 + name.len()) == Some(&0) => {
-                return Err(format!("{name} is plaintext, although its member has a key"));
+                return Err(finding!("{name} is plaintext").although(Source::Archive, "its member has a key"));
             }
             ArchiveChange::Sent { machine, name, body, .. } => return self.sent(machine, name, body, objects),
             ArchiveChange::Stored(name) => {
@@ -176,7 +176,7 @@ impl Archived {
             }
             ArchiveChange::Refused(machine, name) => match self.is_cloned(self.history_of(name)?) {
                 true => return Ok(()),
-                false => return Err(format!("{machine} takes {name} for foreign")),
+                false => return Err(finding!("{machine} takes {name} for foreign").about(machine)),
             },
             ArchiveChange::Restorable { machine, history, point, keys, may_be_unaware } => {
                 let is_first = self.promise(machine, history, point, keys, may_be_unaware);
@@ -204,15 +204,15 @@ impl Archived {
     }
 
     /// Returns the history of an object. Only a clone justifies a second one.
-    fn history_of(&self, name: &str) -> Result<History, String> {
+    fn history_of(&self, name: &str) -> Result<History, Finding> {
         let is_expected = |history: &History| match history.branch.checked_sub(1) {
             Some(branch) => self.is_cloned(History { branch, ..*history }),
             None => self.histories.keys().all(|other| other.trunk() == *history),
         };
-        history_of(name).filter(is_expected).ok_or_else(|| format!("{name} is in an unexpected history"))
+        history_of(name).filter(is_expected).ok_or_else(|| finding!("{name} is in an unexpected history"))
     }
 
-    fn sent(&mut self, machine: MachineId, name: &str, body: &Bytes, objects: &Store) -> Result<(), String> {
+    fn sent(&mut self, machine: MachineId, name: &str, body: &Bytes, objects: &Store) -> Result<(), Finding> {
         let Some(Object::Segment(entries)) = Object::parse(name) else { return Ok(()) };
         let process = &self.processes[&machine];
         let steps = process.steps.iter().filter(|step| entries.contains(&step.end.index));
@@ -231,10 +231,9 @@ impl Archived {
             };
             had && self.stored_at[*other] < process.started_at && history_of(other) == history_of(name)
         };
-        objects
-            .keys()
-            .find(had_first)
-            .map_or(Ok(()), |other| Err(format!("{machine} uploads the entries of {other} again, as {name}")))
+        objects.keys().find(had_first).map_or(Ok(()), |other| {
+            Err(finding!("{machine} uploads the entries of {other} again, as {name}").about(machine))
+        })
     }
 
     /// Deletes an object from the copy, and the lost bases that would have been deleted before it.
@@ -302,7 +301,7 @@ impl Checker for Archived {
                 self.stepped(seen.at, machine, notes.all(), status, view)
             }
             Observation::Kernel(KernelEvent::Archive(objects, change)) => {
-                return self.changed(seen.at, objects, change).map_err(|what| Violation::safety(NAME, seen.at, what));
+                return self.changed(seen.at, objects, change).map_err(|what| what.safety(NAME, seen.at));
             }
             _ => {}
         }

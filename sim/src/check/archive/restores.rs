@@ -13,7 +13,7 @@ use detcd_core::{NodeConfig, StoreView};
 
 use super::times::Times;
 use super::{Archived, Expected, Store};
-use crate::check::Excuse;
+use crate::check::{Excuse, Finding, Source};
 use crate::history::Nanos;
 use crate::key_file::{KEYS, key_bytes};
 use crate::machine::MachineId;
@@ -37,11 +37,12 @@ impl Archived {
         machine: MachineId,
         history: History,
         revision: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let expected = &self.histories[&history];
         let restore = |objects, revision| {
             let mut archive = open(objects, history, self.kept_keys[&machine].iter().copied())?;
-            self.check_revision(&mut archive, revision).map_err(|why| format!("{why}; {machine} has reported it"))
+            self.check_revision(&mut archive, revision)
+                .map_err(|why| why.but(Source::Archive, format!("{machine} has reported it")).about(machine))
         };
         if self.is_retained(revision, now) {
             restore(objects, revision)?;
@@ -59,24 +60,25 @@ impl Archived {
             if let Some(after) = self.check_time(&mut archive, &times, *unix_ms)?
                 && (after < *before || after > *before && !times.has_first_stamp(after, *unix_ms))
             {
-                return Err(format!("time {unix_ms} has selected revision {before}, and now selects {after}"));
+                return Err(finding!("time {unix_ms} has selected revision {before}, and now selects {after}")
+                    .about_revision(before));
             }
         }
         Ok(())
     }
 
-    pub(super) fn check_end(&mut self, now: Nanos, objects: &Store, index: Option<LogIndex>) -> Result<(), String> {
+    pub(super) fn check_end(&mut self, now: Nanos, objects: &Store, index: Option<LogIndex>) -> Result<(), Finding> {
         let histories: BTreeSet<History> = self.histories.keys().copied().chain(objects.histories()).collect();
         histories.iter().try_for_each(|history| self.check_history(now, *history, true))?;
         let Some((history, index)) = histories.last().zip(index) else { return Ok(()) };
         let newest = open(objects, *history, 1..=KEYS)?.restore(Target::Newest);
-        match newest.map_err(|error| format!("the newest revision cannot be restored: {error}"))? {
-            view if view.applied() < index => Err(format!("the archive ends before entry {index}")),
+        match newest.map_err(|error| finding!("the newest revision cannot be restored: {error}"))? {
+            view if view.applied() < index => Err(finding!("the archive ends before entry {index}").about(index)),
             view => self.check_state(&view),
         }
     }
 
-    pub(super) fn check_history(&mut self, now: Nanos, history: History, has_ended: bool) -> Result<(), String> {
+    pub(super) fn check_history(&mut self, now: Nanos, history: History, has_ended: bool) -> Result<(), Finding> {
         let forked_at = self.histories.entry(history).or_default().forked_at;
         let is_cloned = forked_at.is_some();
         self.excuses.count_if(is_cloned, Excuse::ArchiveOfClone);
@@ -105,63 +107,78 @@ impl Archived {
                 self.histories.entry(history).or_default().selected.extend(lasting.map(|it| (unix_ms, it)));
             }
         }
-        archive.problems().first().filter(|_| !is_cloned).map_or(Ok(()), |problem| Err(problem.to_string()))
+        archive.problems().first().filter(|_| !is_cloned).map_or(Ok(()), |problem| Err(finding!("{problem}")))
     }
 
-    fn check_spans(&self, now: Nanos, spans: &[Span], expected: &Expected) -> Result<(), String> {
+    fn check_spans(&self, now: Nanos, spans: &[Span], expected: &Expected) -> Result<(), Finding> {
         let is_offered = |revision| spans.iter().any(|it| (it.bases[0].revision..=it.last.revision).contains(revision));
         let shared = ..expected.forked_at.unwrap_or(Revision::MAX);
         for (revision, machine) in expected.promised.range(shared).rev() {
             if !self.is_retained(*revision, now) {
                 break;
             } else if !is_offered(revision) {
-                return Err(format!("revision {revision} cannot be restored, although {machine} has reported that"));
+                return Err(finding!("revision {revision} cannot be restored")
+                    .although(Source::Archive, format!("{machine} has reported that"))
+                    .about_revision(revision)
+                    .about(machine));
             }
         }
         for (machine, (after, last)) in &expected.unbroken {
             let ends_early = |end: &Point| (*after..*last).contains(&end.index) && shared.contains(&end.revision);
             if let Some(end) = spans.iter().map(|span| span.last).find(ends_early) {
-                return Err(format!("there is a gap after entry {}, although {machine} had the next", end.index));
+                return Err(finding!("there is a gap after entry {}", end.index)
+                    .although(Source::Archive, format!("{machine} had the next"))
+                    .about(end.index)
+                    .about(machine));
             }
         }
         Ok(())
     }
 
-    fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), String> {
+    fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), Finding> {
         match archive.restore(Target::Revision(revision)) {
             Ok(view) if view.revision() == revision => self.check_state(&view),
-            Ok(view) => Err(format!("revision {revision} is restored as revision {}", view.revision())),
-            Err(error) => Err(format!("revision {revision} cannot be restored: {error}")),
+            Ok(view) => Err(finding!("revision {revision} is restored as revision {}", view.revision())
+                .about_revision(revision)
+                .about_revision(view.revision())),
+            Err(error) => Err(finding!("revision {revision} cannot be restored: {error}").about_revision(revision)),
         }
     }
 
     /// Returns the revision that a time selects, if it selects one.
-    fn check_time(&self, archive: &mut Archive<'_>, times: &Times, unix_ms: u64) -> Result<Option<Revision>, String> {
+    fn check_time(&self, archive: &mut Archive<'_>, times: &Times, unix_ms: u64) -> Result<Option<Revision>, Finding> {
         let is_offered = |span: &Span| (span.bases[0].unix_ms..span.last.unix_ms).contains(&unix_ms);
         match archive.restore(Target::Time(unix_ms)) {
             Ok(view) => {
                 let revision = view.revision();
                 let checked = times.check(unix_ms, view.applied(), revision);
-                checked.map_err(|why| format!("time {unix_ms} selects revision {revision}, but {why}"))?;
+                checked.map_err(|why| {
+                    finding!("time {unix_ms} selects revision {revision}")
+                        .but(Source::Archive, why)
+                        .about_revision(revision)
+                })?;
                 self.check_state(&view).map(|()| Some(revision))
             }
             Err(error) if archive.spans().iter().any(is_offered) && times.is_unambiguous(unix_ms) => {
-                Err(format!("time {unix_ms} cannot be restored: {error}"))
+                Err(finding!("time {unix_ms} cannot be restored: {error}"))
             }
             Err(_) => Ok(None),
         }
     }
 
-    fn check_state(&self, view: &StoreView) -> Result<(), String> {
+    fn check_state(&self, view: &StoreView) -> Result<(), Finding> {
         let config = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
         let bumped = Revisions { bump: 1_000, mark_compacted: true };
         let restored = restore_view(view, &config, bumped).map_err(|error| error.to_string())?;
         self.check_keys(view.revision(), &restored.view())
     }
 
-    fn check_keys(&self, revision: Revision, restored: &StoreView) -> Result<(), String> {
+    fn check_keys(&self, revision: Revision, restored: &StoreView) -> Result<(), Finding> {
         let count = usize::try_from(revision - 1).unwrap_or(usize::MAX);
-        let revisions = self.revisions.get(..count).ok_or(format!("revision {revision} has never existed"))?;
+        let revisions = self
+            .revisions
+            .get(..count)
+            .ok_or(finding!("revision {revision} has never existed").about_revision(revision))?;
         let mut keys: BTreeMap<&Bytes, &KeyValue> = BTreeMap::new();
         for event in revisions.iter().flat_map(|(_, events)| events.iter()) {
             let Some(kv) = &event.kv else { continue };
@@ -172,10 +189,11 @@ impl Archived {
         }
         match keys.iter().find(|(key, kv)| restored.get(key).as_ref() != Some(**kv)) {
             Some((key, _)) => {
-                Err(format!("revision {revision} restores another {} than clients saw", key.escape_ascii()))
+                Err(finding!("revision {revision} restores another {} than clients saw", key.escape_ascii())
+                    .about_revision(revision))
             }
             None if restored.key_count() != keys.len() as u64 => {
-                Err(format!("revision {revision} restores extra keys"))
+                Err(finding!("revision {revision} restores extra keys").about_revision(revision))
             }
             None if restored.digest() != restored.recompute_digest() => Err("a restored digest is wrong".into()),
             None => Ok(()),

@@ -34,7 +34,7 @@ use detcd_core::types::{NodeId, Revision};
 use detcd_core::{Effect, Note, Phase, Role, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -116,7 +116,7 @@ impl Member {
     }
 
     /// Checks after a step that it does not owe a proposal for too long.
-    fn check_due(&mut self, model: &MemberModel, view: &StoreView) -> Result<(), String> {
+    fn check_due(&mut self, model: &MemberModel, view: &StoreView) -> Result<(), Finding> {
         let (kept, between, checks) = match self.mode {
             AutoCompaction::Off => return Ok(()),
             AutoCompaction::Revisions { kept, every } => (kept, every.max(CHECK_INTERVAL_MIN), 1),
@@ -140,7 +140,7 @@ impl Member {
             other => other.unwrap_or((compacted, next, 0)),
         });
         match self.owes {
-            Some((.., done)) if done >= checks => Err(format!("proposes no auto-compaction in {done} checks")),
+            Some((.., done)) if done >= checks => Err(finding!("proposes no auto-compaction in {done} checks")),
             _ => Ok(()),
         }
     }
@@ -167,7 +167,7 @@ impl Member {
     }
 
     /// Checks an auto-compaction that it proposes.
-    fn proposes(&mut self, at: Nanos, revision: Revision, clock: ClockError) -> Result<(), String> {
+    fn proposes(&mut self, at: Nanos, revision: Revision, clock: ClockError) -> Result<(), Finding> {
         let (at, clock) = self.time(at, clock);
         if !self.leads {
             return Err("although it does not lead".into());
@@ -176,17 +176,18 @@ impl Member {
             AutoCompaction::Off => return Err("although it may not do that by itself".into()),
             AutoCompaction::Revisions { kept, every } => {
                 if revision > self.newest - kept {
-                    return Err(format!("although it keeps {kept} and the newest is {}", self.newest));
+                    return Err(finding!("although it keeps {kept} and the newest is {}", self.newest));
                 }
                 every
             }
             AutoCompaction::Periodic(period) => {
                 let Some(reached) = self.reached_at(revision) else {
-                    return Err(format!("which it does not know: the newest is {}", self.newest));
+                    return Err(finding!("which it does not know: the newest is {}", self.newest));
                 };
                 if at - reached < clock.least(period) {
                     let (age_ms, period_ms) = ((at - reached) / 1_000_000, period.as_millis());
-                    return Err(format!("which it reached {age_ms} ms before, although it keeps {period_ms} ms"));
+                    return Err(finding!("which it reached {age_ms} ms before")
+                        .although(Source::Settings, format!("it keeps {period_ms} ms")));
                 }
                 period.min(PERIOD_MAX) / LOOKS_PER_PERIOD
             }
@@ -194,7 +195,8 @@ impl Member {
         match self.proposed.replace(at).map(|before| at - before) {
             Some(passed) if passed < clock.least(between) => {
                 let (passed_ms, between_ms) = (passed / 1_000_000, between.as_millis());
-                Err(format!("{passed_ms} ms after it did so before, although it looks every {between_ms} ms"))
+                Err(finding!("{passed_ms} ms after it did so before")
+                    .although(Source::Settings, format!("it looks every {between_ms} ms")))
             }
             _ => Ok(()),
         }
@@ -238,7 +240,7 @@ impl FromConfig for CompactionsCheck {
 
 impl CompactionsCheck {
     /// Takes one line of a history.
-    fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
+    fn take(&mut self, event: &HistoryEvent) -> Result<(), Finding> {
         match event {
             HistoryEvent::Invoke { op, request: Request::Compact(compact), .. } if self.members.is_some() => {
                 self.asked.insert(*op, compact.revision);
@@ -247,16 +249,18 @@ impl CompactionsCheck {
                 self.asked.remove(op);
                 self.unanswered.values_mut().for_each(|ops| ops.retain(|other| other != op));
                 if let Some((revision, _)) = self.unanswered.iter().find(|(_, ops)| ops.is_empty()) {
-                    return Err(format!(
-                        "operation {} compacted revision {revision}, but failed with \"{status}\"",
-                        op.0
-                    ));
+                    return Err(finding!("operation {} compacted revision {revision}", op.0)
+                        .but(Source::History, format!("failed with \"{status}\""))
+                        .about(op)
+                        .about_revision(revision));
                 }
             }
             HistoryEvent::Return { op, .. } => self.unanswered.retain(|_, ops| !ops.contains(op)),
             HistoryEvent::Revision { revision, .. } => self.head = *revision,
             HistoryEvent::Compaction { revision } if *revision > self.head => {
-                return Err(format!("revision {revision} was compacted, but the newest is {}", self.head));
+                return Err(finding!("revision {revision} was compacted")
+                    .but(Source::History, format!("the newest is {}", self.head))
+                    .about_revision(revision));
             }
             _ => {}
         }
@@ -264,7 +268,7 @@ impl CompactionsCheck {
     }
 
     /// Checks the notes of a step.
-    fn step(&mut self, at: Nanos, machine: MachineId, model: &MemberModel, notes: &[Note]) -> Result<(), String> {
+    fn step(&mut self, at: Nanos, machine: MachineId, model: &MemberModel, notes: &[Note]) -> Result<(), Finding> {
         let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) else { return Ok(()) };
         for note in notes {
             if let Note::Compacted { proposer, request, .. } = *note {
@@ -273,7 +277,11 @@ impl CompactionsCheck {
             match *note {
                 Note::Role { role, .. } => (member.leads, member.owes) = (role == Role::Leader, None),
                 Note::CompactionProposed { revision, request } => {
-                    let say = |why| format!("{machine} proposed by itself to compact revision {revision}, {why}");
+                    let say = |why| {
+                        finding!("{machine} proposed by itself to compact revision {revision}, ")
+                            .about_revision(revision)
+                            .then(why)
+                    };
                     member.proposes(at, revision, self.clock).map_err(say)?;
                     let timeout = model.config.as_ref().map_or(0, |config| nanos(config.request_timeout()));
                     (member.in_flight, member.owes) = (member.now.map(|now| (request, now + timeout)), None);
@@ -306,14 +314,14 @@ impl CompactionsCheck {
         }
     }
 
-    fn judge(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), String> {
+    fn judge(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Finding> {
         match seen.what {
             Observation::History(event) => self.take(event)?,
             Observation::Opened { machine } | Observation::Crashed { machine } => self.forget(machine),
             Observation::Stepped { machine, notes, view, .. } => {
                 self.step(seen.at, machine, &cluster[machine], notes.with_rare())?;
                 if self.members.is_some() && view.compacted() > self.compacted {
-                    return Err(format!("{machine} is compacted at {}, which no entry explains", view.compacted()));
+                    return Err(finding!("{machine} is compacted at {}, which no entry explains", view.compacted()));
                 }
                 // A step proposes before it applies entries, so the new revision is recorded afterwards.
                 if let Some(member) = self.members.as_mut().map(|members| &mut members[machine]) {
@@ -328,7 +336,7 @@ impl CompactionsCheck {
                     && members[machine].leads
                     && !matches!(out.effects.last(), Some(Effect::Halt(_))) =>
             {
-                members[machine].check_due(&cluster[machine], view).map_err(|what| format!("{machine} {what}"))?;
+                members[machine].check_due(&cluster[machine], view).map_err(|what| what.by(machine))?;
             }
             _ => {}
         }
@@ -338,10 +346,10 @@ impl CompactionsCheck {
 
 /// Checks an applied compaction of `revision`. `own` is the revision of the auto-compaction with the same request ID,
 /// if there is one.
-fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), String> {
+fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), Finding> {
     match own {
         Some(own) if own == revision => Ok(()),
-        Some(own) => Err(format!("which is for revision {own}")),
+        Some(own) => Err(finding!("which is for revision {own}").about_revision(own)),
         None if asked.values().any(|asked| *asked == revision) => Ok(()),
         None => Err("for which no client asked, and which it did not propose by itself".into()),
     }
@@ -359,7 +367,7 @@ impl ModelChecker for CompactionsCheck {
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {
-        self.judge(seen, cluster).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        self.judge(seen, cluster).map_err(|finding| finding.safety(NAME, seen.at))
     }
 }
 

@@ -6,6 +6,7 @@ use detcd_core::encryption::{KeyId, Keyring};
 use detcd_core::{HaltReason, Node, NodeConfig, RecoveryOutcome};
 
 use super::format::{Format, TAG_BYTES};
+use crate::check::{Finding, Source};
 use crate::disk::Disk;
 use crate::faults::swarm::one_of;
 use crate::key_file::KeyFile;
@@ -23,7 +24,7 @@ pub(in crate::check) fn has_encrypted_files(disk: &Disk) -> bool {
 }
 
 /// Checks that all data is under `key`, both now and after a power loss that undoes everything it can.
-pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String> {
+pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), Finding> {
     for (disk, when) in [(disk, ""), (&disk.only_durable(), "after a power loss, ")] {
         for file in disk.files() {
             let Some(format) = Format::of(file) else { continue };
@@ -33,11 +34,15 @@ pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String>
                 end += message.bytes as u64;
                 if used != key && !message.is_preamble() {
                     let what = if used.is_some() { "data under a previous key" } else { "plaintext" };
-                    return Err(format!("reports a complete rewrite, but {when}{file} has {what}"));
+                    return Err(finding!("reports a complete rewrite")
+                        .but(Source::Disk, format!("{when}{file} has {what}"))
+                        .about_file(file));
                 }
             }
             if !super::is_zero(&disk.peek(file, end, TAIL_BYTES)) {
-                return Err(format!("reports a complete rewrite, but {when}{file} has data after its last record"));
+                return Err(finding!("reports a complete rewrite")
+                    .but(Source::Disk, format!("{when}{file} has data after its last record"))
+                    .about_file(file));
             }
         }
     }
@@ -45,7 +50,7 @@ pub(super) fn check_files(disk: &Disk, key: Option<KeyId>) -> Result<(), String>
 }
 
 /// Checks that recovery halts, before any write, on a wrong key and on a forged tag in each file.
-pub(super) fn check_refusals(disk: &Disk, config: &NodeConfig, keyring: &Keyring, draw: u64) -> Result<(), String> {
+pub(super) fn check_refusals(disk: &Disk, config: &NodeConfig, keyring: &Keyring, draw: u64) -> Result<(), Finding> {
     let is_refusal = |trial| matches!(trial, RecoveryOutcome::Halts(HaltReason::Encryption { .. }));
     let wrong = KeyFile { active: one_of(draw, &[None, Some(0)]), ..KeyFile::default() }.keyring();
     // The loss of all segments must not hide that the key is wrong.
@@ -76,7 +81,7 @@ pub(super) fn check_refusals(disk: &Disk, config: &NodeConfig, keyring: &Keyring
             Ok(bytes.into())
         };
         if !is_refusal(Node::try_open(config.clone(), keyring, disk.listing(), &read)) && was_read.get() {
-            return Err(format!("would not refuse to start with a forged tag in {forged}"));
+            return Err(finding!("would not refuse to start with a forged tag in {forged}").about_file(forged));
         }
     }
     Ok(())

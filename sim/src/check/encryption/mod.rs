@@ -19,7 +19,7 @@ use ring::aead::LessSafeKey;
 
 pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
-use super::{CheckConfig, Checker, Interest, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, Violation};
 use crate::disk::{Disk, MARKS_FILE};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
@@ -93,7 +93,7 @@ impl Encryption {
         machine: MachineId,
         (file, mut offset, mut rest): (&str, u64, Bytes),
         disk: &Disk,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         // Recovery zeroes a torn tail, and writes the records before it again.
         let is_recovering = self.members[machine].config.is_none();
         let is_old = || is_zero(&rest) || disk.peek(file, offset, rest.len() as u64) == rest;
@@ -127,7 +127,7 @@ impl Encryption {
     }
 
     /// Checks one message, and returns its master key.
-    fn decrypt(&mut self, machine: MachineId, name: &str, message: &Message) -> Result<Option<KeyId>, String> {
+    fn decrypt(&mut self, machine: MachineId, name: &str, message: &Message) -> Result<Option<KeyId>, Finding> {
         let streams = &mut self.members[machine].streams;
         let end = (message.offset + message.bytes as u64, message.crc);
         if let Some(envelope) = message.envelope().filter(|it| streams.get(name).is_none_or(|own| own.salt != it.salt))
@@ -149,13 +149,13 @@ impl Encryption {
         Ok(Some(stream.master))
     }
 
-    fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>, draw: u64) -> Result<(), String> {
+    fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>, draw: u64) -> Result<(), Finding> {
         let (member, status) = (&mut self.members[machine], step.status.encryption);
         let is_new = std::mem::replace(&mut member.status, status) != status;
         self.version = self.version.max(step.view.version());
         let is_reversible = &mut self.is_reversible[machine];
         if !member.streams.is_empty() && is_reversible.replace(false) == Some(true) && self.version < SINCE_VERSION {
-            return Err(format!("turns encryption on at cluster version {}", self.version));
+            return Err(finding!("turns encryption on at cluster version {}", self.version));
         }
         if step.status.readiness == Readiness::Ready && step.status.durable >= step.status.applied && self.version > 1 {
             is_reversible.get_or_insert(true);
@@ -164,7 +164,7 @@ impl Encryption {
             (EncryptionState::Blocked, _)
                 if step.view.version() >= SINCE_VERSION && step.status.phase != Phase::Stopping =>
             {
-                Err(format!("does not encrypt at cluster version {}", step.view.version()))
+                Err(finding!("does not encrypt at cluster version {}", step.view.version()))
             }
             (EncryptionState::Complete, Some(config)) if is_new => {
                 member.is_strict = status.key == member.active;
@@ -180,7 +180,7 @@ impl Encryption {
         }
     }
 
-    fn io(&mut self, machine: MachineId, event: IoEvent<'_>, at: u64) -> Result<(), String> {
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>, at: u64) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match event {
             IoEvent::Keys(keys) => {
@@ -192,7 +192,7 @@ impl Encryption {
             IoEvent::Recovered(config) => member.config = Some(config.clone()),
             IoEvent::DiskIssued { action: DiskAction::Append { file, offset, bytes }, disk, .. } => {
                 let checked = self.written(machine, (file, *offset, bytes.clone()), disk);
-                return checked.map_err(|what| format!("writes {what} to {file}"));
+                return checked.map_err(|what| finding!("writes {what} to {file}").about_file(file));
             }
             IoEvent::DiskIssued { action: DiskAction::Rename { from, to }, .. } => {
                 let stream = member.streams.remove(&**from);
@@ -227,7 +227,7 @@ impl Checker for Encryption {
             Observation::Damaged { machine, .. } => self.is_reversible[machine] = Some(false),
             Observation::Io { machine, event } if self.is_used => {
                 let checked = self.io(machine, event, seen.at);
-                checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))?;
+                checked.map_err(|what| what.by(machine).safety(NAME, seen.at))?;
             }
             _ => {}
         }

@@ -20,7 +20,7 @@ use detcd_core::api::Response;
 use detcd_core::types::{LeaseId, Term};
 use detcd_core::{Effect, Instant, Mark, NodeConfig, NodeStatus, Note, Phase, Role, StoreView};
 
-use crate::check::{Excuse, Excuses};
+use crate::check::{Excuse, Excuses, Finding};
 use crate::history::{Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, StepOutput};
@@ -113,7 +113,7 @@ impl Deadlines {
         self.shared.asks.insert(op, (lease, BTreeSet::new()));
     }
 
-    pub(super) fn answered(&mut self, op: OpId, outcome: &Outcome) -> Result<(), String> {
+    pub(super) fn answered(&mut self, op: OpId, outcome: &Outcome) -> Result<(), Finding> {
         let Some((lease, had)) = self.shared.asks.remove(&op) else { return Ok(()) };
         let Outcome::Ok(Response::LeaseTimeToLive(response)) = outcome else { return Ok(()) };
         let (granted_s, ttl_s) = (response.granted_ttl, response.ttl);
@@ -122,13 +122,15 @@ impl Deadlines {
         if !is_seen || (granted_s, ttl_s) == (0, -1) || had.iter().any(fits) {
             return Ok(());
         }
-        Err(format!(
+        Err(finding!(
             "operation {} was told that lease {lease} has {ttl_s} of {granted_s} s left, as on no leader",
             op.0
-        ))
+        )
+        .about(op)
+        .about(lease))
     }
 
-    pub(super) fn observe(&mut self, seen: &Observed<'_>, excuses: &mut Excuses) -> Result<(), String> {
+    pub(super) fn observe(&mut self, seen: &Observed<'_>, excuses: &mut Excuses) -> Result<(), Finding> {
         match seen.what {
             Observation::Io { machine, event: IoEvent::Recovered(config) } => {
                 self.has_unseen_clock |= !self.shows_clock[machine];
@@ -143,7 +145,7 @@ impl Deadlines {
                 }
                 if let Some(member) = self.members[machine].as_mut().filter(|it| it.leads || it.leadership.is_some()) {
                     let checked = member.finished(seen.at, step, &mut self.shared, excuses);
-                    return checked.map_err(|what| format!("{machine} {what}"));
+                    return checked.map_err(|what| what.by(machine));
                 }
             }
             _ => {}
@@ -171,7 +173,7 @@ impl Member {
         &StepOutput { now, wakeup, out, view, .. }: &StepOutput<'_>,
         shared: &mut Shared,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         self.record_asks(now, shared);
         for note in &out.notes {
             match *note {
@@ -181,7 +183,7 @@ impl Member {
                 Note::Applied { term, .. } if self.elected_in == Some(term) => self.lead((at, now), view, shared),
                 Note::Applied { .. } | Note::Appended { .. } | Note::Durable { .. } => continue,
                 Note::LeaseExpired { lease, .. } if self.phase == Phase::Stopping => {
-                    return Err(format!("proposed the expiry of lease {lease} during its shutdown"));
+                    return Err(finding!("proposed the expiry of lease {lease} during its shutdown").about(lease));
                 }
                 Note::Mark(mark) if mark == Mark::RemovedMemberStays.text() => self.is_leaving = true,
                 _ => self.note(note, (at, now), view, shared)?,
@@ -238,7 +240,7 @@ impl Member {
         (at, now): (Nanos, Instant),
         view: &StoreView,
         shared: &mut Shared,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let interval = self.checkpoint_interval(now);
         let Some(Leadership { leases, in_flight, next_due, .. }) = &mut self.leadership else { return Ok(()) };
         let id = match *note {
@@ -264,9 +266,10 @@ impl Member {
                     let from = shared.checkpoints.entry((id, remaining_s)).or_default();
                     *from = lease.counted_from.max(*from);
                     if !lease.proposed(remaining_s, *count > 1, now, self.config.lease_checkpoint_interval) {
-                        return Err(format!(
+                        return Err(finding!(
                             "proposed a needless or wrong checkpoint of {remaining_s} s for lease {id}"
-                        ));
+                        )
+                        .about(id));
                     }
                 }
                 id
@@ -280,7 +283,7 @@ impl Member {
             Note::LeaseRenewed { lease: id } => {
                 let Some(lease) = leases.get_mut(&id) else { return Ok(()) };
                 if now >= lease.deadline {
-                    return Err(format!("renewed lease {id} after its deadline"));
+                    return Err(finding!("renewed lease {id} after its deadline").about(id));
                 }
                 *lease = Lease::new(lease.ttl_s, (at, now), now + seconds(lease.ttl_s), lease.has_checkpoint);
                 id
@@ -289,7 +292,7 @@ impl Member {
                 let Some(lease) = leases.get_mut(&id) else { return Ok(()) };
                 if now < lease.expiry_due {
                     let early_ms = (lease.expiry_due - now).as_millis();
-                    return Err(format!("proposed the expiry of lease {id} {early_ms} ms too early"));
+                    return Err(finding!("proposed the expiry of lease {id} {early_ms} ms too early").about(id));
                 }
                 lease.expiry_due = now + RETRY;
                 id
@@ -306,7 +309,7 @@ impl Member {
 
 impl Leadership {
     /// Checks that no proposal is overdue after a step at `now`, and that none is due before the next `wakeup`.
-    fn check_due(&mut self, now: Instant, wakeup: Instant) -> Result<(), String> {
+    fn check_due(&mut self, now: Instant, wakeup: Instant) -> Result<(), Finding> {
         if self.next_due > now && self.next_due >= wakeup {
             return Ok(());
         }
@@ -319,7 +322,7 @@ impl Leadership {
             if due <= now || due < wakeup {
                 let what = if due == lease.expiry_due { "expiry" } else { "checkpoint" };
                 let how = if due <= now { "did not propose" } else { "asks for no wakeup to propose" };
-                return Err(format!("{how} the {what} of lease {id} when it is due"));
+                return Err(finding!("{how} the {what} of lease {id} when it is due").about(id));
             }
             self.next_due = self.next_due.min(due);
         }
@@ -396,7 +399,7 @@ mod tests {
             leadership.check_due(Instant::from_millis(now_ms), Instant::from_millis(wakeup_ms))
         };
         assert_eq!(verdict(1_900, 2_000), Ok(()));
-        assert!(verdict(1_900, 2_001).expect_err("it oversleeps").contains("no wakeup"));
-        assert!(verdict(2_000, 2_100).expect_err("it is due").contains("did not propose the checkpoint"));
+        assert!(verdict(1_900, 2_001).expect_err("it oversleeps").to_string().contains("no wakeup"));
+        assert!(verdict(2_000, 2_100).expect_err("it is due").to_string().contains("did not propose the checkpoint"));
     }
 }

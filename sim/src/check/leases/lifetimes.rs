@@ -14,6 +14,7 @@ use detcd_core::types::{LeaseId, LogIndex, Term};
 use detcd_core::{Note, StoreView};
 
 use crate::check::model::Causes;
+use crate::check::{Finding, Source};
 use crate::history::{Nanos, Outcome};
 
 /// All leases of a run, by ID. ID 0 has the grants that leave the choice to the member.
@@ -64,7 +65,7 @@ impl Lifetimes {
     }
 
     /// Checks the outcome of an operation that was invoked at `from`.
-    pub fn returned(&mut self, from: Nanos, request: &Request, outcome: &Outcome) -> Result<(), String> {
+    pub fn returned(&mut self, from: Nanos, request: &Request, outcome: &Outcome) -> Result<(), Finding> {
         let (lease, is_grant) = match (request, outcome) {
             (Request::LeaseKeepAlive(keep), Outcome::Ok(Response::LeaseKeepAlive(kept))) if kept.ttl > 0 => {
                 return self.renewed(keep.id, from, kept.ttl);
@@ -79,17 +80,19 @@ impl Lifetimes {
         match outcome {
             // An end for which an expiry was proposed too counts as that expiry.
             Outcome::Ok(_) if !(causes.acknowledged() || !is_grant && has_ended) => {
-                Err(format!("a {what} of lease {lease:x} was acknowledged, but not applied"))
+                Err(finding!("a {what} of lease {lease:x} was acknowledged")
+                    .but(Source::Log, "not applied")
+                    .about(LeaseId(lease)))
             }
-            Outcome::Failed(status) if !causes.denied() => {
-                Err(format!("a {what} of lease {lease:x} was applied, but failed with \"{status}\""))
-            }
+            Outcome::Failed(status) if !causes.denied() => Err(finding!("a {what} of lease {lease:x} was applied")
+                .but(Source::History, format!("failed with \"{status}\""))
+                .about(LeaseId(lease))),
             _ => Ok(()),
         }
     }
 
     /// Checks that some lease with this ID got its whole TTL after `from`, or can still get it.
-    fn renewed(&mut self, lease: i64, from: Nanos, ttl_s: i64) -> Result<(), String> {
+    fn renewed(&mut self, lease: i64, from: Nanos, ttl_s: i64) -> Result<(), Finding> {
         let lifetimes = self.ids.get_mut(&lease).into_iter().flat_map(|id| id.lifetimes.iter_mut().rev());
         let met = lifetimes.take_while(|lifetime| lifetime.end.is_none_or(|(at, _)| at >= from));
         let fits = |lifetime: &&mut Lifetime| {
@@ -97,7 +100,9 @@ impl Lifetimes {
                 && lifetime.end.is_none_or(|(_, counted_from)| counted_from >= from)
         };
         let Some(lifetime) = met.filter(fits).last() else {
-            return Err(format!("a keepalive was promised {ttl_s} s, which no lease {lease:x} has got"));
+            return Err(
+                finding!("a keepalive was promised {ttl_s} s, which no lease {lease:x} has got").about(LeaseId(lease))
+            );
         };
         lifetime.renewed_from = lifetime.renewed_from.max(from);
         Ok(())
@@ -110,7 +115,7 @@ impl Lifetimes {
         notes: &[Note],
         view: &StoreView,
         counted_from: impl Fn(LeaseId) -> Nanos,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let entries = notes.iter().filter(|note| matches!(note, Note::Applied { .. })).count() as u64;
         let (mut applied, mut term) = (LogIndex(view.applied().0.saturating_sub(entries)), Term(0));
         let mut changed = Vec::new();
@@ -138,13 +143,17 @@ impl Lifetimes {
         if changed.is_empty() || view.applied() < self.index { Ok(()) } else { self.compare(&changed, view) }
     }
 
-    fn granted(&mut self, at: Nanos, lease: i64, index: LogIndex, ttl_s: Option<i64>) -> Result<(), String> {
+    fn granted(&mut self, at: Nanos, lease: i64, index: LogIndex, ttl_s: Option<i64>) -> Result<(), Finding> {
         if ![lease, 0].iter().any(|id| self.ids.get_mut(id).is_some_and(|id| id.grants.apply())) {
-            return Err(format!("entry {index} granted lease {lease:x}, which no request explains"));
+            return Err(finding!("entry {index} granted lease {lease:x}, which no request explains")
+                .about(index)
+                .about(LeaseId(lease)));
         }
         let lifetimes = &mut self.ids.entry(lease).or_default().lifetimes;
         if lifetimes.last().is_some_and(|lifetime| lifetime.end.is_none()) {
-            return Err(format!("entry {index} granted lease {lease:x}, which exists"));
+            return Err(finding!("entry {index} granted lease {lease:x}, which exists")
+                .about(index)
+                .about(LeaseId(lease)));
         }
         lifetimes.push(Lifetime {
             index,
@@ -158,10 +167,12 @@ impl Lifetimes {
         Ok(())
     }
 
-    fn ended(&mut self, at: Nanos, lease: i64, index: LogIndex, term: Term) -> Result<(), String> {
+    fn ended(&mut self, at: Nanos, lease: i64, index: LogIndex, term: Term) -> Result<(), Finding> {
         let Id { lifetimes, revocations, .. } = self.ids.entry(lease).or_default();
         let Some(lifetime) = lifetimes.last_mut().filter(|lifetime| lifetime.end.is_none()) else {
-            return Err(format!("entry {index} ended lease {lease:x}, which does not exist"));
+            return Err(finding!("entry {index} ended lease {lease:x}, which does not exist")
+                .about(index)
+                .about(LeaseId(lease)));
         };
         let expiry = std::mem::take(&mut lifetime.expiries).remove(&term);
         let counted_from = match expiry.filter(|from| *from >= lifetime.renewed_from) {
@@ -170,7 +181,9 @@ impl Lifetimes {
             None if revocations.apply() => Nanos::MAX,
             None => {
                 let why = if expiry.is_some() { "before the TTL of its last keepalive" } else { "without an expiry" };
-                return Err(format!("entry {index} ended lease {lease:x} {why}, and no revocation explains that"));
+                return Err(finding!("entry {index} ended lease {lease:x} {why}, and no revocation explains that")
+                    .about(index)
+                    .about(LeaseId(lease)));
             }
         };
         lifetime.end = Some((at, counted_from));
@@ -180,9 +193,11 @@ impl Lifetimes {
     }
 
     /// Compares the leases with the store of the step that has `changed` some.
-    fn compare(&mut self, changed: &[LeaseId], view: &StoreView) -> Result<(), String> {
+    fn compare(&mut self, changed: &[LeaseId], view: &StoreView) -> Result<(), Finding> {
         if let Some(lease) = changed.iter().find(|id| view.lease_ttl_s(**id).is_some() == self.has_ended(id.0)) {
-            return Err(format!("at entry {}, the store contradicts the report of lease {lease}", view.applied()));
+            return Err(finding!("at entry {}, the store contradicts the report of lease {lease}", view.applied())
+                .about(view.applied())
+                .about(lease));
         }
         // Counting visits every lease, so it is the rarer the more there are.
         self.uncounted += changed.len();
@@ -192,9 +207,9 @@ impl Lifetimes {
         self.uncounted = 0;
         match view.leases().count() {
             count if count == self.alive => Ok(()),
-            count => {
-                Err(format!("at entry {}, the store has {count} leases instead of {}", view.applied(), self.alive))
-            }
+            count => Err(finding!("at entry {}, the store has {count} leases", view.applied())
+                .instead_of(Source::Log, self.alive)
+                .about(view.applied())),
         }
     }
 

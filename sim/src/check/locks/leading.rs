@@ -18,6 +18,7 @@ use detcd_core::proto::mvccpb::event::EventType;
 use detcd_core::proto::v3electionpb::LeaderResponse;
 use detcd_core::types::Revision;
 
+use crate::check::Finding;
 use crate::check::model::show;
 use crate::history::{ClientId, Nanos};
 
@@ -88,7 +89,7 @@ impl Leading {
     ///
     /// # Errors
     /// Describes the violation.
-    pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), String> {
+    pub fn answered(&mut self, at: Nanos, who: ClientId, leader: Option<&LeaderResponse>) -> Result<(), Finding> {
         let asked = self.callers.remove(&who).map_or(at, |call| call.invoked_at);
         match leader {
             Some(response) => self.check_answer(asked, response),
@@ -100,14 +101,17 @@ impl Leading {
     ///
     /// # Errors
     /// Describes the violation.
-    pub fn observed(&mut self, who: ClientId, leader: &LeaderResponse) -> Result<(), String> {
+    pub fn observed(&mut self, who: ClientId, leader: &LeaderResponse) -> Result<(), Finding> {
         let (revision, kv) = parts_of(leader)?;
         let state = self.states.iter().rposition(|state| state.leader.as_ref() == Some(kv));
         match state.map(|place| self.states[place].from) {
             Some(from) if from > revision => {
-                return Err(format!("it is told at revision {revision} of {}, who leads from {from} on", describe(kv)));
+                return Err(finding!(
+                    "it is told at revision {revision} of {}, who leads from {from} on",
+                    describe(kv)
+                ));
             }
-            None if !self.is_cut => return Err(format!("it is told of {}, who never led", describe(kv))),
+            None if !self.is_cut => return Err(finding!("it is told of {}, who never led", describe(kv))),
             Some(_) | None => {}
         }
         let Some(call) = self.callers.get_mut(&who) else { return Ok(()) };
@@ -119,10 +123,15 @@ impl Leading {
     }
 
     /// Checks that an observer has missed no value of the leader that it received `before`.
-    fn check_missed(&mut self, before: (Revision, Revision), kv: &KeyValue, compacted: Revision) -> Result<(), String> {
+    fn check_missed(
+        &mut self,
+        before: (Revision, Revision),
+        kv: &KeyValue,
+        compacted: Revision,
+    ) -> Result<(), Finding> {
         let this = (kv.create_revision, kv.mod_revision);
         if before >= this {
-            return Err(format!("it is told of {} after {} {}", describe(kv), before.0, before.1));
+            return Err(finding!("it is told of {} after {} {}", describe(kv), before.0, before.1));
         }
         let is_between = |kv: &&KeyValue| {
             let state = (kv.create_revision, kv.mod_revision);
@@ -132,24 +141,24 @@ impl Leading {
         let missed = self.states.iter().filter_map(|state| state.leader.as_ref()).find(is_between);
         self.misses += u64::from(missed.is_some());
         match missed.filter(|kv| kv.create_revision == before.0 && compacted <= before.1) {
-            Some(missed) => Err(format!("it is told of {}, and was never told of {}", describe(kv), describe(missed))),
+            Some(missed) => Err(finding!("it is told of {}, and was never told of {}", describe(kv), describe(missed))),
             None => Ok(()),
         }
     }
 
     /// Checks that the state at `place` was still current when the call was invoked, because the service reads
     /// linearizably.
-    fn check_age(&self, place: Option<usize>, asked: Nanos, kv: &KeyValue) -> Result<(), String> {
+    fn check_age(&self, place: Option<usize>, asked: Nanos, kv: &KeyValue) -> Result<(), Finding> {
         match place.and_then(|place| self.states.get(place + 1)) {
             Some(next) if next.at < asked => {
                 let ms = (asked - next.at) / 1_000_000;
-                Err(format!("it is told of {}, which was over {ms} ms before it asked", describe(kv)))
+                Err(finding!("it is told of {}, which was over {ms} ms before it asked", describe(kv)))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn check_vacancy(&self, asked: Nanos) -> Result<(), String> {
+    fn check_vacancy(&self, asked: Nanos) -> Result<(), Finding> {
         // A state lasts until the next one begins; before the first one, nobody leads.
         let mut until_now = self.states.iter().rev();
         let mut was_vacant = self.states.front().is_none_or(|first| first.at >= asked);
@@ -168,7 +177,7 @@ impl Leading {
         }
     }
 
-    fn check_answer(&self, asked: Nanos, response: &LeaderResponse) -> Result<(), String> {
+    fn check_answer(&self, asked: Nanos, response: &LeaderResponse) -> Result<(), Finding> {
         let (revision, kv) = parts_of(response)?;
         let place = self.states.iter().rposition(|state| state.from <= revision);
         let leader = place.and_then(|place| self.states[place].leader.as_ref());
@@ -176,24 +185,24 @@ impl Leading {
             return self.check_age(place, asked, kv);
         }
         let leader = leader.map_or("nobody".into(), describe);
-        Err(format!("it is told that {} leads at revision {revision}, where {leader} does", describe(kv)))
+        Err(finding!("it is told that {} leads at revision {revision}, where {leader} does", describe(kv)))
     }
 
     /// Checks that an observer has received every change that is older than `settle` at the end of the run.
     ///
     /// # Errors
     /// Describes what the observer has missed.
-    pub fn knows(&self, at: Nanos, who: ClientId, settle: Nanos) -> Result<(), String> {
+    pub fn knows(&self, at: Nanos, who: ClientId, settle: Nanos) -> Result<(), Finding> {
         let Some(State { leader: Some(kv), at: since, .. }) = self.states.back() else { return Ok(()) };
         let received = self.callers.get(&who).and_then(|call| call.last);
         if received == Some((kv.create_revision, kv.mod_revision)) || at < since + settle {
             return Ok(());
         }
-        Err(format!("it has not been told of {}, who has led since {} ms", describe(kv), since / 1_000_000))
+        Err(finding!("it has not been told of {}, who has led since {} ms", describe(kv), since / 1_000_000))
     }
 }
 
-fn parts_of(response: &LeaderResponse) -> Result<(Revision, &KeyValue), String> {
+fn parts_of(response: &LeaderResponse) -> Result<(Revision, &KeyValue), Finding> {
     let header = response.header.as_ref().ok_or("an answer has no header")?;
     Ok((header.revision, response.kv.as_ref().ok_or("an answer has no key")?))
 }
@@ -246,7 +255,7 @@ mod tests {
         leading.overtaken(ClientId(8), 9);
         responses.iter().try_for_each(|(revision, kv)| {
             let response = response(*revision, kv.clone());
-            leading.observed(WHO, &response)
+            leading.observed(WHO, &response).map_err(|finding| finding.to_string())
         })
     }
 
@@ -263,7 +272,10 @@ mod tests {
         assert_eq!(checked(5, kv("a", 2, 5)), Ok(()));
         assert_eq!(checked(6, kv("b", 3, 3)), Ok(()));
         for (revision, wrong) in [(5, kv("a", 2, 4)), (6, kv("a", 2, 5)), (3, kv("b", 3, 3)), (7, kv("b", 3, 3))] {
-            assert!(checked(revision, wrong).expect_err("wrong").contains("it is told that"), "at {revision}");
+            assert!(
+                checked(revision, wrong).expect_err("wrong").to_string().contains("it is told that"),
+                "at {revision}"
+            );
         }
     }
 
@@ -278,7 +290,7 @@ mod tests {
         assert_eq!(checked(at(6)), (Ok(()), Ok(())), "it may have been so");
         let (observed, answered) = checked(at(6) + 2 * MS);
         for error in [observed.expect_err("b leads"), answered.expect_err("b leads")] {
-            assert!(error.contains("written in 5), which was over 2 ms before it asked"), "{error}");
+            assert!(error.to_string().contains("written in 5), which was over 2 ms before it asked"), "{error}");
         }
     }
 
@@ -297,7 +309,7 @@ mod tests {
             leading.answered(at(9), WHO, None)
         };
         assert_eq!((checked(at(7) + 1), checked(0)), (Ok(()), Ok(())), "and did not until 8, nor before 2");
-        assert!(checked(at(8) + 1).expect_err("c leads").contains("nobody leads, and somebody always did"));
+        assert!(checked(at(8) + 1).expect_err("c leads").to_string().contains("nobody leads, and somebody always did"));
     }
 
     #[test]
@@ -330,7 +342,7 @@ mod tests {
         leading.changes(at(9), 8, EventType::Put, &kv("c", 8, 8));
         assert_eq!(leading.knows(at(9) + 2_499 * MS, WHO, SETTLE), Ok(()), "that is news");
         let knows = |leading: &Leading| leading.knows(at(9) + 2_500 * MS, WHO, SETTLE);
-        assert!(knows(&leading).expect_err("c leads").contains("has not been told of \"c\""));
+        assert!(knows(&leading).expect_err("c leads").to_string().contains("has not been told of \"c\""));
         leading.observed(WHO, &response(8, kv("c", 8, 8))).expect("right");
         assert_eq!(knows(&leading), Ok(()));
     }

@@ -44,13 +44,13 @@ use bytes::Bytes;
 use detcd_core::Note;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
-use detcd_core::types::{LogIndex, Revision};
+use detcd_core::types::{LeaseId, LogIndex, Revision};
 
 use self::leading::Leading;
 use self::resigning::{deleted, resigned};
 use super::leases::shortest_life;
 use super::model::show;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::observe::{LockEvent, Observation, Observed};
 use crate::workload::locks::{LooksOn, Mutex};
@@ -68,6 +68,8 @@ struct Lock {
     /// The keys by their create revisions.
     keys: BTreeMap<Revision, Bytes>,
     created: BTreeMap<Bytes, Revision>,
+    /// The keys that have not been deleted since their workers asked for the lock.
+    wanted: BTreeSet<Bytes>,
     /// When keys ended, by their create revisions, newest last.
     ended: VecDeque<(Revision, Nanos)>,
     /// The workers that have acquired it, and may still own it.
@@ -158,7 +160,7 @@ impl Locks {
         shortest_life(ttl_s, self.skew_ppm, self.clock_steps)
     }
 
-    fn judge(&mut self, seen: &Observed<'_>) -> Result<(), String> {
+    fn judge(&mut self, seen: &Observed<'_>) -> Result<(), Finding> {
         match &seen.what {
             Observation::Stepped { notes, .. } => {
                 notes.with_rare().iter().for_each(|note| self.note(seen.at, note));
@@ -166,11 +168,12 @@ impl Locks {
             }
             Observation::History(event) => self.history(seen.at, event),
             Observation::Lock(LockEvent::Wants { mutex, worker }) => {
-                self.locks.entry(mutex.prefix.clone()).or_default();
+                self.locks.entry(mutex.prefix.clone()).or_default().wanted.insert(mutex.key.clone());
                 self.guarded.insert(mutex.guarded.clone(), mutex.prefix.clone());
                 self.asked.insert(*worker, seen.at);
                 Ok(())
             }
+            Observation::Lock(LockEvent::LosesKey { mutex }) => self.locks[&mutex.prefix].check_lost(&mutex.key),
             Observation::Lock(LockEvent::Owns { mutex, created, worker }) => {
                 self.owns(seen.at, mutex, *created, *worker)
             }
@@ -187,7 +190,7 @@ impl Locks {
             }
             Observation::Lock(LockEvent::Proclaimed { mutex, value }) => {
                 let lock = self.locks.entry(mutex.prefix.clone()).or_default();
-                lock.check_done(value).map_err(|why| format!("{} {why}", show(&mutex.key)))
+                lock.check_done(value).map_err(|why| finding!("{} ", show(&mutex.key)).about(&mutex.key).then(why))
             }
             Observation::Lock(LockEvent::LooksOn { mutex, worker }) => {
                 self.locks.entry(mutex.prefix.clone()).or_default().leading.asks(seen.at, *worker);
@@ -204,7 +207,7 @@ impl Locks {
                     (LooksOn::Asks, _) | (_, None) => leading.answered(seen.at, *worker, *leader),
                 };
                 self.excuses.add(Excuse::ObserverMisses, std::mem::take(&mut leading.misses));
-                checked.map_err(|why| format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix)))
+                checked.map_err(|why| finding!("client {} observes {}: ", worker.0, show(&mutex.prefix)).then(why))
             }
             _ => Ok(()),
         }
@@ -215,8 +218,8 @@ impl Locks {
         let Observation::Lock(LockEvent::StillObserves { mutex, worker }) = &seen.what else { return Ok(()) };
         let lock = self.locks.entry(mutex.prefix.clone()).or_default();
         lock.leading.knows(seen.at, *worker, self.settle).map_err(|why| {
-            let detail = format!("client {} observes {}: {why}", worker.0, show(&mutex.prefix));
-            Violation::liveness(NAME, seen.at, detail)
+            let finding = finding!("client {} observes {}: ", worker.0, show(&mutex.prefix)).then(why);
+            finding.liveness(NAME, seen.at)
         })
     }
 
@@ -239,7 +242,7 @@ impl Locks {
         }
     }
 
-    fn history(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), String> {
+    fn history(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), Finding> {
         match event {
             HistoryEvent::Invoke { op, client, request } => self.invoked(at, *op, *client, request),
             HistoryEvent::Return { op, outcome } => self.returned(*op, outcome),
@@ -311,7 +314,7 @@ impl Locks {
         lease.earliest = if self.is_simulated { lease.gone.unwrap_or(Nanos::MAX) } else { lease.promised };
     }
 
-    fn revision(&mut self, at: Nanos, revision: Revision, events: &[Event]) -> Result<(), String> {
+    fn revision(&mut self, at: Nanos, revision: Revision, events: &[Event]) -> Result<(), Finding> {
         if self.locks.is_empty() {
             return Ok(());
         }
@@ -326,7 +329,9 @@ impl Locks {
             let Some(lock) = prefix_of(&kv.key).and_then(|prefix| self.locks.get_mut(prefix)) else { continue };
             match event.r#type() {
                 EventType::Put if kv.lease == 0 => {
-                    return Err(format!("revision {revision} writes the lock key {} without a lease", show(&kv.key)));
+                    return Err(finding!("revision {revision} writes the lock key {} without a lease", show(&kv.key))
+                        .about_revision(revision)
+                        .about(&kv.key));
                 }
                 EventType::Put => {
                     lock.check_proclaimed(kv)?;
@@ -341,6 +346,7 @@ impl Locks {
                             leases.get(&lease).is_some_and(|it| at < it.promised)
                         })?;
                     }
+                    lock.wanted.remove(&kv.key);
                     lock.ends(at, &kv.key);
                 }
             }
@@ -350,7 +356,7 @@ impl Locks {
     }
 
     /// Checks a worker that considers itself the owner, because of the response to its last request.
-    fn owns(&mut self, at: Nanos, mutex: &Mutex, created: Revision, worker: ClientId) -> Result<(), String> {
+    fn owns(&mut self, at: Nanos, mutex: &Mutex, created: Revision, worker: ClientId) -> Result<(), Finding> {
         let owner = Owner { key: mutex.key.clone(), lease: mutex.lease, created, worker };
         let asked = self.asked.get(&worker).copied().unwrap_or(at);
         let lease = self.leases.get(&mutex.lease).copied().unwrap_or_default();
@@ -358,15 +364,18 @@ impl Locks {
         let claim = format!("client {} was told that it owns {}", worker.0, show(&mutex.prefix));
         if let Some(gone) = lease.gone.filter(|gone| *gone < asked) {
             let ms = (asked - gone) / NANOS_PER_MS;
-            return Err(format!(
+            return Err(finding!(
                 "{claim} by a request that it made {ms} ms after its lease {:x} had ended",
                 mutex.lease
-            ));
+            )
+            .about(LeaseId(mutex.lease)));
         }
-        lock.check_key(&owner, asked).map_err(|why| format!("{claim}, {why}"))?;
+        lock.check_key(&owner, asked).map_err(|why| finding!("{claim}, ").then(why))?;
         if let Some((first, key)) = lock.keys.range(..created).next() {
             let key = show(key);
-            return Err(format!("{claim} by revision {created}, while {key} has been there since revision {first}"));
+            return Err(finding!("{claim} by revision {created}, while {key} has been there since revision {first}")
+                .about_revision(created)
+                .about_revision(first));
         }
         // An owner whose lease may have expired does not conflict with its successors.
         let leases = &self.leases;
@@ -381,7 +390,9 @@ impl Locks {
             };
             let (client, other) = (other.worker.0, other.created);
             let since = format!("client {client} has owned it by revision {other}");
-            return Err(format!("{claim} by revision {created}, while {since}, and {how_long}"));
+            return Err(
+                finding!("{claim} by revision {created}, while {since}, and {how_long}").about_revision(created)
+            );
         }
         lock.owners.retain(|other| other.key != owner.key);
         lock.owners.push(owner);
@@ -390,26 +401,37 @@ impl Locks {
 }
 
 impl Lock {
-    fn begins(&mut self, revision: Revision, key: &Bytes) -> Result<(), String> {
+    /// Checks that a waiter which fails for the loss of its key has lost it.
+    fn check_lost(&self, key: &Bytes) -> Result<(), Finding> {
+        let Some(created) = self.created.get(key).filter(|_| self.wanted.contains(key)) else { return Ok(()) };
+        Err(finding!("a waiter fails because its key {} is gone", show(key))
+            .but(Source::History, format!("it has existed since revision {created}"))
+            .about_revision(created))
+    }
+
+    fn begins(&mut self, revision: Revision, key: &Bytes) -> Result<(), Finding> {
         self.created.insert(key.clone(), revision);
         match self.keys.insert(revision, key.clone()) {
             Some(other) if other != *key => {
                 let (one, other) = (show(&other), show(key));
-                Err(format!("revision {revision} created both {one} and {other}: neither is first"))
+                Err(finding!("revision {revision} created both {one} and {other}: neither is first")
+                    .about_revision(revision))
             }
             _ => Ok(()),
         }
     }
 
     /// Checks that a deleted key is not that of a current owner whose lease must be alive.
-    fn check_deletion(&self, revision: Revision, key: &Bytes, is_alive: impl Fn(i64) -> bool) -> Result<(), String> {
+    fn check_deletion(&self, revision: Revision, key: &Bytes, is_alive: impl Fn(i64) -> bool) -> Result<(), Finding> {
         let holds = |owner: &&Owner| owner.key == *key && self.created.get(key) == Some(&owner.created);
         match self.owners.iter().find(holds).filter(|owner| is_alive(owner.lease)) {
-            Some(owner) => Err(format!(
+            Some(owner) => Err(finding!(
                 "revision {revision} deleted {}, by which client {} owns the lock",
                 show(key),
                 owner.worker.0
-            )),
+            )
+            .about_revision(revision)
+            .about(key)),
             None => Ok(()),
         }
     }
@@ -424,7 +446,7 @@ impl Lock {
     }
 
     /// Checks that the owner's key exists, or still existed when its last request was invoked.
-    fn check_key(&self, owner: &Owner, asked: Nanos) -> Result<(), String> {
+    fn check_key(&self, owner: &Owner, asked: Nanos) -> Result<(), Finding> {
         if self.keys.get(&owner.created) == Some(&owner.key) {
             return Ok(());
         }
@@ -433,35 +455,39 @@ impl Lock {
             Some(ended) if ended >= asked => Ok(()),
             Some(ended) => {
                 let ms = (asked - ended) / NANOS_PER_MS;
-                Err(format!("whose key of revision {} had been gone for {ms} ms when it asked", owner.created))
+                Err(finding!("whose key of revision {} had been gone for {ms} ms when it asked", owner.created)
+                    .about_revision(owner.created))
             }
-            None => Err(format!("whose key was never created at revision {}", owner.created)),
+            None => Err(finding!("whose key was never created at revision {}", owner.created)),
         }
     }
 
     /// Checks that a proclaimed value is written to the key of the owner that proclaimed it.
-    fn check_proclaimed(&mut self, kv: &KeyValue) -> Result<(), String> {
+    fn check_proclaimed(&mut self, kv: &KeyValue) -> Result<(), Finding> {
         let Some(created) = self.proclaimed.remove(&kv.value) else { return Ok(()) };
         if created == kv.create_revision {
             return Ok(());
         }
         let (key, now) = (show(&kv.key), kv.create_revision);
-        Err(format!("who owned the lock by revision {created} proclaimed something by {key} of revision {now}"))
+        Err(finding!("who owned the lock by revision {created} proclaimed something by {key} of revision {now}")
+            .about_revision(created)
+            .about_revision(now))
     }
 
     /// Checks that the value of an acknowledged `Proclaim` was written.
-    fn check_done(&self, value: &Bytes) -> Result<(), String> {
+    fn check_done(&self, value: &Bytes) -> Result<(), Finding> {
         match self.proclaimed.get(value) {
-            Some(created) => Err(format!(
+            Some(created) => Err(finding!(
                 "of revision {created} was told that it has proclaimed {}, which nobody wrote",
                 show(value)
-            )),
+            )
+            .about_revision(created)),
             None => Ok(()),
         }
     }
 
     /// Checks that a fenced write took effect while its writer owned the lock.
-    fn check_write(&self, revision: Revision, written: &KeyValue) -> Result<(), String> {
+    fn check_write(&self, revision: Revision, written: &KeyValue) -> Result<(), Finding> {
         let Some(created) = self.writes.get(&written.value) else { return Ok(()) };
         let first = self.keys.first_key_value();
         if first.is_some_and(|(first, _)| first == created) {
@@ -469,9 +495,11 @@ impl Lock {
         }
         let owner = first.map_or("nobody".into(), |(first, key)| format!("{} of revision {first}", show(key)));
         let key = show(&written.key);
-        Err(format!(
+        Err(finding!(
             "revision {revision} wrote {key} for who owned its lock by revision {created}, and {owner} owns it"
-        ))
+        )
+        .about_revision(revision)
+        .about_revision(created))
     }
 }
 
@@ -495,7 +523,7 @@ impl Checker for Locks {
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
-        self.judge(seen).map_err(|detail| Violation::safety(NAME, seen.at, detail))?;
+        self.judge(seen).map_err(|finding| finding.safety(NAME, seen.at))?;
         self.check_observer(seen)
     }
 }

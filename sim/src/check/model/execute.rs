@@ -14,6 +14,7 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as Answer;
 
 use super::{KeyRange, Store, show, show_kv, tombstone};
+use crate::check::{Finding, Source};
 
 /// The reason why an operation cannot have been executed at a given revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub(crate) enum Refused {
     /// etcd would have failed with this error, without any effect.
     With(Status),
     /// etcd would have returned another response.
-    Otherwise(String),
+    Otherwise(Finding),
 }
 
 /// The effects of an operation.
@@ -208,12 +209,16 @@ impl Run<'_> {
         let Some(actual) = actual else { return Ok(()) };
         check_revision("the deletion", actual.header.as_ref(), self.revision())?;
         if usize::try_from(actual.deleted) != Ok(gone.len()) {
-            return Err(Refused::Otherwise(format!("it deleted {} keys instead of {}", actual.deleted, gone.len())));
+            return Err(Refused::Otherwise(
+                finding!("it deleted {} keys", actual.deleted).instead_of(Source::Model, gone.len()),
+            ));
         }
         let expected: &[KeyValue] = if delete.prev_kv { &gone } else { &[] };
         if actual.prev_kvs.len() != expected.len() {
             let count = actual.prev_kvs.len();
-            return Err(Refused::Otherwise(format!("the deletion has {count} prev_kvs instead of {}", expected.len())));
+            return Err(Refused::Otherwise(
+                finding!("the deletion has {count} prev_kvs").instead_of(Source::Model, expected.len()),
+            ));
         }
         for (actual, expected) in actual.prev_kvs.iter().zip(expected) {
             compare_kv("prev_kv of the deletion", Some(actual), Some(expected))?;
@@ -271,14 +276,15 @@ impl Run<'_> {
     }
 
     /// Says why a transaction had to take the other branch.
-    fn wrong_branch(&self, txn: &pb::TxnRequest) -> String {
+    fn wrong_branch(&self, txn: &pb::TxnRequest) -> Finding {
         let Some(compare) = txn.compare.iter().find(|compare| !self.compare(compare)) else {
-            return "it took the failure branch, but all its comparisons are true".into();
+            return finding!("it took the failure branch").but(Source::Model, "all its comparisons are true");
         };
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let key = self.store.range(&range, self.base).find(|kv| !compare_one(compare, kv));
         let key = key.map_or("an absent key".into(), show_kv);
-        format!("it took the success branch, but {} is false for {key}", crate::describe::compare(compare))
+        finding!("it took the success branch")
+            .but(Source::Model, format!("{} is false for {key}", crate::describe::compare(compare)))
     }
 
     fn txn(&mut self, txn: &pb::TxnRequest, actual: Option<&pb::TxnResponse>) -> Result<(), Refused> {
@@ -289,7 +295,9 @@ impl Run<'_> {
             }
             if actual.responses.len() != ops.len() {
                 let count = actual.responses.len();
-                return Err(Refused::Otherwise(format!("it has {count} responses instead of {}", ops.len())));
+                return Err(Refused::Otherwise(
+                    finding!("it has {count} responses").instead_of(Source::Model, ops.len()),
+                ));
             }
         }
         for (place, op) in ops.iter().enumerate() {
@@ -309,7 +317,7 @@ impl Run<'_> {
                 (Some(Op::RequestTxn(nested)), Some(Some(Answer::ResponseTxn(actual)))) => {
                     self.txn(nested, Some(actual))?;
                 }
-                _ => return Err(Refused::Otherwise(format!("its response {place} does not fit its operation"))),
+                _ => return Err(Refused::Otherwise(finding!("its response {place} does not fit its operation"))),
             }
         }
         Ok(())
@@ -343,7 +351,7 @@ fn check_revision(what: &str, header: Option<&pb::ResponseHeader>, expected: Rev
     if actual == expected {
         return Ok(());
     }
-    Err(Refused::Otherwise(format!("{what} has header revision {actual} instead of {expected}")))
+    Err(Refused::Otherwise(finding!("{what} has header revision {actual}").instead_of(Source::Model, expected)))
 }
 
 fn compare_kv(what: &str, actual: Option<&KeyValue>, expected: Option<&KeyValue>) -> Result<(), Refused> {
@@ -351,18 +359,18 @@ fn compare_kv(what: &str, actual: Option<&KeyValue>, expected: Option<&KeyValue>
         return Ok(());
     }
     let shown = |kv: Option<&KeyValue>| kv.map_or("absent".to_string(), show_kv);
-    Err(Refused::Otherwise(format!("{what} is {} instead of {}", shown(actual), shown(expected))))
+    Err(Refused::Otherwise(finding!("{what} is {}", shown(actual)).instead_of(Source::Model, shown(expected))))
 }
 
 /// Compares a range response with `all`, the keys of the range in byte order (contract, section 1.1: count, limit,
 /// filters, sort, keys_only).
-fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::RangeResponse) -> Result<(), String> {
+fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::RangeResponse) -> Result<(), Finding> {
     if usize::try_from(actual.count) != Ok(all.len()) {
-        return Err(format!("it counts {} keys instead of {}", actual.count, all.len()));
+        return Err(finding!("it counts {} keys", actual.count).instead_of(Source::Model, all.len()));
     }
     let (wanted, more) = if range.count_only { (Vec::new(), false) } else { cut(range, all) };
     if actual.more != more {
-        return Err(format!("it says more={} instead of {more}", actual.more));
+        return Err(finding!("it says more={}", actual.more).instead_of(Source::Model, more));
     }
     let candidates = wanted;
     let shown = match usize::try_from(range.limit) {
@@ -370,20 +378,22 @@ fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::Rang
         _ => candidates.len(),
     };
     if actual.kvs.len() != shown {
-        return Err(format!("it has {} keys instead of {shown}", actual.kvs.len()));
+        return Err(finding!("it has {} keys", actual.kvs.len()).instead_of(Source::Model, shown));
     }
     let mut unused: BTreeMap<&Bytes, &KeyValue> = candidates.iter().map(|kv| (&kv.key, kv)).collect();
     for (place, actual) in actual.kvs.iter().enumerate() {
         // Equal sort keys may come in any order (contract: "sort is unstable on ties").
         let Some(kv) = unused.remove(&actual.key) else {
-            return Err(format!("it has key {}, which does not belong there", show(&actual.key)));
+            return Err(finding!("it has key {}, which does not belong there", show(&actual.key)).about(&actual.key));
         };
         let expected = as_shown(range, kv);
         if *actual != expected {
-            return Err(format!("it has {} instead of {}", show_kv(actual), show_kv(&expected)));
+            return Err(finding!("it has {}", show_kv(actual)).instead_of(Source::Model, show_kv(&expected)));
         }
         if !same_rank(range.sort_target(), kv, &candidates[place]) {
-            return Err(format!("it has key {} at place {place}, which is out of order", show(&actual.key)));
+            return Err(
+                finding!("it has key {} at place {place}, which is out of order", show(&actual.key)).about(&actual.key)
+            );
         }
     }
     Ok(())

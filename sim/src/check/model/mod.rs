@@ -16,6 +16,7 @@ use bytes::Bytes;
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 
+use super::{Finding, Source};
 use crate::index_key::IndexKey;
 pub(crate) use causes::Causes;
 pub use execute::has_effect;
@@ -151,12 +152,14 @@ impl Store {
     ///
     /// # Errors
     /// Describes why no request could have made etcd produce these events.
-    pub(crate) fn append(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
+    pub(crate) fn append(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), Finding> {
         if revision != self.head + 1 {
-            return Err(format!("revision {revision} came after revision {}", self.head));
+            return Err(finding!("revision {revision} came after revision {}", self.head)
+                .about_revision(revision)
+                .about_revision(self.head));
         }
         if events.is_empty() {
-            return Err(format!("revision {revision} has no events"));
+            return Err(finding!("revision {revision} has no events").about_revision(revision));
         }
         let replaced = self.take_event(revision, events, 0)?;
         for place in 1..events.len() {
@@ -173,10 +176,10 @@ impl Store {
         revision: Revision,
         events: &Arc<[Event]>,
         place: usize,
-    ) -> Result<Option<EventPosition>, String> {
+    ) -> Result<Option<EventPosition>, Finding> {
         let event = &events[place];
         let Some(kv) = &event.kv else {
-            return Err(format!("an event of revision {revision} has no key"));
+            return Err(finding!("an event of revision {revision} has no key").about_revision(revision));
         };
         let versions = self.keys.entry(IndexKey::from(&kv.key[..])).or_default();
         check_event(revision, event, kv, versions.back())?;
@@ -248,9 +251,11 @@ impl Store {
 
 /// Whether a key whose newest version is `newest` could have had this event at `revision` (contract, sections 1.1 Put
 /// and 1.2 DELETE).
-fn check_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<&Version>) -> Result<(), String> {
+fn check_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<&Version>) -> Result<(), Finding> {
     if newest.is_some_and(|version| version.revision == revision) {
-        return Err(format!("revision {revision} has two events of key {}", show(&kv.key)));
+        return Err(finding!("revision {revision} has two events of key {}", show(&kv.key))
+            .about_revision(revision)
+            .about(&kv.key));
     }
     let before = newest.and_then(Version::kv);
     let expected = match event.r#type() {
@@ -263,12 +268,16 @@ fn check_event(revision: Revision, event: &Event, kv: &KeyValue, newest: Option<
             KeyValue { create_revision, mod_revision: revision, version, ..kv.clone() }
         }
         EventType::Delete if before.is_none() => {
-            return Err(format!("revision {revision} deletes key {}, which does not exist", show(&kv.key)));
+            return Err(finding!("revision {revision} deletes key {}, which does not exist", show(&kv.key))
+                .about_revision(revision)
+                .about(&kv.key));
         }
         EventType::Delete => tombstone(&kv.key, revision),
     };
     if *kv != expected {
-        return Err(format!("an event of revision {revision} is {} instead of {}", show_kv(kv), show_kv(&expected)));
+        return Err(finding!("an event of revision {revision} is {}", show_kv(kv))
+            .instead_of(Source::Model, show_kv(&expected))
+            .about_revision(revision));
     }
     Ok(())
 }

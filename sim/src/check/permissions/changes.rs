@@ -13,6 +13,7 @@ use prost::Message as _;
 
 use crate::check::model::Causes;
 use crate::check::responses::entry_of;
+use crate::check::{Finding, Source};
 use crate::machine::MachineId;
 
 #[derive(Debug, Default)]
@@ -42,15 +43,17 @@ impl Changes {
         self.pending.insert(call, encode(&change));
     }
 
-    pub fn answered(&mut self, call: (MachineId, CallId), error: Option<Status>) -> Result<(), String> {
+    pub fn answered(&mut self, call: (MachineId, CallId), error: Option<Status>) -> Result<(), Finding> {
         let Some(change) = self.pending.remove(&call) else { return Ok(()) };
         let Some((causes, _)) = self.requested.get_mut(&change) else { return Ok(()) };
         match error {
             None if !causes.acknowledged() => {
-                return Err(format!("{} acknowledges an auth change without an entry", call.0));
+                return Err(finding!("{} acknowledges an auth change without an entry", call.0));
             }
             Some(error) if crate::history::says_nothing_was_done(error) && !causes.denied() => {
-                return Err(format!("{} fails an auth change with \"{error}\", but it was applied", call.0));
+                return Err(
+                    finding!("{} fails an auth change with \"{error}\"", call.0).but(Source::Model, "it was applied")
+                );
             }
             _ => {}
         }

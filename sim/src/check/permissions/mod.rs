@@ -50,7 +50,7 @@ use self::token_uses::TokenUses;
 use super::cluster_model::ClusterModel;
 use super::model::{defects, has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
-use super::{CheckConfig, Excuse, Excuses, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuse, Excuses, Finding, Interest, ModelChecker, Source, Standalone, Subject, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
@@ -180,7 +180,7 @@ impl PermissionsCheck {
         }
     }
 
-    fn stepped(&mut self, at: Nanos, notes: &[Note], view: &StoreView) -> Result<(), String> {
+    fn stepped(&mut self, at: Nanos, notes: &[Note], view: &StoreView) -> Result<(), Finding> {
         for note in notes {
             if let Note::Judged { index, revision, entry, refusal } = note
                 && *index > self.newest.0
@@ -195,7 +195,9 @@ impl PermissionsCheck {
         if has != wanted {
             let [has, wanted] = [has, wanted]
                 .map(|(is_on, revision)| format!("{} with auth revision {revision}", if is_on { "on" } else { "off" }));
-            return Err(format!("at entry {}, authentication is {has} instead of {wanted}", view.applied()));
+            return Err(finding!("at entry {}, authentication is {has}", view.applied())
+                .instead_of(Source::Model, wanted)
+                .about(view.applied()));
         }
         Ok(())
     }
@@ -207,7 +209,7 @@ impl PermissionsCheck {
         revision: Revision,
         entry: &InternalRaftRequest,
         refusal: Option<Status>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let header = entry.header.clone().unwrap_or_default();
         let caller = Caller::of(&header.username, header.auth_revision);
         let model = &self.epochs[self.epochs.len() - 1].model;
@@ -224,32 +226,33 @@ impl PermissionsCheck {
             (refusal.filter(|why| entry.auth.is_some() || why.refuses_caller()), next.as_ref().err().copied());
         if actual != wanted {
             let what = entry.auth.as_ref().map_or("a revocation".to_string(), crate::terse::terse);
-            return Err(format!(
-                "entry {index} ({what}) of {} was {}, and had to be {}",
-                who(&caller),
-                fate(actual),
-                fate(wanted)
-            ));
+            return Err(finding!("entry {index} ({what}) of {} was {}", who(&caller), fate(actual))
+                .but(Source::Model, format!("had to be {}", fate(wanted)))
+                .about(index));
         }
         let Ok(Some(next)) = next else { return Ok(()) };
         if let Some(change) = entry.auth.as_ref().filter(|it| !matches!(it, AuthChange::Tokens(_))) {
             if self.config.is_simulated() && !self.changes.apply(change, &header.username) {
                 let what = crate::terse::terse(change);
-                return Err(format!("entry {index} ({what}) of {} has no request", who(&caller)));
+                return Err(finding!("entry {index} ({what}) of {} has no request", who(&caller)).about(index));
             }
             let new = next.tokens.iter().filter(|(_, (_, since, _))| *since == index);
             new.for_each(|(token, (user, ..))| self.changes.record_token(token, user));
         }
         if let Some(AuthChange::Tokens(upkeep)) = &entry.auth {
             if let Some(hash) = upkeep.used.iter().find(|hash| !self.token_uses.may_be_reported(hash)) {
-                return Err(format!("entry {index} reports a use of token {} that no client made", show(hash)));
+                return Err(finding!("entry {index} reports a use of token {} that no client made", show(hash))
+                    .about(index)
+                    .about(Subject::Token(hash.clone())));
             }
             let CheckConfig { clock_skew_ppm_max, clock_steps, token_ttl, .. } = self.config;
             for (hash, (.., reported_at)) in model.tokens.iter().filter(|(hash, _)| !next.tokens.contains_key(*hash)) {
                 let used_at = self.token_uses.last_use(hash).max(*reported_at);
                 let idle_ms = (at - used_at).div_ceil(1_000_000);
                 if Some(idle_ms * (1_000_000 + clock_skew_ppm_max) + clock_steps) < token_ttl {
-                    return Err(format!("entry {index} ended token {}, {idle_ms} ms after its last use", show(hash)));
+                    return Err(finding!("entry {index} ended token {}, {idle_ms} ms after its last use", show(hash))
+                        .about(index)
+                        .about(Subject::Token(hash.clone())));
                 }
                 let is_unreported = self.token_uses.may_be_reported(hash);
                 self.token_uses.excuses.count_if(is_unreported, Excuse::TokenUseUnreported);
@@ -271,7 +274,7 @@ impl PermissionsCheck {
     }
 
     /// Checks the outcome of an operation. Returns the excuse that applied to it, if any.
-    fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<Option<Excuse>, String> {
+    fn ended(&self, op: OpId, open: &Open, outcome: &Outcome) -> Result<Option<Excuse>, Finding> {
         let Open { request, begun, arrived: Some((caller, oldest)), answered } = open else { return Ok(None) };
         let (actual, response) = match outcome {
             Outcome::Ok(response) => (None, Some(response)),
@@ -305,40 +308,49 @@ impl PermissionsCheck {
             return Ok((epochs.len() > 1).then_some(Excuse::AuthorizedByAnyState));
         }
         let why = match epochs.last().map(|epoch| (self.epochs[epoch].index, verdict(epoch, caller))) {
-            Some((index, wanted)) if wanted != actual => format!("after entry {index} it had to be {}", fate(wanted)),
-            _ => "its answer fits no users and roles that there were meanwhile".to_string(),
+            Some((index, wanted)) if wanted != actual => {
+                finding!("after entry {index} it had to be {}", fate(wanted)).about(index)
+            }
+            _ => "its answer fits no users and roles that there were meanwhile".into(),
         };
-        Err(format!(
-            "operation {} ({}) of {} was {}, but {why}",
+        let finding = finding!(
+            "operation {} ({}) of {} was {}",
             op.0,
             summary(request, &self.config.members),
             who(caller),
             fate(actual)
-        ))
+        )
+        .but(Source::Model, why)
+        .about(op);
+        Err(if let Caller::Token(hash) = caller { finding.about(Subject::Token(hash.clone())) } else { finding })
     }
 
-    fn received(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), String> {
+    fn received(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
         let Some(Watcher { need, caller, begun, allowed_in }) = self.watchers.get(&id) else { return Ok(()) };
         let verdict =
             |epoch: usize, need: Need| self.epochs[epoch].model.verdict(caller, &[need], &|_| Vec::new()).err();
         for kv in response.events.iter().flat_map(|event| &event.kv) {
             if allowed_in.is_none_or(|epoch| verdict(epoch, Need::Keys(READ, kv.key.clone(), Bytes::new())).is_some()) {
-                return Err(format!(
+                return Err(finding!(
                     "watcher {} of {} was told of {}, which it may not read",
                     id.0,
                     who(caller),
                     show(&kv.key)
-                ));
+                )
+                .about(id)
+                .about(&kv.key));
             }
         }
         let newest = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
         if let Some(begun) = begun.filter(|begun| newest > Some(self.epochs[*begun].revision)) {
             if (begun..self.epochs.len()).all(|epoch| verdict(epoch, need.clone()).is_some()) {
                 let (who, index) = (who(caller), self.epochs[begun].index);
-                return Err(format!(
+                return Err(finding!(
                     "watcher {} of {who} goes on, though asked for after entry {index} forbade it",
                     id.0
-                ));
+                )
+                .about(id)
+                .about(index));
             }
             self.watchers.entry(id).and_modify(|watcher| watcher.begun = None);
             return Ok(());
@@ -351,18 +363,15 @@ impl PermissionsCheck {
         let found = epochs.clone().rfind(|epoch| verdict(*epoch, need.clone()) == actual);
         if found.is_none() && (actual.is_some() || !response.canceled) {
             let wanted = fate(epochs.last().and_then(|epoch| verdict(epoch, need.clone())));
-            return Err(format!(
-                "watcher {} of {} was {} at revision {revision}, and had to be {wanted}",
-                id.0,
-                who(caller),
-                fate(actual)
-            ));
+            return Err(finding!("watcher {} of {} was {} at revision {revision}", id.0, who(caller), fate(actual))
+                .but(Source::Model, format!("had to be {wanted}"))
+                .about(id));
         }
         self.watchers.entry(id).and_modify(|watcher| watcher.allowed_in = found);
         Ok(())
     }
 
-    fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
+    fn take(&mut self, event: &HistoryEvent) -> Result<(), Finding> {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
                 let begun = (self.epochs.len() - 1, self.newest.1);
@@ -393,7 +402,7 @@ impl PermissionsCheck {
         Ok(())
     }
 
-    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         match event {
             IoEvent::Called { call, caller, request } => {
                 self.calls[machine].extend(self.arriving.take().map(|op| (call, op)));
@@ -533,7 +542,7 @@ impl ModelChecker for PermissionsCheck {
                 if notes.with_rare().is_empty() {
                     return Ok(());
                 }
-                self.stepped(seen.at, notes.with_rare(), view).map_err(|what| format!("{machine}: {what}"))
+                self.stepped(seen.at, notes.with_rare(), view).map_err(|what| finding!("{machine}: ").then(what))
             }
             Observation::Asks { caller, what } => {
                 self.asks(caller, what);
@@ -541,6 +550,6 @@ impl ModelChecker for PermissionsCheck {
             }
             _ => Ok(()),
         };
-        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        judged.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }

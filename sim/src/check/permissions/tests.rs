@@ -13,7 +13,7 @@ use crate::observe::{IoEvent, Notes};
 const SECOND: Nanos = 1_000_000_000;
 
 impl PermissionsCheck {
-    fn edit(&mut self, at: Nanos, user: &str, change: AuthChange) -> Result<(), String> {
+    fn edit(&mut self, at: Nanos, user: &str, change: AuthChange) -> Result<(), Finding> {
         let header = Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: u64::MAX });
         self.newest.0 = self.newest.0.next();
         self.applied(
@@ -147,7 +147,7 @@ fn token_used(paused_ms: Range<u64>) -> PermissionsCheck {
 #[test]
 fn a_clients_use_extends_a_token_unless_a_fault_kept_its_member_from_reporting_it() {
     let expiry = || AuthChange::Tokens(pb::TokenUpkeep { used: Vec::new(), idle_since: 9 });
-    assert!(token_used(0..0).edit(6 * SECOND, "", expiry()).expect_err("early").contains("3000 ms after"));
+    assert!(token_used(0..0).edit(6 * SECOND, "", expiry()).expect_err("early").to_string().contains("3000 ms after"));
     assert_eq!(token_used(0..0).edit(8 * SECOND, "", expiry()), Ok(()));
     assert_eq!(token_used(3_100..5_000).edit(6 * SECOND, "", expiry()), Ok(()));
 }
@@ -155,7 +155,9 @@ fn a_clients_use_extends_a_token_unless_a_fault_kept_its_member_from_reporting_i
 #[test]
 fn an_entry_reports_only_a_use_whose_report_is_outstanding() {
     let report = || AuthChange::Tokens(pb::TokenUpkeep { used: vec!["t".into()], idle_since: 0 });
-    assert!(token_used(0..0).edit(6 * SECOND, "", report()).expect_err("invented").contains("no client made"));
+    assert!(
+        token_used(0..0).edit(6 * SECOND, "", report()).expect_err("invented").to_string().contains("no client made")
+    );
     assert_eq!(token_used(3_100..5_000).edit(6 * SECOND, "", report()), Ok(()));
 }
 

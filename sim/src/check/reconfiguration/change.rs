@@ -2,6 +2,7 @@
 
 use detcd_core::api::{Request, Response};
 use detcd_core::log::ConfState;
+use detcd_core::proto::etcdserverpb::Member;
 use detcd_core::types::NodeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub(super) struct Change {
     pub action: Action,
     pub id: NodeId,
     pub peer_urls: Vec<String>,
+    /// Whether the member that has received it has `--strict-reconfig-check`.
+    pub is_strict: bool,
 }
 
 impl Change {
@@ -31,7 +34,7 @@ impl Change {
             Request::MemberUpdate(update) => (Action::Update, update.id, update.peer_ur_ls.clone()),
             _ => return None,
         };
-        Some(Change { action, id: NodeId(id), peer_urls })
+        Some(Change { action, id: NodeId(id), peer_urls, is_strict: true })
     }
 
     pub fn adds(&self) -> bool {
@@ -58,13 +61,8 @@ impl Change {
 
     /// Returns whether the member list in a successful response shows the change.
     pub fn is_shown_by(&self, response: &Response) -> bool {
-        let (members, added) = match response {
-            Response::MemberAdd(add) => (&add.members, add.member.as_ref()),
-            Response::MemberPromote(promote) => (&promote.members, None),
-            Response::MemberRemove(remove) => (&remove.members, None),
-            Response::MemberUpdate(update) => (&update.members, None),
-            _ => return false,
-        };
+        let members = members_in(response);
+        let added = if let Response::MemberAdd(add) = response { add.member.as_ref() } else { None };
         let Some(listed) = members.iter().find(|member| member.id == self.id.0) else {
             return self.action == Action::Remove;
         };
@@ -76,6 +74,18 @@ impl Change {
             Action::Remove => false,
             Action::Update => has_urls,
         }
+    }
+}
+
+/// Returns the member list in a response.
+pub(super) fn members_in(response: &Response) -> &[Member] {
+    match response {
+        Response::MemberAdd(add) => &add.members,
+        Response::MemberList(list) => &list.members,
+        Response::MemberPromote(promote) => &promote.members,
+        Response::MemberRemove(remove) => &remove.members,
+        Response::MemberUpdate(update) => &update.members,
+        _ => &[],
     }
 }
 

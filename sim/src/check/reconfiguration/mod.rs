@@ -7,13 +7,14 @@
 //!   that check at a leader. `strict.rs` has the model.
 //! * A change of the voters leaves a quorum that the leader had heard when it appended the change, whether or not a
 //!   client gets a response. A violation of this rule has the name of [`super::members`].
+//! * A learner is promoted only if it had nine tenths of the log at that time. This rule has the same name.
 //! * Below cluster version 3, a change waits three election timeouts and then fails with "not capable". Only a silent
 //!   member can be removed.
 //! * A linearizable `MemberList` returns a configuration that was the newest at some time during the call.
 //! * Before cluster version 6 and among an odd number of voters, no leader is elected by the vote of the only added
 //!   member without data (`core/src/node/member/older_versions.rs`).
 //!
-//! The checker does nothing without [`IoEvent`]s. It assumes `--strict-reconfig-check`.
+//! The checker does nothing without [`IoEvent`]s.
 
 // `reconfiguration` requires: 1.4 MemberList; 1.4 One change at a time; 1.4 Add, Update; 1.4 Remove, Update, Promote
 // `reconfiguration` requires: 1.4 Promote; 1.4 Learners; 1.4 --strict-reconfig-check; 2 NotFound; 2 FailedPrecondition
@@ -29,21 +30,24 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detcd_core::api::{Caller, Request, Response, Status};
+use detcd_core::api::{Caller, Request, Status};
 use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
 use detcd_core::time::nanos;
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
-use detcd_core::voters::BINDINGS_SINCE;
+use detcd_core::voters::{BINDINGS_SINCE, Binding};
 use detcd_core::{Note, Phase, Readiness, Role, StoreView};
 use raft::eraftpb::MessageType;
 
-use self::change::{Action, Change};
-use self::strict::{Case, Contacts, LeaderStep, Listed, Peer, Silences};
+use self::change::{Action, Change, members_in};
+use self::strict::{Case, Contacts, Laggards, LeaderStep, Listed, Peer, Silences};
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::configurations::show;
 use super::elapsed::Clocks;
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation, members};
+use super::{
+    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation,
+    members,
+};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -100,6 +104,7 @@ pub struct ReconfigurationCheck {
     /// The changes that have arrived at a member and were not refused.
     requested: Vec<Change>,
     silences: Silences,
+    laggards: Laggards,
     /// The clients' open changes and linearizable lists, each with the index of the newest configuration at its start.
     open: BTreeMap<OpId, (Option<Change>, LogIndex)>,
     excuses: Excuses,
@@ -114,6 +119,7 @@ impl FromConfig for ReconfigurationCheck {
             calls: BTreeMap::new(),
             requested: Vec::new(),
             silences: Silences::default(),
+            laggards: Laggards::default(),
             open: BTreeMap::new(),
             excuses: Excuses::default(),
         }
@@ -121,11 +127,12 @@ impl FromConfig for ReconfigurationCheck {
 }
 
 impl ReconfigurationCheck {
-    /// Returns how many requests may have turned `before` into `after`.
-    fn origins(&self, cluster: &ClusterModel, before: &ConfState, after: &ConfState) -> usize {
-        let seeks = |id| cluster.member(id).and_then(|it| it.config.as_ref()).is_some_and(|it| it.seeks_promotion);
-        let promoted = before.learners.iter().filter(|id| after.voters.contains(id) && seeks(**id));
-        promoted.count() + self.requested.iter().filter(|change| change.explains(before, after)).count()
+    /// Returns, for each request that may have turned `before` into `after`, whether it had the strict check.
+    fn origins(&self, cluster: &ClusterModel, before: &ConfState, after: &ConfState) -> impl Iterator<Item = bool> {
+        let promoted = before.learners.iter().filter(|id| after.voters.contains(id));
+        let seeking = promoted.filter_map(|id| cluster.member(*id)?.config.as_ref()).filter(|it| it.seeks_promotion);
+        let requested = self.requested.iter().filter(|change| change.explains(before, after));
+        seeking.map(|config| config.strict_reconfiguration).chain(requested.map(|change| change.is_strict))
     }
 
     fn stepped(
@@ -134,12 +141,14 @@ impl ReconfigurationCheck {
         (at, machine): (Nanos, MachineId),
         notes: &[Note],
         view: &StoreView,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if let Some((index, before, after)) =
-            cluster.list_changes().find(|(_, old, new)| self.origins(cluster, old, new) == 0)
+            cluster.list_changes().find(|(_, old, new)| self.origins(cluster, old, new).count() == 0)
         {
             let (before, after) = (show(before), show(after));
-            return Err(format!("index {index} changes the members from {before} to {after} without a request"));
+            return Err(
+                finding!("index {index} changes the members from {before} to {after} without a request").about(index)
+            );
         }
         let MemberModel { status, status_before: before, .. } = &cluster[machine];
         let list = (status.members != before.members || view.version() != self.members[machine].version)
@@ -175,7 +184,7 @@ impl ReconfigurationCheck {
         cluster: &ClusterModel,
         (now, machine): (Nanos, MachineId),
         notes: &[Note],
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let member = &cluster[machine];
         // Without a request there is no change, and no learner that could promote itself.
         let Some(config) = member.config.as_ref().filter(|_| !self.requested.is_empty()) else { return Ok(()) };
@@ -186,11 +195,21 @@ impl ReconfigurationCheck {
             if let Note::Appended { index, term, .. } = *note
                 && leads(term)
             {
+                self.laggards.record((index, term), member, &contacts);
                 self.silences
                     .record((index, term), cluster.members().map(|it| it.id).filter(|id| contacts.is_silent(*id)));
             }
         }
-        cluster.changes().try_for_each(|change| self.silences.check(cluster, change, notes))
+        cluster.list_changes().try_for_each(|change| self.laggards.check(change, notes))?;
+        let may_be_lenient = |index| {
+            cluster
+                .list_changes()
+                .any(|(at, old, new)| at == index && self.origins(cluster, old, new).any(|is_strict| !is_strict))
+        };
+        cluster
+            .changes()
+            .filter(|(index, ..)| !may_be_lenient(*index))
+            .try_for_each(|change| self.silences.check(cluster, change, notes))
     }
 
     /// Updates a pending call after a step of the member that has it.
@@ -201,14 +220,14 @@ impl ReconfigurationCheck {
         call: &mut Call,
         version: u64,
         has_installed: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if let Some(why) = call.due {
-            return Err(format!("{machine} does not answer {}, although {why}", call.change));
+            return Err(finding!("{machine} does not answer {}", call.change).although(Source::Log, why));
         }
         let (member, model) = (&self.members[machine], &cluster[machine]);
         let MemberModel { status, status_before: before, config: Some(config), .. } = model else { return Ok(()) };
         let is_own = |pair: &[ConfState]| {
-            call.change.explains(&pair[0], &pair[1]) && self.origins(cluster, &pair[0], &pair[1]) == 1
+            call.change.explains(&pair[0], &pair[1]) && self.origins(cluster, &pair[0], &pair[1]).count() == 1
         };
         if !has_installed && model.lists_of_step().windows(2).any(is_own) {
             call.due = Some("it has applied that");
@@ -226,7 +245,11 @@ impl ReconfigurationCheck {
             let is_linked = |id: &&NodeId| member.peers.get(id).and_then(|peer| peer.link).is_none_or(|(up, _)| up);
             conf.voters.iter().filter(is_linked).count() <= conf.voters.len() / 2
         });
-        if call.change.adds() && is_cut_off && [status.leader, before.leader].contains(&NodeId(0)) {
+        if call.change.is_strict
+            && call.change.adds()
+            && is_cut_off
+            && [status.leader, before.leader].contains(&NodeId(0))
+        {
             call.add_cause(Status::Unhealthy);
         }
         Ok(())
@@ -266,7 +289,7 @@ impl ReconfigurationCheck {
         machine: MachineId,
         call: &Call,
         error: Option<Status>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (change, confs) = (&call.change, cluster[machine].lists_of_step());
         let Some(error) = error else {
             let is_applied = match change.action {
@@ -274,14 +297,19 @@ impl ReconfigurationCheck {
                 _ => confs.windows(2).any(|pair| change.explains(&pair[0], &pair[1])),
             };
             if !is_applied || change.has_bad_urls() {
-                return Err(format!("{machine} acknowledges {change}, which is invalid or was not applied"));
+                return Err(finding!("{machine} acknowledges {change}, which is invalid or was not applied"));
             } else if !call.is_acceptable && change.action != Action::Update {
-                return Err(format!("{machine} acknowledges {change}, which the leader had to refuse"));
+                return Err(finding!("{machine} acknowledges {change}, which the leader had to refuse"));
             }
             return Ok(());
         };
         let is_voter = |conf: &ConfState| conf.voters.contains(&change.id);
+        // The last voter stays even without the strict check. That is decided when the change is applied.
+        let can_vote = |it: &&Listed| !it.is_learner && matches!(it.binding, None | Some(Binding::Bound(_)));
+        let is_last = self.members[machine].list.iter().filter(can_vote).all(|it| it.id == change.id)
+            || cluster[machine].confs_of_step().iter().any(|conf| conf.voters == [change.id]);
         let has_cause = match error {
+            Status::NotEnoughStarted if change.action == Action::Remove && is_last => true,
             Status::MemberBadUrls => change.has_bad_urls(),
             Status::MemberNotFound if change.adds() => cluster.member(change.id).is_some_and(|it| it.is_removed),
             Status::MemberNotFound => confs.iter().any(|conf| !conf.has(change.id)),
@@ -296,7 +324,12 @@ impl ReconfigurationCheck {
             _ => true,
         };
         if !has_cause {
-            return Err(format!("{machine} refuses {change} with \"{error}\", which nothing explains"));
+            let cause = if change.is_strict {
+                "nothing explains that"
+            } else {
+                "nothing explains that, and its strict check is off"
+            };
+            return Err(finding!("{machine} refuses {change} with \"{error}\"").but(Source::Frames, cause));
         }
         self.excuses.count_if(matches!(error, Status::LearnerNotReady | Status::Unhealthy), Excuse::StrictCheckRefuses);
         if says_nothing_was_done(error)
@@ -336,7 +369,7 @@ impl ReconfigurationCheck {
         }
     }
 
-    fn io(&mut self, cluster: &ClusterModel, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, cluster: &ClusterModel, at: Nanos, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let (peers, member) = (&mut self.members[machine].peers, &cluster[machine]);
         let is_repairing = |id| cluster.member(id).is_some_and(|it| it.status.phase == Phase::Repairing);
         match event {
@@ -351,7 +384,8 @@ impl ReconfigurationCheck {
                 peers.entry(peer).or_default().link = Some((is_up, at));
             }
             IoEvent::Called { call, caller, request } => {
-                let Some(change) = Change::of(request) else { return Ok(()) };
+                let Some(mut change) = Change::of(request) else { return Ok(()) };
+                change.is_strict = member.config.as_ref().is_none_or(|config| config.strict_reconfiguration);
                 let waits = !matches!(change.action, Action::Remove | Action::Update);
                 // A request first waits for a first snapshot, the initial corruption check, or a token's confirmation.
                 let compares = member.config.as_ref().is_some_and(|config| config.compares_itself);
@@ -374,17 +408,18 @@ impl ReconfigurationCheck {
         Ok(())
     }
 
-    fn returned(&mut self, cluster: &ClusterModel, op: OpId, outcome: &Outcome) -> Result<(), String> {
+    fn returned(&mut self, cluster: &ClusterModel, op: OpId, outcome: &Outcome) -> Result<(), Finding> {
         let (Some((change, known)), Outcome::Ok(response)) = (self.open.remove(&op), outcome) else { return Ok(()) };
-        let is_right = match (&change, response) {
-            (Some(change), _) => change.is_shown_by(response),
-            (None, Response::MemberList(list)) => cluster.lists.since(known).any(|conf| {
-                let ids = |role| list.members.iter().filter(move |it| it.is_learner == role).map(|it| NodeId(it.id));
-                ids(false).eq(conf.voters.iter().copied()) && ids(true).eq(conf.learners.iter().copied())
-            }),
-            (None, _) => false,
+        let ids = |role| members_in(response).iter().filter(move |it| it.is_learner == role).map(|it| NodeId(it.id));
+        let is_listed = |conf: &ConfState| {
+            ids(false).eq(conf.voters.iter().copied()) && ids(true).eq(conf.learners.iter().copied())
         };
-        if is_right { Ok(()) } else { Err(format!("operation {} returns a stale or wrong member list", op.0)) }
+        let is_right = cluster.lists.since(known).any(is_listed) && change.is_none_or(|it| it.is_shown_by(response));
+        if is_right {
+            Ok(())
+        } else {
+            Err(finding!("operation {} returns a stale or wrong member list", op.0).about(op))
+        }
     }
 }
 
@@ -399,22 +434,23 @@ impl Call {
 impl Member {
     /// Checks that this member, which has just won `term`, did not need a vote that it had to ignore.
     /// `members` is the digest of its member list.
-    fn check_ballot(&self, machine: MachineId, term: Term, members: Digest) -> Result<(), String> {
+    fn check_ballot(&self, machine: MachineId, term: Term, members: Digest) -> Result<(), Finding> {
         let Ballot { counted, ignored: Some((ignored, digest)), .. } = &self.ballot else { return Ok(()) };
         let voters = || self.list.iter().filter(|member| !member.is_learner);
         let votes = 1 + voters().filter(|member| counted.contains(&member.id)).count();
         if self.ballot.term == term && *digest == members && votes <= voters().count() / 2 {
-            return Err(format!("{machine} wins term {term} by the vote of m{}, which has no data", ignored.0));
+            return Err(finding!("{machine} wins term {term} by the vote of m{}, which has no data", ignored.0)
+                .about(Topic::Votes));
         }
         Ok(())
     }
 }
 
 /// Returns the member list of `view`, after checking that its peer URLs are distinct.
-fn list_of(machine: MachineId, view: &StoreView) -> Result<Vec<Listed>, String> {
+fn list_of(machine: MachineId, view: &StoreView) -> Result<Vec<Listed>, Finding> {
     let mut urls = BTreeSet::new();
     if let Some(url) = view.members().flat_map(|member| &member.peer_ur_ls).find(|url| !urls.insert(*url)) {
-        return Err(format!("{machine} lists the peer URL {url} twice"));
+        return Err(finding!("{machine} lists the peer URL {url} twice"));
     }
     let listed = view.members().map(|member| Listed {
         id: NodeId(member.id),
@@ -443,7 +479,7 @@ impl ModelChecker for ReconfigurationCheck {
             Observation::Io { machine, event } => self.io(cluster, seen.at, machine, event),
             Observation::Stepped { machine, notes, view, .. } if cluster[machine].config.is_some() => {
                 let (step, violation) =
-                    ((seen.at, machine), |name| move |detail| Violation::safety(name, seen.at, detail));
+                    ((seen.at, machine), |name| move |finding: Finding| finding.safety(name, seen.at));
                 self.stepped(cluster, step, notes.with_rare(), view).map_err(violation(NAME))?;
                 return self.check_quorums(cluster, step, notes.all()).map_err(violation(members::NAME));
             }
@@ -465,6 +501,6 @@ impl ModelChecker for ReconfigurationCheck {
             Observation::History(HistoryEvent::Return { op, outcome }) => self.returned(cluster, *op, outcome),
             _ => Ok(()),
         };
-        judged.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+        judged.map_err(|finding| finding.safety(NAME, seen.at))
     }
 }

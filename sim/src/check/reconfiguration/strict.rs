@@ -2,7 +2,8 @@
 //!
 //! The checker knows neither the leader's clock nor the moment within a step at which it decides. So the model has two
 //! bounds: a refusal needs a cause in the worst case, and an accepted change must be safe in the best case.
-//! [`LeaderStep`] applies them to a pending request. [`Silences`] applies the second to every change in the log.
+//! [`LeaderStep`] applies them to a pending request. [`Silences`] and [`Laggards`] apply the second to every change in
+//! the log.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,8 +16,9 @@ use detcd_core::voters::Binding;
 use detcd_core::{NodeConfig, NodeStatus, Note};
 
 use super::change::{Action, Change};
-use crate::check::cluster_model::ClusterModel;
+use crate::check::cluster_model::{ClusterModel, MemberModel};
 use crate::check::elapsed::Clocks;
+use crate::check::{Finding, Source};
 use crate::history::Nanos;
 
 /// An entry of a member list.
@@ -80,6 +82,12 @@ impl Contacts<'_> {
         id != self.config.node_id && !self.is_recent(self.peer(id).heard_as_voter_at, Case::Best)
     }
 
+    /// Returns the highest index that `id` has acknowledged in `term`, or 0.
+    pub fn acknowledged(&self, id: NodeId, term: Term) -> LogIndex {
+        let (of_term, index) = self.peer(id).acknowledged;
+        if of_term == term { index } else { LogIndex(0) }
+    }
+
     fn is_recent(&self, at: Option<Nanos>, case: Case) -> bool {
         at.map(|at| self.now - at).is_some_and(|elapsed| {
             let age = if case == Case::Worst { self.clocks.at_most(elapsed) } else { self.clocks.at_least(elapsed) };
@@ -125,13 +133,10 @@ impl Silences {
         cluster: &ClusterModel,
         (index, before, after): (LogIndex, &ConfState, &ConfState),
         notes: &[Note],
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         // The entry need not be the one with the newest term (Raft, figure 8). Recovery reports no terms, so there the
         // newest is assumed.
-        let term = notes.iter().find_map(|note| match note {
-            Note::Applied { index: at, term, .. } if *at == index => Some(*term),
-            _ => None,
-        });
+        let term = applied_term(notes, index);
         let mut runs = self.0.range(..=term.unwrap_or(Term(u64::MAX))).rev().flat_map(|(_, runs)| runs);
         let Some((_, silent)) = runs.find(|(entries, _)| entries.contains(&index)) else { return Ok(()) };
         // A second voter cannot start before it has been added.
@@ -141,12 +146,59 @@ impl Silences {
         let voters = after.voters.len();
         if voters != before.voters.len() && is_short(voters - silent.len(), voters) {
             let silent = silent.join(", ");
-            return Err(format!(
+            return Err(finding!(
                 "the change at index {index} risks the quorum: of {voters} voters, {silent} were silent"
-            ));
+            )
+            .about(index));
         }
         Ok(())
     }
+}
+
+/// Returns whether a learner with `matched` of the leader's `last` entries is too far behind to be promoted.
+fn lags(matched: u64, last: u64) -> bool {
+    matched * 10 < last * 9
+}
+
+/// For each entry and each learner that lagged when it was appended: the learner's last index, and the leader's.
+#[derive(Debug, Default)]
+pub(super) struct Laggards(BTreeMap<(LogIndex, Term, NodeId), (LogIndex, LogIndex)>);
+
+impl Laggards {
+    /// Records that `leader` has appended an entry.
+    pub fn record(&mut self, (index, term): (LogIndex, Term), leader: &MemberModel, contacts: &Contacts<'_>) {
+        let last = leader.status_before.last.min(LogIndex(index.0 - 1));
+        for id in &leader.conf().learners {
+            let matched = contacts.acknowledged(*id, term);
+            if lags(matched.0, last.0) {
+                self.0.insert((index, term, *id), (matched, last));
+            }
+        }
+    }
+
+    /// Checks that a change, which a step with these `notes` has applied, promotes no learner that lagged.
+    pub fn check(
+        &mut self,
+        (index, before, after): (LogIndex, &ConfState, &ConfState),
+        notes: &[Note],
+    ) -> Result<(), Finding> {
+        self.0.retain(|(at, ..), _| *at >= index);
+        if let Some(id) = before.learners.iter().find(|id| after.voters.contains(id))
+            && let Some((matched, last)) = applied_term(notes, index).and_then(|term| self.0.get(&(index, term, *id)))
+        {
+            let lag = format!("it had acknowledged only {matched} of the leader's {last} entries");
+            return Err(finding!("entry {index} promotes the learner m{}", id.0).but(Source::Frames, lag).about(index));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the term of the entry at `index`, if a step with these `notes` has applied it.
+fn applied_term(notes: &[Note], index: LogIndex) -> Option<Term> {
+    notes.iter().find_map(|note| match note {
+        Note::Applied { index: at, term, .. } if *at == index => Some(*term),
+        _ => None,
+    })
 }
 
 /// One step of a leader.
@@ -168,7 +220,14 @@ impl LeaderStep<'_> {
 
     /// Returns whether the leader may accept `change` in this step.
     pub fn may_accept(&self, change: &Change) -> bool {
-        self.lists.iter().any(|list| self.refusals(change, list, Case::Best).is_empty())
+        // A list that already shows the change says nothing about whether it was safe.
+        let precedes = |list: &&&[Listed]| match list.iter().find(|member| member.id == change.id) {
+            Some(target) => !change.adds() && (change.action != Action::Promote || target.is_learner),
+            None => change.adds(),
+        };
+        let [before, after] = self.statuses;
+        after.last > before.last
+            && self.lists.iter().filter(precedes).any(|list| self.refusals(change, list, Case::Best).is_empty())
     }
 
     fn refusals(&self, change: &Change, list: &[Listed], case: Case) -> Vec<Status> {
@@ -179,7 +238,8 @@ impl LeaderStep<'_> {
         let started = voters().filter(|id| self.has_started(*id, case)).count();
         let active = voters().filter(|id| self.is_active(*id, case)).count();
         let connected = voters().filter(|id| self.is_active(*id, case) && self.contacts.is_linked(*id, case)).count();
-        let cannot_grow = count != 1 && is_short(connected, count + 1);
+        let lacks = |members, voters| change.is_strict && is_short(members, voters);
+        let cannot_grow = count != 1 && lacks(connected, count + 1);
         let rules = match (change.action, target.map(|member| member.is_learner)) {
             (Action::AddLearner, _) => [
                 (cannot_grow, Status::Unhealthy),
@@ -188,24 +248,24 @@ impl LeaderStep<'_> {
             .to_vec(),
             (Action::AddVoter, _) => [
                 (cannot_grow, Status::Unhealthy),
-                ((count, started) != (1, 1) && is_short(started, count + 1), Status::NotEnoughStarted),
+                ((count, started) != (1, 1) && lacks(started, count + 1), Status::NotEnoughStarted),
             ]
             .to_vec(),
             (Action::Promote, Some(true)) => {
                 let is_active = self.is_active(change.id, case);
-                let lacks_quorum = is_short(active + usize::from(is_active), count + 1);
+                let lacks_quorum = lacks(active + usize::from(is_active), count + 1);
                 vec![
                     (lacks_quorum, Status::Unhealthy),
                     (lacks_quorum && !is_active || self.is_behind(change.id, case), Status::LearnerNotReady),
-                    (is_short(started + 1, count + 1), Status::NotEnoughStarted),
+                    (lacks(started + 1, count + 1), Status::NotEnoughStarted),
                 ]
             }
             (Action::Remove, Some(false)) if target.is_some_and(|it| it.binding != Some(Binding::Unbound)) => {
                 // The removal of an active member is the harder one, so here the cases are swapped.
                 let is_active = self.is_active(change.id, if case == Case::Worst { Case::Best } else { Case::Worst });
                 vec![
-                    (is_short(if is_active { connected } else { active }, count), Status::Unhealthy),
-                    (is_short(started, count), Status::NotEnoughStarted),
+                    (lacks(if is_active { connected } else { active }, count), Status::Unhealthy),
+                    (lacks(started, count), Status::NotEnoughStarted),
                 ]
             }
             _ => Vec::new(),
@@ -220,9 +280,8 @@ impl LeaderStep<'_> {
 
     /// Returns the index that `id` has acknowledged in the leader's term, or 0.
     fn matched(&self, id: NodeId, case: Case) -> u64 {
-        let (term, index) = self.contacts.peer(id).acknowledged;
         let is_lost = case == Case::Worst && (self.is_doubtful)(id);
-        if term == self.statuses[0].term && !is_lost { index.0 } else { 0 }
+        if is_lost { 0 } else { self.contacts.acknowledged(id, self.statuses[0].term).0 }
     }
 
     fn is_active(&self, id: NodeId, case: Case) -> bool {
@@ -238,6 +297,6 @@ impl LeaderStep<'_> {
 
     fn is_behind(&self, id: NodeId, case: Case) -> bool {
         let [before, after] = self.statuses.map(|status| status.last.0);
-        self.matched(id, case) * 10 < 9 * if case == Case::Worst { before.max(after) } else { before }
+        lags(self.matched(id, case), if case == Case::Worst { before.max(after) } else { before })
     }
 }

@@ -24,7 +24,7 @@ use detcd_core::types::{LogIndex, Revision, Term};
 use detcd_core::{HaltReason, Note, Phase, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::describe;
 use crate::disk::Disk;
 use crate::key_file::KeyFile;
@@ -95,11 +95,11 @@ impl RecoveryCheck {
         machine: MachineId,
         (disk, before): (&Disk, &StoreView),
         draw: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (member, keys) = (&cluster[machine], &self.keys[machine]);
         let Some(config) = &member.config else { return Ok(()) };
         let restored = procedures::back_up_and_restore(before, member.status.term, config, keys, nth(draw, 1));
-        compare_restored(before, &restored.map_err(|why| format!("after a restore of its backup, {why}"))?)?;
+        compare_restored(before, &restored.map_err(|why| finding!("after a restore of its backup, ").then(why))?)?;
         let may_refuse = |reason: &HaltReason| match reason {
             HaltReason::Damaged { .. } => member.is_damaged,
             // Its disk may have a removal that nobody has applied yet.
@@ -109,7 +109,7 @@ impl RecoveryCheck {
             _ => false,
         };
         let forced = procedures::force_new_cluster(disk.clone(), (config, keys), &may_refuse, nth(draw, 2));
-        match forced.map_err(|why| format!("with --force-new-cluster, {why}"))? {
+        match forced.map_err(|why| finding!("with --force-new-cluster, ").then(why))? {
             Some(forced) => compare_forced(before, &forced, self.durable_revision(cluster, member)),
             None => {
                 self.excuses.count(Excuse::NotForced);
@@ -181,15 +181,17 @@ pub fn compare_restored(before: &StoreView, restored: &StoreView) -> Result<(), 
 }
 
 /// Checks that a forced cluster has the revision `durable`, and the keys that its member had before.
-fn compare_forced(before: &StoreView, forced: &StoreView, durable: Revision) -> Result<(), String> {
+fn compare_forced(before: &StoreView, forced: &StoreView, durable: Revision) -> Result<(), Finding> {
     if forced.revision() < durable {
         let kept = forced.revision();
-        return Err(format!("--force-new-cluster keeps revision {kept}, but its disk had the committed {durable}"));
+        return Err(finding!("--force-new-cluster keeps revision {kept}")
+            .but(Source::Disk, format!("its disk had the committed {durable}"))
+            .about_revision(kept));
     }
     let shared = durable.min(before.revision());
     match [before, forced].map(|view| read(view, &all_keys(shared))) {
         [Ok(Response::Range(old)), Ok(Response::Range(new))] if old.kvs != new.kvs => {
-            Err(format!("--force-new-cluster changes the keys of revision {shared}"))
+            Err(finding!("--force-new-cluster changes the keys of revision {shared}").about_revision(shared))
         }
         _ => Ok(()),
     }
@@ -213,9 +215,9 @@ impl ModelChecker for RecoveryCheck {
                 if status.phase == Phase::Serving && self.drills < DRILLS_MAX && permille(draw, DRILLS_PERMILLE) {
                     self.drills += 1;
                     let drilled = catch_unwind(AssertUnwindSafe(|| self.drill(cluster, machine, (disk, view), draw)));
-                    let drilled = drilled.unwrap_or_else(|why| Err(format!("panic: {}", describe::panic(&*why))));
-                    let detail = |why| format!("if only {machine} had survived: {why}");
-                    return drilled.map_err(|why| Violation::safety(NAME, seen.at, detail(why)));
+                    let drilled = drilled.unwrap_or_else(|why| Err(finding!("panic: {}", describe::panic(&*why))));
+                    let finding = |why| finding!("if only {machine} had survived: ").then(why);
+                    return drilled.map_err(|why| finding(why).safety(NAME, seen.at));
                 }
             }
             _ => {}

@@ -38,8 +38,8 @@ fn a_forced_cluster_must_keep_what_was_durable() {
     let before = store(&["a"]);
     assert_eq!(compare_forced(&before, &store(&["a", "b", "c"]), 3), Ok(()));
     assert_eq!(compare_forced(&before, &store(&[]), 1), Ok(()), "it had applied an entry before its own fsync");
-    assert!(compare_forced(&before, &before, 3).is_err_and(|why| why.contains("keeps revision 2")));
-    assert!(compare_forced(&before, &store(&["b"]), 2).is_err_and(|why| why.contains("changes the keys")));
+    assert!(compare_forced(&before, &before, 3).is_err_and(|why| why.to_string().contains("keeps revision 2")));
+    assert!(compare_forced(&before, &store(&["b"]), 2).is_err_and(|why| why.to_string().contains("changes the keys")));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use detcd_core::types::{CallId, LogIndex};
 use detcd_core::{Mark, Note};
 
 use super::{Cause, Path, Step};
-use crate::check::{Excuse, Excuses};
+use crate::check::{Excuse, Excuses, Finding, Source};
 
 #[derive(Debug, Default)]
 pub(super) struct Appends {
@@ -25,7 +25,7 @@ impl Appends {
         step: &Step<'_>,
         wants_transfer: impl Fn() -> bool,
         excuses: &mut Excuses,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), Finding> {
         if !step.is_leader() {
             self.waiting.clear();
             return Ok(());
@@ -46,7 +46,7 @@ impl Appends {
         let is_idle = step.status.applied == self.last && step.wakeup > step.now && !step.is_transition;
         if is_idle && !self.waiting.is_empty() {
             if !self.may_transfer && step.stop.is_none() && !wants_transfer() {
-                return Err("does not append a write, although it has applied its whole log");
+                return Err(finding!("does not append a write").although(Source::State, "it has applied its whole log"));
             }
             excuses.count(Excuse::AppendDuringTransfer);
         }

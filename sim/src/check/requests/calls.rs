@@ -15,8 +15,9 @@ use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
 use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness, StoreView};
 
 use super::{Cause, Step};
-use crate::check::{Excuse, Excuses};
-use crate::observe::PeerFrame;
+use crate::check::cluster_model::MemberModel;
+use crate::check::{Excuse, Excuses, Finding, Source, Topic};
+use crate::observe::{PeerFrame, StepEnd};
 
 /// The documented limit on the duration of a request is this plus two election timeouts.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
@@ -112,9 +113,26 @@ impl Call {
 }
 
 /// Returns whether `error` says that a call's deadline has passed.
-pub(super) fn is_timeout(error: Status) -> bool {
+pub(in crate::check) fn is_timeout(error: Status) -> bool {
     use Status::{DeadlineExceeded, NoLeader, Timeout, TimeoutConnectionLost, TimeoutLeaderFail};
     matches!(error, Timeout | TimeoutLeaderFail | TimeoutConnectionLost | DeadlineExceeded | NoLeader)
+}
+
+/// Checks that a member does not become ready before its data directory is bound. An earlier directory may have served
+/// what this one lacks.
+pub(super) fn check_binding(member: &MemberModel, end: &StepEnd<'_>) -> Result<(), Finding> {
+    if member.status_before.readiness > Readiness::CatchingUp || end.status.readiness == Readiness::CatchingUp {
+        return Ok(());
+    }
+    // It may have become ready in the middle of the step, under an earlier binding or cluster version.
+    let directory = end.disk.directory_id();
+    let was_bound = member.directories_of_step(member.id).is_none_or(|[before, _]| before == directory);
+    let had_state = member.status_before.applied > LogIndex(0);
+    if was_bound && had_state || member.counts(member.id, directory) || member.is_removed {
+        return Ok(());
+    }
+    let unbound = format!("its state at index {} does not bind its data directory", end.status.applied);
+    Err(finding!("reports that it is ready").but(Source::State, unbound).about(Topic::Membership))
 }
 
 /// The pending calls of a member, and the events that can explain their timeouts.
@@ -180,7 +198,7 @@ impl Calls {
         call.is_hash && self.hashes > 0 || call.sweeps.is_some_and(|it| it <= view.compacted() && view.is_sweeping())
     }
 
-    pub fn check(&mut self, step: &Step<'_>, view: &StoreView, excuses: &mut Excuses) -> Result<(), String> {
+    pub fn check(&mut self, step: &Step<'_>, view: &StoreView, excuses: &mut Excuses) -> Result<(), Finding> {
         self.record_leaders(step);
         self.hashes += step.out.effects.iter().filter(|effect| matches!(effect, Effect::Hash(_))).count();
         if let Cause::Cancel(id) = step.cause {
@@ -188,9 +206,10 @@ impl Calls {
         }
         for (id, error) in step.answers() {
             let call = self.finish(id).ok_or("answers a call that is not pending")?;
-            self.check_answer(step, (id, &call), error, excuses)?;
+            self.check_answer(step, (id, &call), error, excuses).map_err(|it| it.about(id))?;
             if error.is_none() && call.sweeps == Some(view.compacted()) && view.is_sweeping() {
-                return Err("acknowledges a physical compaction before its records are removed".into());
+                return Err(finding!("acknowledges a physical compaction before its records are removed")
+                    .about(Topic::Compaction));
             }
         }
         if step.is_transition {
@@ -199,16 +218,16 @@ impl Calls {
         let mut near = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= step.now.max(step.wakeup));
         if let Some((deadline, id)) = near.find(|(_, id)| !self.may_outlast(&self.pending[id], view)) {
             if *deadline <= step.now {
-                return Err(format!("leaves {} pending after its deadline", self.pending[id].describe()));
+                return Err(finding!("leaves {} pending after its deadline", self.pending[id].describe()).about(id));
             }
             if *deadline < step.wakeup {
-                return Err(format!("sets no timer for the deadline of {}", self.pending[id].describe()));
+                return Err(finding!("sets no timer for the deadline of {}", self.pending[id].describe()).about(id));
             }
         }
         if let Cause::Call(id, _) = step.cause
             && let Some(call) = self.pending.get(&id).filter(|_| step.stop.is_some())
         {
-            return Err(format!("accepts {} during its shutdown", call.describe()));
+            return Err(finding!("accepts {} during its shutdown", call.describe()));
         }
         self.check_readiness(step)
     }
@@ -231,12 +250,12 @@ impl Calls {
         (id, call): (CallId, &Call),
         error: Option<Status>,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let Some(error) = error else {
             let is_ready = step.status.readiness >= call.needs;
-            return if is_ready { Ok(()) } else { Err(format!("serves {} before it is ready", call.describe())) };
+            return if is_ready { Ok(()) } else { Err(finding!("serves {} before it is ready", call.describe())) };
         };
-        let fails = |when: &str| Err(format!("fails {} with \"{error}\" {when}", call.describe()));
+        let fails = |when: &str| Err(finding!("fails {} with \"{error}\" {when}", call.describe()));
         let is_new = matches!(step.cause, Cause::Call(new, _) if new == id);
         let is_draining = |(stop_at, _)| step.now >= stop_at + 2 * step.config.election_timeout;
         if error == Status::Stopped && !is_new && !step.stop.is_some_and(is_draining) {
@@ -245,7 +264,6 @@ impl Calls {
         if is_timeout(error) && step.now < call.deadline {
             return fails("before its deadline");
         }
-        excuses.count_if(is_timeout(error), Excuse::TimeoutAtDeadline);
         // In a transition it is not known whether the timeout came before or after the change.
         if is_timeout(error) && !step.is_transition {
             let expected = self.expected_timeout(step, call);
@@ -282,11 +300,11 @@ impl Calls {
         if is_cut_off { Status::TimeoutConnectionLost } else { Status::Timeout }
     }
 
-    fn check_readiness(&mut self, step: &Step<'_>) -> Result<(), String> {
+    fn check_readiness(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let NodeStatus { readiness, applied, version, .. } = *step.status;
         let is_servable = |call: &&Call| readiness >= call.needs && step.wakeup > step.now;
         if let Some(call) = self.local.iter().map(|id| &self.pending[id]).find(is_servable) {
-            return Err(format!("delays {} that it can answer from its own state", call.describe()));
+            return Err(finding!("delays {} that it can answer from its own state", call.describe()));
         }
         let is_late = match readiness {
             Readiness::CatchingUp => {
@@ -309,7 +327,7 @@ impl Calls {
         }
         let is_bound = !self.awaits_incarnation && step.member.counts(step.config.node_id, self.directory);
         if is_late && is_bound && !step.member.is_installing {
-            return Err("has caught up, but is not ready".into());
+            return Err(finding!("has caught up").but(Source::State, "is not ready"));
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use prost::Message as _;
 
 use super::calls::is_timeout;
 use super::{Cause, Path, Step, body_of};
+use crate::check::{Finding, Source};
 
 /// A follower waits longer before it resends if much more than this is in flight.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -41,7 +42,7 @@ pub(super) struct Forwards {
 }
 
 impl Forwards {
-    pub fn check(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+    pub fn check(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         while self.untracked.front().is_some_and(|until| *until <= step.now) {
             self.untracked.pop_front();
         }
@@ -65,20 +66,21 @@ impl Forwards {
         let messages = sent_proposals(step)?;
         let new = messages.iter().flatten().filter(|proposal| proposal.sequence > self.last_sequence).count();
         if new > 0 && is_full() {
-            return Err("exceeds its limit of forwarded messages in flight");
+            return Err("exceeds its limit of forwarded messages in flight".into());
         }
         if new == 0 && step.is_batching() {
             self.batched = write;
         } else if new == 0 && had_space && write.is_some() {
-            return Err("does not forward a write, although it is below its limit of messages in flight");
+            return Err(finding!("does not forward a write")
+                .although(Source::State, "it is below its limit of messages in flight"));
         }
         for proposals in &messages {
             // All waiting proposals are forwarded together, so a single new one is that of the new write.
             self.record(step, proposals, write.filter(|_| new == 1));
         }
         match self.tracked.iter().find(|message| message.is_small).map(|message| message.resend_at) {
-            Some(resend_at) if resend_at <= step.now => Err("does not resend a forwarded write"),
-            Some(resend_at) if resend_at < step.wakeup => Err("sets no timer to resend a forwarded write"),
+            Some(resend_at) if resend_at <= step.now => Err("does not resend a forwarded write".into()),
+            Some(resend_at) if resend_at < step.wakeup => Err("sets no timer to resend a forwarded write".into()),
             _ => Ok(()),
         }
     }
@@ -110,7 +112,7 @@ fn expiry(step: &Step<'_>) -> Instant {
 }
 
 /// Returns the proposals in each message that the step forwards. Fails if one of these or an append is too large.
-fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, &'static str> {
+fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, Finding> {
     let bytes_max = step.config.append_bytes_max;
     let is_too_large = |count: usize, bytes: usize| count > 1 && bytes as u64 > bytes_max;
     let mut messages = Vec::new();
@@ -118,13 +120,13 @@ fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, &'static st
         if kind == "append" && frame.len() as u64 > bytes_max {
             let entries = entries_of(frame).unwrap_or_default();
             if is_too_large(entries.len(), entries.iter().map(|entry| entry.data.len()).sum()) {
-                return Err("sends an append that exceeds its size limit");
+                return Err("sends an append that exceeds its size limit".into());
             }
         } else if kind == "forward-propose"
             && let Some(Body::Forward(pb::ForwardRequest { what: Some(What::Propose(sent)), .. })) = body_of(frame)
         {
             if is_too_large(sent.proposals.len(), sent.proposals.iter().map(|proposal| proposal.data.len()).sum()) {
-                return Err("forwards proposals that exceed its size limit");
+                return Err("forwards proposals that exceed its size limit".into());
             }
             messages.push(sent.proposals);
         }

@@ -27,11 +27,12 @@ use prost::Message as _;
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{CheckConfig, Excuses, Finding, FromConfig, Interest, ModelChecker, Standalone, Subject, Violation};
 use crate::history::Nanos;
 use crate::machine::PerMachine;
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
 use appends::Appends;
+pub(super) use calls::is_timeout;
 use calls::{Call, Calls, Path};
 use forwards::Forwards;
 use reads::Reads;
@@ -256,14 +257,14 @@ impl Incarnation {
         {
             self.timers.record_token_use(hash, before.applied);
         }
-        let unserved = |what: &str| Violation::safety(NAME, at, format!("{machine} {what}"));
+        let unserved = |what: Finding| what.by(machine).about(Subject::CallsOfStep).safety(NAME, at);
         self.calls.awaits_incarnation &= output.view.founding() == 0;
-        self.calls.check(&step, output.view, excuses).map_err(|what| unserved(&what))?;
+        self.calls.check(&step, output.view, excuses).map_err(unserved)?;
         self.reads.check(&step).map_err(unserved)?;
         self.appends.check(&step, || self.may_be_removed || self.calls.has_transfer(), excuses).map_err(unserved)?;
         self.forwards.check(&step).map_err(unserved)?;
         let timed = self.timers.check(&step, output, self.calls.is_empty(), excuses);
-        timed.map_err(|what| Violation::liveness(TIMERS, at, format!("{machine} {what}")))
+        timed.map_err(|what| what.by(machine).liveness(TIMERS, at))
     }
 }
 
@@ -314,7 +315,7 @@ impl ModelChecker for RequestsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS).and(Interest::CALLS)
+        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS).and(Interest::CALLS).and(Interest::STEP_ENDS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -333,6 +334,9 @@ impl ModelChecker for RequestsCheck {
                 if let Some(machine) = cluster.ids.machine_of(NodeId(remove.id)) {
                     self.members[machine].may_be_removed = true;
                 }
+            }
+            Observation::Io { machine, event: IoEvent::StepEnded(end) } => {
+                return calls::check_binding(&cluster[machine], end).map_err(|it| it.by(machine).safety(NAME, seen.at));
             }
             Observation::Crashed { machine } => {
                 let may_be_removed = self.members[machine].may_be_removed;

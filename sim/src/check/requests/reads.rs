@@ -12,6 +12,7 @@ use detcd_core::Instant;
 use detcd_core::types::{CallId, LogIndex, NodeId};
 
 use super::{Cause, Path, RequestId, Step, round_of};
+use crate::check::{Finding, Topic};
 use crate::observe::PeerFrame;
 
 /// Who waits for a read.
@@ -45,7 +46,7 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub fn check(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+    pub fn check(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let is_certain = self.record_input(step);
         self.record_outputs(step);
         let is_voter = || step.voters.contains(&step.config.node_id);
@@ -62,26 +63,26 @@ impl Reads {
         if can_start && unconfirmed.any(|(_, (_, until))| *until > step.now) {
             match self.round.as_ref().filter(|round| round.until > step.now) {
                 Some(round) if round.covers.is_some() && round.until < step.wakeup => {
-                    return Err("sets no timer for a ReadIndex round");
+                    return Err(finding!("sets no timer for a ReadIndex round").about(Topic::ReadIndex));
                 }
                 Some(_) => {}
                 None if step.is_batching() => {}
                 None if step.is_leader() && step.voters.len() == 1 => {
                     self.confirmed.push_back((step.status.commit, self.arrivals));
                 }
-                None => return Err("starts no ReadIndex round for a waiting read"),
+                None => return Err(finding!("starts no ReadIndex round for a waiting read").about(Topic::ReadIndex)),
             }
         }
         let is_follower =
             |(_, (reader, until)): (_, &(Reader, Instant))| matches!(reader, Reader::Follower(..)) && *until > step.now;
         if self.confirmed.back().is_some_and(|(_, covers)| self.pending.range(..=covers).any(is_follower)) {
-            return Err("withholds a confirmed read index from a follower");
+            return Err(finding!("withholds a confirmed read index from a follower").about(Topic::ReadIndex));
         }
         while let Some((_, covers)) = self.confirmed.front().copied().filter(|(index, _)| *index <= step.status.applied)
         {
             self.confirmed.pop_front();
             if self.pending.first_key_value().is_some_and(|(number, _)| *number <= covers) {
-                return Err("delays a read whose read index is confirmed and applied");
+                return Err(finding!("delays a read whose read index is confirmed and applied").about(Topic::ReadIndex));
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Effect, Instant, Note, Outputs, Role, StoreView};
 
 use super::{Cause, Step};
-use crate::check::{Excuse, Excuses};
+use crate::check::{Excuse, Excuses, Finding, Topic};
 use crate::observe::StepOutput;
 
 /// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
@@ -75,7 +75,7 @@ impl Timers {
         output: &StepOutput<'_>,
         has_no_calls: bool,
         excuses: &mut Excuses,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), Finding> {
         if step.is_transition && step.out.notes.iter().any(|note| matches!(note, Note::Role { .. })) {
             self.acknowledged.clear();
             (self.has_transferred, self.campaigned_at) = (false, None);
@@ -96,32 +96,32 @@ impl Timers {
         let events = || output.view.records_between(output.view.compacted().max(1), output.view.revision()).len();
         let is_spent = || !output.has_watchers || self.idle_wakeups as usize > self.watch_requests * (events() + 1);
         if self.idle_wakeups > 0 && self.idle_wakeups.is_multiple_of(IDLE_WAKEUPS_MAX) && is_spent() {
-            return Err("is in a busy loop");
+            return Err(finding!("is in a busy loop").about(Topic::Wakeups));
         }
         step.stop.map_or(Ok(()), |stop| self.check_shutdown(step, output.view, stop, has_no_calls, excuses))
     }
 
     /// The election timer restarts when a member learns of its leader. It counts whole heartbeat intervals, and the
     /// first one may be almost over by then.
-    fn check_role_change(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+    fn check_role_change(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let since = std::mem::replace(&mut self.follows_since, step.follows().then_some(step.now));
         let tick_ns = nanos(step.config.heartbeat_interval);
         let ticks = nanos(step.config.election_timeout) / tick_ns;
         let is_early = since.is_some_and(|since| nanos(step.now - since) + tick_ns < ticks * tick_ns);
         if is_early && step.status.role == Role::PreCandidate {
-            return Err("campaigns before its election timeout");
+            return Err("campaigns before its election timeout".into());
         }
         Ok(())
     }
 
-    fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), &'static str> {
+    fn check_campaign(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let Some(before) = self.campaigned_at.replace(step.now) else { return Ok(()) };
         let tick_ns = nanos(step.config.heartbeat_interval);
         let ticks = (nanos(step.now - before) + tick_ns / 2) / tick_ns;
         self.timeouts = (ticks, if ticks == self.timeouts.0 { self.timeouts.1 + 1 } else { 1 });
         let has_choice = nanos(step.config.election_timeout) >= HEARTBEATS_PER_ELECTION_MIN * tick_ns;
         if has_choice && self.timeouts.1 >= EQUAL_TIMEOUTS_MAX {
-            return Err("uses the same election timeout in every campaign");
+            return Err("uses the same election timeout in every campaign".into());
         }
         Ok(())
     }
@@ -133,15 +133,15 @@ impl Timers {
         (stop_at, last): (Instant, LogIndex),
         has_no_calls: bool,
         excuses: &mut Excuses,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), Finding> {
         let (waited, timeout) = (step.now - stop_at, step.config.election_timeout);
         if step.is_log_stopped() {
             return match (has_no_calls, self.disk_actions) {
-                (false, _) => Err("stops without answering its pending calls"),
+                (false, _) => Err("stops without answering its pending calls".into()),
                 _ if waited < 2 * timeout && self.has_unreported_use(view) => {
-                    Err("stops without reporting the use of a token")
+                    Err("stops without reporting the use of a token".into())
                 }
-                (true, 0) if !self.has_disk_error => Err("does not finish its shutdown"),
+                (true, 0) if !self.has_disk_error => Err("does not finish its shutdown".into()),
                 _ => Ok(()),
             };
         }
@@ -149,7 +149,7 @@ impl Timers {
         let is_drained = has_no_calls && (waited >= timeout || !step.is_leader() && step.status.applied >= last);
         excuses.count_if(is_drained && may_report, Excuse::ShutdownWithToken);
         if (is_drained && !may_report || waited >= 2 * timeout) && !step.member.is_installing {
-            return Err("delays its shutdown");
+            return Err("delays its shutdown".into());
         }
         // Whichever voter the leader has chosen, it can campaign at once if all of them have the whole log.
         let voters = step.voters;
@@ -161,7 +161,7 @@ impl Timers {
         excuses.count_if(step.is_leader() && !self.has_transferred && !voters.iter().all(has_log), Excuse::NoSuccessor);
         let is_stable = !step.is_transition && !step.may_drop_frames;
         if has_successor && is_stable && waited < timeout && !self.has_transferred {
-            return Err("stops without transferring its leadership");
+            return Err("stops without transferring its leadership".into());
         }
         Ok(())
     }

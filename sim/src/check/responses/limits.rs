@@ -13,6 +13,7 @@ use detcd_core::types::LeaseId;
 use detcd_core::{NodeConfig, StoreView};
 use prost::Message as _;
 
+use crate::check::Finding;
 use crate::check::alarms::{LEASE_BYTES, put_bytes};
 
 /// An upper bound on what a log entry adds to the size of a request, with a simulated user's name.
@@ -62,7 +63,7 @@ impl Limited {
     }
 
     /// Checks the outcome of the call. `view` is the store after the step that answers it.
-    pub fn check(&self, config: &NodeConfig, view: &StoreView, error: Option<Status>) -> Result<(), String> {
+    pub fn check(&self, config: &NodeConfig, view: &StoreView, error: Option<Status>) -> Result<(), Finding> {
         // The member looks up a token at some time in between.
         let sizes = self.large.iter().flat_map(|(request, caller, bytes)| [*bytes, entry_bytes(request, caller, view)]);
         let mut exceeds = sizes.map(|bytes| bytes > config.request_bytes_max);
@@ -75,7 +76,7 @@ impl Limited {
                 Err("refuses a request as too large, which is within its limit".into())
             }
             Some(Status::NotCapable) if !self.is_unsupported => {
-                Err(format!("refuses a request with \"not capable\" at cluster version {}", view.version()))
+                Err(finding!("refuses a request with \"not capable\" at cluster version {}", view.version()))
             }
             _ => Ok(()),
         }

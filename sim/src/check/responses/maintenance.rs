@@ -6,6 +6,7 @@ use detcd_core::types::NodeId;
 use detcd_core::{NodeConfig, Role, StoreView};
 
 use crate::check::cluster_model::MemberModel;
+use crate::check::{Finding, Source};
 
 /// A pending `MoveLeader` call.
 #[derive(Debug)]
@@ -26,23 +27,23 @@ impl Transfer {
     }
 
     /// Checks the response, which the member's last step has sent.
-    pub fn check(&self, member: &MemberModel, error: Option<Status>) -> Result<(), String> {
+    pub fn check(&self, member: &MemberModel, error: Option<Status>) -> Result<(), Finding> {
         let (target, leader) = (self.target.0, member.status.leader.0);
         match error {
-            None if !self.was_valid => {
-                Err(format!("acknowledges a leadership transfer to m{target}, but was no leader with that voter"))
-            }
+            None if !self.was_valid => Err(finding!("acknowledges a leadership transfer to m{target}")
+                .but(Source::State, "was no leader with that voter")),
             None if ![leader, member.status_before.leader.0].contains(&target) => {
                 let leader = if leader == 0 { "unknown".into() } else { format!("m{leader}") };
-                Err(format!("acknowledges a leadership transfer to m{target}, but the leader is {leader}"))
+                Err(finding!("acknowledges a leadership transfer to m{target}")
+                    .but(Source::State, format!("the leader is {leader}")))
             }
             Some(Status::NotLeader) if roles(member) == [Role::Leader; 2] => {
-                Err("is the leader, but refuses a leadership transfer with \"not leader\"".into())
+                Err(finding!("is the leader").but(Source::State, "refuses a leadership transfer with \"not leader\""))
             }
             Some(Status::BadLeaderTransferee)
                 if member.confs_of_step().iter().all(|conf| conf.voters.contains(&self.target)) =>
             {
-                Err(format!("refuses a leadership transfer to m{target}, which is a voter"))
+                Err(finding!("refuses a leadership transfer to m{target}, which is a voter"))
             }
             _ => Ok(()),
         }
@@ -59,7 +60,7 @@ pub(super) fn check_status(
     config: &NodeConfig,
     view: &StoreView,
     response: &pb::StatusResponse,
-) -> Result<(), String> {
+) -> Result<(), Finding> {
     let (before, after) = (&member.status_before, &member.status);
     let reports = |status: Status| response.errors.iter().any(|error| error == status.message());
     let alarms = response.errors.iter().filter(|error| error.starts_with("memberID:")).cloned();
@@ -80,7 +81,7 @@ pub(super) fn check_status(
         ("report of a full disk", [before.is_disk_full, after.is_disk_full].contains(&reports(Status::DiskFull))),
     ];
     match fields.iter().find(|(_, is_right)| !is_right) {
-        Some((field, _)) => Err(format!("answers Status with a wrong {field}: {}", crate::terse::terse(response))),
+        Some((field, _)) => Err(finding!("answers Status with a wrong {field}: {}", crate::terse::terse(response))),
         None => Ok(()),
     }
 }

@@ -26,14 +26,17 @@ use std::collections::BTreeMap;
 
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use detcd_core::types::{CallId, NodeId, Revision, StreamId, Term};
+use detcd_core::types::{CallId, LeaseId, NodeId, Revision, StreamId, Term};
 use detcd_core::{Effect, Input, NodeConfig, Note, Readiness, StreamOp};
 
 use self::limits::Limited;
 pub(super) use self::limits::entry_of;
 use self::maintenance::Transfer;
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, FromConfig, Interest, ModelChecker, Standalone, Violation};
+use super::{
+    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Subject, Topic,
+    Violation,
+};
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
 
@@ -136,7 +139,7 @@ impl Member {
         model: &MemberModel,
         output: &StepOutput<'_>,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let Some(config) = model.config.as_ref().filter(|_| model.has_recovered) else { return Ok(()) };
         let (member, StepOutput { out, view, .. }) = (model, output);
         for call in self.calls.values_mut() {
@@ -201,38 +204,49 @@ impl Call {
         config: &NodeConfig,
         output: &StepOutput<'_>,
         result: &Result<Response, Status>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         match (self, result) {
             (Call::MoveLeader(transfer), _) => transfer.check(member, result.as_ref().err().copied()),
             (Call::Grant(request), Ok(Response::LeaseGrant(pb::LeaseGrantResponse { id, ttl, .. }))) => {
                 let ttl_min_s = (config.election_timeout.as_millis() * 3).div_ceil(2_000) as i64;
                 let expected = request.ttl.max(ttl_min_s);
                 if *ttl != expected {
-                    return Err(format!("grants lease {id:x} a TTL of {ttl} s instead of {expected} s"));
+                    return Err(finding!("grants lease {id:x} a TTL of {ttl} s")
+                        .instead_of(Source::State, format!("{expected} s"))
+                        .about(LeaseId(*id)));
                 }
                 let is_right = if request.id == 0 { *id > 0 } else { *id == request.id };
-                if is_right { Ok(()) } else { Err(format!("grants lease {id:x} for the ID {:x}", request.id)) }
+                if is_right {
+                    Ok(())
+                } else {
+                    Err(finding!("grants lease {id:x} for the ID {:x}", request.id).about(LeaseId(*id)))
+                }
             }
             (Call::KeepAlive(before), Ok(response)) => {
                 let (revision, now) = (response.header().map_or(0, |it| it.revision), output.view.revision());
                 if (before..=now).contains(&revision) {
                     return Ok(());
                 }
-                Err(format!("answers a keepalive with revision {revision}, but went from {before} to {now} meanwhile"))
+                Err(finding!("answers a keepalive with revision {revision}")
+                    .but(Source::State, format!("went from {before} to {now} meanwhile"))
+                    .about_revision(revision))
             }
             _ => Ok(()),
         }
     }
 }
 
-fn check_header(member: &MemberModel, config: &NodeConfig, since: Term, response: &Response) -> Result<(), String> {
+fn check_header(member: &MemberModel, config: &NodeConfig, since: Term, response: &Response) -> Result<(), Finding> {
     use Response::{Defragment, MemberAdd, MemberPromote, MemberRemove, MemberUpdate, MoveLeader};
     match (response, response.header()) {
         (Defragment(_) | MoveLeader(_), None) => Ok(()),
         (Defragment(_) | MoveLeader(_), Some(_)) => Err("sends a header with a response that has none".into()),
         (_, None) => Err("sends a response without a header".into()),
         (MemberAdd(_) | MemberRemove(_) | MemberUpdate(_) | MemberPromote(_), Some(header)) if header.revision != 0 => {
-            Err(format!("answers a membership change with revision {} instead of 0", header.revision))
+            Err(finding!("answers a membership change with revision {}", header.revision)
+                .instead_of(Source::State, "0")
+                .about_revision(header.revision)
+                .about(Topic::Membership))
         }
         (_, Some(header)) => check_origin(member, config, since, header),
     }
@@ -244,14 +258,15 @@ fn check_origin(
     config: &NodeConfig,
     since: Term,
     header: &pb::ResponseHeader,
-) -> Result<(), String> {
+) -> Result<(), Finding> {
     let (ids, own) = ((header.cluster_id, header.member_id), (config.cluster_id.0, member.id.0));
     if ids != own {
-        return Err(format!("sends a header with the cluster and member IDs {ids:x?} instead of {own:x?}"));
+        return Err(finding!("sends a header with the cluster and member IDs {ids:x?}")
+            .instead_of(Source::State, format!("{own:x?}")));
     }
     let term = member.status.term.0;
     if !(since.0..=term).contains(&header.raft_term) {
-        return Err(format!("sends a header with term {} in term {term}", header.raft_term));
+        return Err(finding!("sends a header with term {} in term {term}", header.raft_term));
     }
     Ok(())
 }
@@ -262,7 +277,7 @@ fn check_stream_end(
     status: Status,
     watchers: &[(Caller, pb::RangeRequest)],
     may_overflow: bool,
-) -> Result<(), String> {
+) -> Result<(), Finding> {
     let is_denied = |(caller, range): &(Caller, pb::RangeRequest)| {
         output.view.permits(caller, &Request::Range(range.clone())).is_err()
     };
@@ -282,7 +297,7 @@ fn check_stream_end(
         },
         _ => false,
     };
-    if has_cause { Ok(()) } else { Err(format!("ends a watch stream with \"{status}\", which nothing explains")) }
+    if has_cause { Ok(()) } else { Err(finding!("ends a watch stream with \"{status}\", which nothing explains")) }
 }
 
 impl ModelChecker for ResponsesCheck {
@@ -315,6 +330,6 @@ impl ModelChecker for ResponsesCheck {
             }
             _ => return Ok(()),
         };
-        checked.map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))
+        checked.map_err(|what| what.by(machine).about(Subject::CallsOfStep).safety(NAME, seen.at))
     }
 }

@@ -7,12 +7,13 @@
 use detcd_core::StoreView;
 use detcd_core::api::{ReadRequest, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
-use detcd_core::types::{NodeId, Revision};
+use detcd_core::types::{LeaseId, NodeId, Revision};
 
 use crate::check::cluster_model::ClusterModel;
+use crate::check::{Finding, Source};
 use crate::observe::ExecutedRead;
 
-pub(super) fn check(cluster: &ClusterModel, read: &ExecutedRead<'_>) -> Result<(), String> {
+pub(super) fn check(cluster: &ClusterModel, read: &ExecutedRead<'_>) -> Result<(), Finding> {
     check_revisions(read)?;
     let (Ok(response), view) = (read.result, read.view) else { return Ok(()) };
     let revision = match response {
@@ -24,27 +25,27 @@ pub(super) fn check(cluster: &ClusterModel, read: &ExecutedRead<'_>) -> Result<(
     let expected = pb::ResponseHeader { revision, ..read.header };
     if response.header() != Some(&expected) {
         let [header, expected] = [response.header(), Some(&expected)].map(|it| crate::terse::terse(&it));
-        return Err(format!("answers a read with the header {header} instead of {expected}"));
+        return Err(finding!("answers a read with the header {header}").instead_of(Source::State, expected));
     }
     match response {
         Response::LeaseLeases(list) => {
             let mut listed: Vec<i64> = list.leases.iter().map(|lease| lease.id).collect();
             listed.sort_unstable();
             if !listed.iter().copied().eq(view.leases().map(|id| id.0)) {
-                return Err(format!("lists {} leases, which are not its {}", listed.len(), view.leases().count()));
+                return Err(finding!("lists {} leases, which are not its {}", listed.len(), view.leases().count()));
             }
         }
         Response::LeaseTimeToLive(pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, .. }) => {
             let timeouts = cluster.members().flat_map(|member| &member.config).map(|it| it.election_timeout.as_secs());
             if *ttl > granted_ttl + timeouts.max().unwrap_or(0).cast_signed() + 1 {
-                return Err(format!("gives lease {id:x} {ttl} s of its {granted_ttl} s"));
+                return Err(finding!("gives lease {id:x} {ttl} s of its {granted_ttl} s").about(LeaseId(*id)));
             }
         }
         Response::MemberList(list) => {
             for listed in list.members.iter().filter(|listed| !listed.client_ur_ls.is_empty()) {
                 let config = cluster.member(NodeId(listed.id)).and_then(|member| member.config.as_ref());
                 if listed.name.is_empty() || config.is_none_or(|config| config.client_urls != listed.client_ur_ls) {
-                    return Err(format!("lists a member that was not started so: {}", crate::terse::terse(listed)));
+                    return Err(finding!("lists a member that was not started so: {}", crate::terse::terse(listed)));
                 }
             }
         }
@@ -53,7 +54,7 @@ pub(super) fn check(cluster: &ClusterModel, read: &ExecutedRead<'_>) -> Result<(
     Ok(())
 }
 
-fn check_revisions(&ExecutedRead { request, view, result, .. }: &ExecutedRead<'_>) -> Result<(), String> {
+fn check_revisions(&ExecutedRead { request, view, result, .. }: &ExecutedRead<'_>) -> Result<(), Finding> {
     let error = result.as_ref().err().filter(|it| matches!(it, Status::Compacted | Status::FutureRevision)).copied();
     let state = || format!("it is at revision {} and compacted at {}", view.revision(), view.compacted());
     let mut revisions = Vec::new();
@@ -69,10 +70,10 @@ fn check_revisions(&ExecutedRead { request, view, result, .. }: &ExecutedRead<'_
     let mut refusals = revisions.iter().filter_map(|revision| Some((revision, refusal(view, *revision)?)));
     match error {
         Some(error) if !refusals.any(|(_, it)| it == error) => {
-            Err(format!("refuses a read at the revisions {revisions:?} with \"{error}\", but {}", state()))
+            Err(finding!("refuses a read at the revisions {revisions:?} with \"{error}\"").but(Source::State, state()))
         }
         None if let Some((revision, _)) = refusals.next().filter(|_| result.is_ok()) => {
-            Err(format!("serves a read at revision {revision}, but {}", state()))
+            Err(finding!("serves a read at revision {revision}").but(Source::State, state()))
         }
         _ => Ok(()),
     }

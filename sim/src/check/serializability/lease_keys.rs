@@ -7,19 +7,19 @@ use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
 use detcd_core::types::Revision;
 
 use super::Serializability;
-use crate::check::Excuse;
 use crate::check::model::show;
+use crate::check::{Excuse, Finding, Source};
 
 impl Serializability {
     /// Checks that no key is attached to a revoked lease. The revocation does not claim its header revision, because a
     /// deletion just before it may have had the same events.
-    pub(super) fn check_revocation(&mut self, lease: i64, header: Revision) -> Result<(), String> {
+    pub(super) fn check_revocation(&mut self, lease: i64, header: Revision) -> Result<(), Finding> {
         if header < self.store.floor() {
             self.excuses.count(Excuse::StateForgotten);
             return Ok(());
         }
         match self.keys_of(lease, header).first() {
-            Some(key) => Err(format!("at revision {header} the lease still has key {}", show(key))),
+            Some(key) => Err(finding!("at revision {header} the lease still has key {}", show(key)).about(key)),
             None => Ok(()),
         }
     }
@@ -31,7 +31,7 @@ impl Serializability {
         asked: bool,
         response: &LeaseTimeToLiveResponse,
         header: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if header < self.store.floor() {
             self.excuses.count(Excuse::StateForgotten);
             return Ok(());
@@ -44,7 +44,7 @@ impl Serializability {
         }
         let list = |keys: &mut dyn Iterator<Item = &Bytes>| keys.map(|key| show(key)).collect::<Vec<_>>().join(" ");
         let (got, wanted) = (list(&mut response.keys.iter()), list(&mut keys.into_iter()));
-        Err(format!("at revision {header} it has the keys [{got}] instead of [{wanted}]"))
+        Err(finding!("at revision {header} it has the keys [{got}]").instead_of(Source::Model, format!("[{wanted}]")))
     }
 
     /// Returns the keys that are attached to `lease` at a retained revision.

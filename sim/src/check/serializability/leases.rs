@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_core::api::{Request, Response};
-use detcd_core::types::LogIndex;
+use detcd_core::types::{LeaseId, LogIndex};
 
 use super::operation::named;
+use crate::check::Finding;
 use crate::history::OpId;
 
 /// What is known of one lease id.
@@ -105,35 +106,38 @@ impl LeaseHistories {
     }
 
     /// Checks that an operation invoked at `invoked` can have found the lease alive.
-    pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), String> {
+    pub(super) fn check_use(&self, lease: i64, invoked: u64) -> Result<(), Finding> {
         match self.has_existed(lease, invoked) {
-            Some(false) => Err(format!("it used lease {lease:x}, which did not exist meanwhile")),
+            Some(false) => {
+                Err(finding!("it used lease {lease:x}, which did not exist meanwhile").about(LeaseId(lease)))
+            }
             None if self.anonymous.is_empty() => self.check_requests(lease, invoked),
             _ => Ok(()),
         }
     }
 
-    fn check_requests(&self, lease: i64, invoked: u64) -> Result<(), String> {
+    fn check_requests(&self, lease: i64, invoked: u64) -> Result<(), Finding> {
         let Some(history) = self.by_id.get(&lease).filter(|history| history.granted_from.is_some()) else {
-            return Err(format!("it used lease {lease:x}, which nobody asked for"));
+            return Err(finding!("it used lease {lease:x}, which nobody asked for").about(LeaseId(lease)));
         };
         match history.revoked {
             Some((from, until, by))
                 if until < invoked && history.granted_until < from && history.loose_grants.is_empty() =>
             {
-                Err(format!("it used lease {lease:x}, which was revoked before it began{}", named(Some(by))))
+                Err(finding!("it used lease {lease:x}, which was revoked before it began{}", named(Some(by)))
+                    .about(LeaseId(lease)))
             }
             _ => Ok(()),
         }
     }
 
     /// Checks that some grant may have created a listed lease, even if it has ended since.
-    pub(super) fn check_existence(&self, lease: i64) -> Result<(), String> {
+    pub(super) fn check_existence(&self, lease: i64) -> Result<(), Finding> {
         let is_asked_for = self.by_id.get(&lease).is_some_and(|history| history.granted_from.is_some());
         if self.has_existed(lease, 0).unwrap_or(is_asked_for || !self.anonymous.is_empty()) {
             return Ok(());
         }
-        Err(format!("it lists lease {lease:x}, which nobody asked for"))
+        Err(finding!("it lists lease {lease:x}, which nobody asked for").about(LeaseId(lease)))
     }
 
     /// Whether the lease may exist for a grant that is refused because it does.

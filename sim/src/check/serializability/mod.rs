@@ -73,7 +73,7 @@ pub use self::operation::{header_revision, is_linearizable};
 use self::ownership::Ownership;
 pub(super) use self::refusals::leases_of;
 use super::model::{NEVER_COMPACTED, Refused, Store, defects, execute, has_effect};
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, RevisionSource, Source, Topic, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -177,6 +177,10 @@ impl Serializability {
     /// # Errors
     /// Returns a one-line description of the violation that this event reveals.
     pub fn take(&mut self, event: &HistoryEvent) -> Result<(), String> {
+        self.check_event(event).map_err(|finding| finding.to_string())
+    }
+
+    fn check_event(&mut self, event: &HistoryEvent) -> Result<(), Finding> {
         self.seq += 1;
         match event {
             HistoryEvent::Invoke { op, request, .. } => self.invoke(*op, request),
@@ -201,13 +205,16 @@ impl Serializability {
     /// # Errors
     /// Returns a one-line description of the violation that they reveal.
     pub fn close(&mut self) -> Result<(), String> {
+        self.check_end().map_err(|finding| finding.to_string())
+    }
+
+    fn check_end(&mut self) -> Result<(), Finding> {
         if let Some((revision, deferred)) = self.deferred.first_key_value() {
             let ops: Vec<String> = deferred.iter().map(|deferred| deferred.op.0.to_string()).collect();
-            return Err(format!(
-                "operation {} was answered with revision {revision}, but the newest is {}",
-                ops.join(", "),
-                self.store.head()
-            ));
+            return Err(finding!("operation {} was answered with revision {revision}", ops.join(", "))
+                .but(Source::Model, format!("the newest is {}", self.store.head()))
+                .about(deferred[0].op)
+                .about_revision(revision));
         }
         for suspect in std::mem::take(&mut self.suspects) {
             self.check_refusal(suspect.op, &suspect.operation, suspect.status, true)?;
@@ -219,7 +226,7 @@ impl Serializability {
         self.settle()
     }
 
-    fn invoke(&mut self, op: OpId, request: &Request) -> Result<(), String> {
+    fn invoke(&mut self, op: OpId, request: &Request) -> Result<(), Finding> {
         let applied = match self.witness {
             RevisionSource::Live => self.store.head(),
             RevisionSource::Recorded => 1,
@@ -240,13 +247,13 @@ impl Serializability {
         }
         match self.open.insert(op, Box::new(operation)) {
             None => Ok(()),
-            Some(_) => Err(format!("operation {} was invoked twice", op.0)),
+            Some(_) => Err(finding!("operation {} was invoked twice", op.0).about(op)),
         }
     }
 
-    fn end(&mut self, op: OpId, outcome: &Outcome) -> Result<(), String> {
+    fn end(&mut self, op: OpId, outcome: &Outcome) -> Result<(), Finding> {
         let Some(operation) = self.open.remove(op) else {
-            return Err(format!("operation {} returned without being open", op.0));
+            return Err(finding!("operation {} returned without being open", op.0).about(op));
         };
         self.open_writes.remove(operation.invoked);
         match outcome {
@@ -271,12 +278,12 @@ impl Serializability {
         self.ownership.add_unknown(op, operation);
     }
 
-    fn answered(&mut self, op: OpId, operation: Box<Operation>, response: &Response) -> Result<(), String> {
+    fn answered(&mut self, op: OpId, operation: Box<Operation>, response: &Response) -> Result<(), Finding> {
         let Some(header) = header_revision(response) else {
             return Ok(()); // Cluster calls leave the revision unset (contract, section 1).
         };
         if header < 1 {
-            return Err(format!("operation {} was answered with header revision {header}", op.0));
+            return Err(finding!("operation {} was answered with header revision {header}", op.0).about(op));
         }
         self.leases.answered(op, self.seq, &operation.request, response);
         self.returned_max.raise(header, Some(op));
@@ -284,11 +291,10 @@ impl Serializability {
             return self.judge(op, operation, response, header);
         }
         match self.witness {
-            RevisionSource::Live => Err(format!(
-                "operation {} was answered with revision {header}, but the newest is {}",
-                op.0,
-                self.store.head()
-            )),
+            RevisionSource::Live => Err(finding!("operation {} was answered with revision {header}", op.0)
+                .but(Source::Model, format!("the newest is {}", self.store.head()))
+                .about(op)
+                .about_revision(header)),
             RevisionSource::Recorded => {
                 let response = response.clone();
                 self.deferred.entry(header).or_default().push(DeferredResponse { op, operation, response });
@@ -297,7 +303,7 @@ impl Serializability {
         }
     }
 
-    fn revision(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
+    fn revision(&mut self, revision: Revision, events: &Arc<[Event]>) -> Result<(), Finding> {
         let lease = self.store.lease_ended_by(events);
         self.store.append(revision, events)?;
         if self.leases.applied.is_some() {
@@ -340,9 +346,11 @@ impl Serializability {
         operation: Box<Operation>,
         response: &Response,
         header: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let judged = self.check_answer(op, &operation, response, header);
-        judged.map_err(|what| format!("operation {} ({}): {what}", op.0, operation.summary(&self.members)))?;
+        judged.map_err(|what| {
+            finding!("operation {} ({}): ", op.0, operation.summary(&self.members)).about(op).then(what)
+        })?;
         if has_effect(response) {
             self.ownership.add_finished(op, operation, Ok(header));
         }
@@ -355,18 +363,20 @@ impl Serializability {
         operation: &Operation,
         response: &Response,
         header: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if let Some(status) = defects(&operation.request, self.txn_ops_max).iter().min() {
-            return Err(format!("it succeeded, but had to be refused: {status}"));
+            return Err(finding!("it succeeded").but(Source::Model, format!("had to be refused: {status}")));
         }
         if has_effect(response) && header == 1 {
-            return Err("it wrote something in revision 1, that of the empty store".to_string());
+            return Err("it wrote something in revision 1, that of the empty store".into());
         }
         if is_linearizable(&operation.request) && header < operation.floor {
             // Prefer a violation that needs no second operation to explain it.
             self.fits_alone(operation, response, header)?;
             let existed = operation.existed(header);
-            return Err(format!("it was answered with revision {header}, but {existed}"));
+            return Err(finding!("it was answered with revision {header}")
+                .but(Source::History, existed)
+                .about_revision(header));
         }
         match (&operation.request, response) {
             (Request::Compact(compact), Response::Compact(_)) => {
@@ -395,7 +405,7 @@ impl Serializability {
     }
 
     /// Checks a response against the state at its header revision, without regard to real time.
-    fn fits_alone(&mut self, operation: &Operation, response: &Response, header: Revision) -> Result<(), String> {
+    fn fits_alone(&mut self, operation: &Operation, response: &Response, header: Revision) -> Result<(), Finding> {
         let base = header - Revision::from(has_effect(response));
         let is_kv = matches!(
             operation.request,
@@ -410,18 +420,21 @@ impl Serializability {
                 Err(differs(header, &done.events, self.store.events(header)))
             }
             Ok(_) => Ok(()),
-            Err(Refused::With(status)) => Err(format!("at revision {header} it had to be refused: {status}")),
-            Err(Refused::Otherwise(what)) => Err(format!("at revision {header} {what}")),
+            Err(Refused::With(status)) => Err(finding!("it succeeded")
+                .but(Source::Model, format!("at revision {header} it had to be refused: {status}"))),
+            Err(Refused::Otherwise(what)) => Err(finding!("at revision {header} ").then(what)),
         }
     }
 
-    fn check_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), String> {
+    fn check_compaction(&self, operation: &Operation, revision: Revision, header: Revision) -> Result<(), Finding> {
         if revision > header {
-            return Err(format!("it compacted at {revision}, a future revision at {header}"));
+            return Err(finding!("it compacted at {revision}, a future revision at {header}").about(Topic::Compaction));
         }
         let Known { revision: compacted, by } = operation.compacted;
         if revision <= compacted {
-            return Err(format!("it succeeded, but {compacted} was compacted before it began{}", named(by)));
+            return Err(finding!("it succeeded")
+                .but(Source::Model, format!("{compacted} was compacted before it began{}", named(by)))
+                .about(Topic::Compaction));
         }
         Ok(())
     }
@@ -432,7 +445,7 @@ impl Serializability {
         operation: &Operation,
         response: &Response,
         header: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let effect = has_effect(response);
         let base = if effect { header - 1 } else { header };
         if base < self.store.floor() {
@@ -447,9 +460,10 @@ impl Serializability {
                 |refused| match refused {
                     Refused::With(status) => {
                         let by = named(before.by.filter(|_| status == Status::Compacted));
-                        format!("at revision {header} it had to be refused: {status}{by}")
+                        finding!("it succeeded")
+                            .but(Source::Model, format!("at revision {header} it had to be refused: {status}{by}"))
                     }
-                    Refused::Otherwise(what) => format!("at revision {header} {what}"),
+                    Refused::Otherwise(what) => finding!("at revision {header} ").then(what),
                 },
             )?;
         for lease in done.leases {
@@ -462,12 +476,14 @@ impl Serializability {
             return Err(differs(header, &done.events, self.store.events(header)));
         }
         if header <= operation.floor {
-            return Err(format!("it wrote revision {header}, but {}", operation.existed(header - 1)));
+            return Err(finding!("it wrote revision {header}")
+                .but(Source::History, operation.existed(header - 1))
+                .about_revision(header));
         }
         self.ownership.claim(header, op)
     }
 
-    fn check_refusal(&mut self, op: OpId, operation: &Operation, status: Status, last: bool) -> Result<(), String> {
+    fn check_refusal(&mut self, op: OpId, operation: &Operation, status: Status, last: bool) -> Result<(), Finding> {
         let mut requested = self.compacted_possible.iter().rev().map(|(revision, _)| *revision);
         // The reference watcher does not report a compaction at revision 0.
         let requested = requested.find(|revision| !self.is_simulated || *revision == 0);
@@ -483,11 +499,11 @@ impl Serializability {
         .allows(op, operation, status);
         match legal {
             Ok(()) => Ok(()),
-            Err(why) if last => Err(format!(
-                "operation {} ({}) was refused with \"{status}\", but {why}",
-                op.0,
-                operation.summary(&self.members)
-            )),
+            Err(why) if last => {
+                Err(finding!("operation {} ({}) was refused with \"{status}\"", op.0, operation.summary(&self.members))
+                    .but(Source::Model, why)
+                    .about(op))
+            }
             Err(_) => {
                 self.suspects.push(Suspect { op, operation: operation.clone(), status });
                 Ok(())
@@ -496,7 +512,7 @@ impl Serializability {
     }
 
     /// Settles every revision that no open operation can own any more.
-    fn settle(&mut self) -> Result<(), String> {
+    fn settle(&mut self) -> Result<(), Finding> {
         let open_since = self.open_writes.first().unwrap_or(u64::MAX);
         self.ownership.settle(open_since, &self.store, &mut self.steps, &mut self.excuses)?;
         self.forget();
@@ -512,11 +528,11 @@ impl Serializability {
     }
 }
 
-fn differs(header: Revision, done: &[Event], actual: &[Event]) -> String {
+fn differs(header: Revision, done: &[Event], actual: &[Event]) -> Finding {
     let same = done.iter().zip(actual).take_while(|(one, other)| one == other).count();
     let [done, actual] =
         [done, actual].map(|all| all.get(same..=same).map_or("nothing".into(), crate::describe::events));
-    format!("it claims revision {header}, which did something else: {actual} instead of {done}")
+    finding!("it claims revision {header}, which did something else: {actual}").instead_of(Source::Model, done)
 }
 
 impl Checker for Serializability {
@@ -539,7 +555,7 @@ impl Checker for Serializability {
                 self.stepped(notes.with_rare());
                 Ok(())
             }
-            Observation::History(event) => self.take(event).map_err(|detail| Violation::safety(NAME, seen.at, detail)),
+            Observation::History(event) => self.check_event(event).map_err(|finding| finding.safety(NAME, seen.at)),
             _ => Ok(()),
         }
     }
@@ -549,6 +565,6 @@ impl Checker for Serializability {
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
-        self.close().map_err(|detail| Violation::safety(NAME, at, detail))
+        self.check_end().map_err(|finding| finding.safety(NAME, at))
     }
 }

@@ -5,6 +5,7 @@ use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{NodeId, Revision};
 use pb::request_op::Request as Op;
 
+use crate::check::Finding;
 use crate::check::model::show;
 use crate::history::OpId;
 use crate::members::Members;
@@ -47,12 +48,12 @@ pub(super) fn named(by: Option<OpId>) -> String {
 impl Operation {
     /// Describes a revision newer than `revision` that existed at the invocation, with the operation that returned it,
     /// if one did.
-    pub(super) fn existed(&self, revision: Revision) -> String {
+    pub(super) fn existed(&self, revision: Revision) -> Finding {
         match self.returned {
             Known { revision: returned, by: Some(op) } if returned > revision => {
-                format!("{returned} existed before it began: operation {} had been answered with it", op.0)
+                finding!("{returned} existed before it began: operation {} had been answered with it", op.0).about(op)
             }
-            _ => format!("{} existed before it began", self.floor),
+            _ => finding!("{} existed before it began", self.floor).about_revision(self.floor),
         }
     }
 

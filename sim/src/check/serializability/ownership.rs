@@ -17,7 +17,7 @@ use pb::request_op::Request as Op;
 
 use super::operation::{Operation, may_write};
 use crate::check::model::{KeyRange, NEVER_COMPACTED, Store, execute, show_kv};
-use crate::check::{Excuse, Excuses};
+use crate::check::{Excuse, Excuses, Finding, Source};
 use crate::history::OpId;
 
 /// How many finished writes are kept, only to explain a revision without an owner.
@@ -105,12 +105,14 @@ impl Ownership {
     }
 
     /// `op` was acknowledged as the one that made `revision`.
-    pub(super) fn claim(&mut self, revision: Revision, op: OpId) -> Result<(), String> {
+    pub(super) fn claim(&mut self, revision: Revision, op: OpId) -> Result<(), Finding> {
         let Some(slot) = self.slot(revision) else {
-            return Err(format!("it claims revision {revision}, which came before it began"));
+            return Err(finding!("it claims revision {revision}, which came before it began").about_revision(revision));
         };
         match slot.owner {
-            Some(other) => Err(format!("it claims revision {revision}, which operation {} made", other.0)),
+            Some(other) => Err(finding!("it claims revision {revision}, which operation {} made", other.0)
+                .about_revision(revision)
+                .about(other)),
             None => {
                 slot.owner = Some(op);
                 Ok(())
@@ -137,7 +139,7 @@ impl Ownership {
         store: &Store,
         steps: &mut u64,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         while self.unsettled.front().is_some_and(|front| front.seq < open_since) {
             let Some(front) = self.unsettled.pop_front() else { break };
             let revision = self.settled() + 1;
@@ -156,7 +158,7 @@ impl Ownership {
         store: &Store,
         steps: &mut u64,
         excuses: &mut Excuses,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let write_keys = self.write_keys_of(revision, store);
         if let Some(op) = self.free_owner(&write_keys, revision, seq, store, steps) {
             let alternatives = write_keys
@@ -181,7 +183,9 @@ impl Ownership {
                 let shown = first.map_or(String::new(), show_kv);
                 let taken = self.needed_elsewhere(revision, seq, &tried, store, steps);
                 let blamed = self.blame(revision, seq, store).filter(|_| taken.is_empty());
-                Err(blamed.unwrap_or_else(|| format!("revision {revision} belongs to no operation: {shown}{taken}")))
+                Err(blamed.unwrap_or_else(|| {
+                    finding!("revision {revision} belongs to no operation: {shown}{taken}").about_revision(revision)
+                }))
             }
         }
     }
@@ -305,7 +309,7 @@ impl Ownership {
 
     /// Explains a revision without an owner by the write that puts its value, if exactly one of the last
     /// [`FINISHED_MAX`] finished writes does. An older write of the same value may be the real cause.
-    fn blame(&self, revision: Revision, seq: u64, store: &Store) -> Option<String> {
+    fn blame(&self, revision: Revision, seq: u64, store: &Store) -> Option<Finding> {
         let puts_it = |write: &WriteKey| {
             let (WriteKey::Put(key, value) | WriteKey::TxnPut(key, value)) = write else { return false };
             store.events(revision).iter().flat_map(|event| &event.kv).any(|kv| kv.key == key && kv.value == value)
@@ -314,16 +318,17 @@ impl Ownership {
             write_keys(&operation.request).iter().any(puts_it) && would_make(operation, revision, seq, store)
         });
         let (OpId(op), _, result) = suspects.next().filter(|_| suspects.next().is_none())?;
-        Some(match *result {
-            Ok(own) => {
-                format!(
-                    "operation {op} was applied twice, at revisions {} and {}",
-                    own.min(revision),
-                    own.max(revision)
-                )
-            }
-            Err(status) => format!("operation {op} was applied at revision {revision}, but failed with \"{status}\""),
-        })
+        let finding = match *result {
+            Ok(own) => finding!(
+                "operation {op} was applied twice, at revisions {} and {}",
+                own.min(revision),
+                own.max(revision)
+            )
+            .about_revision(own),
+            Err(status) => finding!("operation {op} was applied at revision {revision}")
+                .but(Source::History, format!("failed with \"{status}\"")),
+        };
+        Some(finding.about(OpId(*op)).about_revision(revision))
     }
 
     /// Returns the index keys of the possible owners of a revision, the most constrained operations first.

@@ -7,6 +7,7 @@ use pb::request_op::Request as Op;
 
 use super::leases::LeaseHistories;
 use super::operation::{Operation, is_linearizable};
+use crate::check::Finding;
 use crate::check::model::{NEVER_COMPACTED, Refused, Store, defects, execute};
 use crate::history::OpId;
 
@@ -24,7 +25,7 @@ pub(super) struct RefusalContext<'a> {
 
 impl RefusalContext<'_> {
     /// Checks that the operation may fail with `status`.
-    pub(super) fn allows(&mut self, op: OpId, operation: &Operation, status: Status) -> Result<(), String> {
+    pub(super) fn allows(&mut self, op: OpId, operation: &Operation, status: Status) -> Result<(), Finding> {
         if defects(&operation.request, self.txn_ops_max).contains(&status) {
             return Ok(());
         }
@@ -50,7 +51,7 @@ impl RefusalContext<'_> {
             },
             _ => true,
         };
-        if allowed { Ok(()) } else { Err(format!("nothing up to position {} of the history allows that", self.now)) }
+        if allowed { Ok(()) } else { Err(finding!("nothing up to position {} of the history allows that", self.now)) }
     }
 
     /// Returns whether the model fails the operation with `status` at some revision at which it may have executed.

@@ -14,6 +14,7 @@ use detcd_core::{NodeConfig, StoreView};
 use super::files::is_checkpoint;
 use super::state_bytes;
 use crate::check::encryption::has_encrypted_files;
+use crate::check::{Finding, Source};
 use crate::disk::Disk;
 use crate::observe::StepEnd;
 
@@ -128,27 +129,30 @@ impl Checkpoints {
     }
 
     /// Checks a checkpoint of `view` that has begun, unless it `is_excused` or repeats an abandoned one.
-    pub(super) fn begun(&mut self, config: &NodeConfig, view: &StoreView, is_excused: bool) -> Result<(), String> {
+    pub(super) fn begun(&mut self, config: &NodeConfig, view: &StoreView, is_excused: bool) -> Result<(), Finding> {
         let is_repeated = self.writing.replace((State::of(view), self.log_bytes)).is_some();
         match self.progress(config, view) {
             Some((false, since))
                 if !is_excused && !is_repeated && !self.is_first && !std::mem::take(&mut self.may_rewrite) =>
             {
-                Err(format!("begins a checkpoint that is not due, {since}"))
+                Err(finding!("begins a checkpoint that is not due, {since}").about_file(".ckpt"))
             }
             _ => Ok(()),
         }
     }
 
     /// Checks the report that a checkpoint is durable.
-    pub(super) fn durable(&mut self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn durable(&mut self, disk: &Disk) -> Result<(), Finding> {
         (self.newest, self.is_first) = (self.writing.take(), false);
         let index = self.newest.map(|(state, _)| state.index).unwrap_or_default();
         let covers = |file: &&str| parse_checkpoint_name(file).is_some_and(|(_, at)| at >= index);
         if disk.files().filter(covers).any(|file| disk.is_durable(file)) {
             return Ok(());
         }
-        Err(format!("reports its checkpoint of index {index} as durable, but its disk lacks it"))
+        Err(finding!("reports its checkpoint of index {index} as durable")
+            .but(Source::Disk, "its disk lacks it")
+            .about(index)
+            .about_file(".ckpt"))
     }
 
     pub(super) fn installed(&mut self, view: &StoreView) {
@@ -156,9 +160,11 @@ impl Checkpoints {
     }
 
     /// Checks that a member at rest owes no checkpoint.
-    pub(super) fn check_none_is_due(&self, config: &NodeConfig, view: &StoreView) -> Result<(), String> {
+    pub(super) fn check_none_is_due(&self, config: &NodeConfig, view: &StoreView) -> Result<(), Finding> {
         match self.progress(config, view) {
-            Some((true, since)) => Err(format!("leaves its disk idle although a checkpoint is due, {since}")),
+            Some((true, since)) => {
+                Err(finding!("leaves its disk idle although a checkpoint is due, {since}").about_file(".ckpt"))
+            }
             _ => Ok(()),
         }
     }

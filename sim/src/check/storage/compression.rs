@@ -2,6 +2,7 @@
 
 use detcd_core::{Mark, NodeConfig, Note};
 
+use crate::check::{Finding, Topic};
 use crate::observe::StepEnd;
 
 /// The first cluster version with compressed checkpoints.
@@ -17,7 +18,7 @@ pub(super) struct Compression {
 }
 
 impl Compression {
-    pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let (view, was_slicing) = (step.view, self.is_slicing);
         for note in step.notes {
             self.is_slicing &= !matches!(note, Note::Applied { .. });
@@ -25,7 +26,8 @@ impl Compression {
         }
         if !config.compresses_values || view.version() < SINCE_VERSION {
             if view.stored_bytes() != view.logical_bytes().0.unsigned_abs() {
-                return Err(format!("has compressed values that it must not have, at version {}", view.version()));
+                return Err(finding!("has compressed values that it must not have, at version {}", view.version())
+                    .about(Topic::Compression));
             }
             return Ok(());
         }
@@ -38,7 +40,8 @@ impl Compression {
         if applied > usize::from(was_slicing)
             && before - min > config.compress_hot_bytes.saturating_add(config.compress_step_bytes)
         {
-            return Err(format!("applies {applied} entries while {before} bytes wait for compression"));
+            return Err(finding!("applies {applied} entries while {before} bytes wait for compression")
+                .about(Topic::Compression));
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, NodeConfig, StoreView};
 
 use super::state_bytes;
+use crate::check::{Finding, Source};
 use crate::disk::{Disk, first_record_bytes};
 use crate::observe::StepEnd;
 
@@ -60,21 +61,25 @@ fn is_oversized(reserve_bytes: u64, config: &NodeConfig, view: &StoreView) -> bo
 }
 
 /// Checks the rules that also apply during recovery. `disk` does not have the action's effect yet.
-pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), String> {
+pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), Finding> {
     match action {
         DiskAction::Append { file, offset, bytes }
             if disk.size_of(file).is_some_and(|size_bytes| offset + bytes.len() as u64 > size_bytes) =>
         {
-            return Err(format!("writes beyond the allocated size of {file}"));
+            return Err(finding!("writes beyond the allocated size of {file}").about_file(file));
         }
         DiskAction::Rename { to, .. } if is_segment(to) => {
             if let Some(newer) = disk.files().find(|file| is_segment(file) && sequence(file) >= sequence(to)) {
-                return Err(format!("creates the segment {to}, although it has {newer}"));
+                return Err(finding!("creates the segment {to}")
+                    .although(Source::Disk, format!("it has {newer}"))
+                    .about_file(to));
             }
         }
         DiskAction::Allocate { file, .. } if is_partial_checkpoint(file) && disk.size_of(file).is_none() => {
             if let Some(other) = disk.files().find(|other| is_partial_checkpoint(other)) {
-                return Err(format!("creates {file}, but has neither finished nor removed {other}"));
+                return Err(finding!("creates {file}")
+                    .but(Source::State, format!("has neither finished nor removed {other}"))
+                    .about_file(file));
             }
         }
         _ => {}
@@ -83,12 +88,12 @@ pub(super) fn check_action(action: &DiskAction, disk: &Disk) -> Result<(), Strin
 }
 
 /// Checks that the checkpoint of a snapshot record is durable, or a later one that has replaced it since.
-pub(super) fn check_snapshot_record(index: LogIndex, term: Term, disk: &Disk) -> Result<(), String> {
+pub(super) fn check_snapshot_record(index: LogIndex, term: Term, disk: &Disk) -> Result<(), Finding> {
     let covers = |file: &&str| parse_checkpoint_name(file).is_some_and(|it| it == (term, index) || it.1 > index);
     if disk.files().filter(covers).any(|file| disk.is_durable(file)) {
         return Ok(());
     }
-    Err(format!("relies on its checkpoint of index {index}, which is not durable"))
+    Err(finding!("relies on its checkpoint of index {index}, which is not durable").about(index).about_file(".ckpt"))
 }
 
 /// What a member has done to its files since its recovery.
@@ -116,22 +121,23 @@ impl Files {
         op: u64,
         action: &DiskAction,
         disk: &Disk,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         match action {
             DiskAction::Sync { file } if is_segment(file) => {
                 self.fsyncs.push_back(op);
                 let limit = config.wal_writes_in_flight_max.max(1);
                 if self.fsyncs.len() > limit {
-                    return Err(format!("has {} WAL writes in flight, and the limit is {limit}", self.fsyncs.len()));
+                    return Err(finding!("has {} WAL writes in flight", self.fsyncs.len())
+                        .but(Source::Settings, format!("the limit is {limit}"))
+                        .about_file(".wal"));
                 }
             }
             DiskAction::Append { file, bytes, .. } if is_segment(file) => {
                 let limit = config.wal_write_bytes_max;
                 if bytes.len() > limit.max(first_record_bytes(bytes) + RECORD_SLACK_BYTES) {
-                    return Err(format!(
-                        "writes {} bytes of WAL records at once, and the limit is {limit}",
-                        bytes.len()
-                    ));
+                    return Err(finding!("writes {} bytes of WAL records at once", bytes.len())
+                        .but(Source::Settings, format!("the limit is {limit}"))
+                        .about_file(".wal"));
                 }
             }
             DiskAction::Allocate { file, size_bytes } if **file == *RESERVE_FILE => {
@@ -156,39 +162,45 @@ impl Files {
         config: &NodeConfig,
         view: &StoreView,
         is_full: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         if let Some(bytes) = self.reserve_asked.take() {
             // A retry asks for less than the failed attempt, even if the state has shrunk since.
             let is_retry = bytes <= std::mem::replace(&mut self.reserve_asked_before, bytes);
             if !is_retry && is_oversized(bytes, config, view) {
-                return Err(format!("reserves {bytes} bytes for a state of {}", state_bytes(view)));
+                return Err(
+                    finding!("reserves {bytes} bytes for a state of {}", state_bytes(view)).about_file("reserve.tmp")
+                );
             }
         }
         match self.reserve_removed.take() {
             Some(bytes) if !is_full && bytes / 2 <= needed_bytes_min(config, view) => {
-                Err(format!("gives up its reserve of {bytes} bytes, although its disk has space"))
+                Err(finding!("gives up its reserve of {bytes} bytes")
+                    .although(Source::Disk, "its disk has space")
+                    .about_file("reserve.tmp"))
             }
             _ => Ok(()),
         }
     }
 
     /// Checks the size of the reserve of a member at rest.
-    pub(super) fn check_reserve(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    pub(super) fn check_reserve(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let (bytes, needed) = (step.disk.size_of(RESERVE_FILE).unwrap_or(0), needed_bytes_min(config, step.view));
         if bytes < needed || is_oversized(bytes, config, step.view) {
-            return Err(format!("keeps a reserve of {bytes} bytes, but its state and a segment take {needed}"));
+            return Err(finding!("keeps a reserve of {bytes} bytes")
+                .but(Source::State, format!("its state and a segment take {needed}"))
+                .about_file("reserve.tmp"));
         }
         Ok(())
     }
 
     /// Checks that a member at rest has no file that it will never need.
-    pub(super) fn check_none_is_obsolete(&self, disk: &Disk) -> Result<(), String> {
+    pub(super) fn check_none_is_obsolete(&self, disk: &Disk) -> Result<(), Finding> {
         // Segments are released oldest first, and an overwritten log can make a later one start at a lower index.
         let mut segments = disk.files().filter(|file| is_segment(file));
         if let (Some(oldest), Some(next)) = (segments.next(), segments.next())
             && self.is_released(oldest, next)
         {
-            return Err(format!("keeps the obsolete segment {oldest}"));
+            return Err(finding!("keeps the obsolete segment {oldest}").about_file(oldest));
         }
         let (mut checkpoint, mut next_segment) = (None, None);
         for file in disk.files() {
@@ -202,7 +214,7 @@ impl Files {
                 None
             };
             if let Some(obsolete) = obsolete {
-                return Err(format!("keeps the obsolete file {obsolete}"));
+                return Err(finding!("keeps the obsolete file {obsolete}").about_file(obsolete));
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
 use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
 
+use crate::check::{Finding, Topic};
 use crate::observe::StepEnd;
 
 /// The factor by which the limits grow for snapshot transfers.
@@ -78,7 +79,7 @@ impl Memory {
     }
 
     /// Checks a step whose applied entries have been added.
-    pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    pub(super) fn step_ended(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         if !self.transfers.is_empty() || !step.events.is_empty() {
             self.follow_transfers(config, step)?;
         }
@@ -86,7 +87,7 @@ impl Memory {
         if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) }
     }
 
-    fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    fn follow_transfers(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let until = step.now + config.election_timeout * TRANSFER_ELECTION_TIMEOUTS;
         let is_change = |note: &Note| matches!(note, Note::Role { .. } | Note::Configured { .. });
         let is_steady = step.status.role == Role::Leader && !step.notes.iter().any(is_change);
@@ -108,7 +109,7 @@ impl Memory {
                         || step.notes.contains(&Note::Mark(Mark::SnapshotAttemptOutdated.text()));
                     let is_early = self.transfers.remove(&to).is_some_and(|transfer| step.now < transfer.until);
                     if is_early && is_steady && !is_restarted {
-                        return Err("gives up a snapshot transfer before its timeout".into());
+                        return Err(finding!("gives up a snapshot transfer before its timeout").about(Topic::Snapshots));
                     }
                 }
                 _ => {}
@@ -120,23 +121,25 @@ impl Memory {
     }
 
     /// Checks a step that has dropped no entry.
-    fn check_kept(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    fn check_kept(&self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let (entries, bytes, status) = (self.applied.len() as u64, step.log_bytes, step.status);
         if bytes < self.applied_bytes || status.last == status.applied && bytes > self.applied_bytes {
-            return Err(format!("counts {bytes} bytes in its log, whose applied entries have {}", self.applied_bytes));
+            return Err(finding!("counts {bytes} bytes in its log, whose applied entries have {}", self.applied_bytes));
         }
         let factor = if self.has_sent_snapshot { SENDING_FACTOR } else { 1 };
         // The sum is at least what the store took before this step compressed it.
         let store_bytes = || step.view.logical_bytes().0.unsigned_abs() + step.view.stored_bytes();
         let is_small = || self.has_sent_snapshot && size_bytes(entries, bytes) < store_bytes() / 4;
         if entries > 0 && status.phase != Phase::Stopping && is_full(config, factor, entries, bytes) && !is_small() {
-            return Err(format!("keeps {entries} applied entries in a log of {bytes} bytes, which exceeds its limits"));
+            return Err(finding!(
+                "keeps {entries} applied entries in a log of {bytes} bytes, which exceeds its limits"
+            ));
         }
         Ok(())
     }
 
     /// Checks a step that has dropped entries.
-    fn trim(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), String> {
+    fn trim(&mut self, config: &NodeConfig, step: &StepEnd<'_>) -> Result<(), Finding> {
         let entries_before = self.applied.len() as u64;
         let (mut bytes_before, mut last_bytes) = (step.log_bytes, 0);
         while self.base < step.log_base {
@@ -151,7 +154,7 @@ impl Memory {
             false => entries >= config.catchup_entries && is_full(config, 1, entries_before, bytes_before),
         };
         if !keeps_enough {
-            return Err(format!(
+            return Err(finding!(
                 "trims a log of {entries_before} entries and {bytes_before} bytes to {entries} entries"
             ));
         }
@@ -161,7 +164,9 @@ impl Memory {
         }
         match self.transfers.values().find(|transfer| transfer.needs_after < self.base) {
             Some(transfer) => {
-                Err(format!("drops entry {}, which the recipient of its snapshot needs", transfer.needs_after.next()))
+                Err(finding!("drops entry {}, which the recipient of its snapshot needs", transfer.needs_after.next())
+                    .about(transfer.needs_after.next())
+                    .about(Topic::Snapshots))
             }
             None => Ok(()),
         }

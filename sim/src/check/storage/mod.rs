@@ -30,7 +30,7 @@ use self::checkpoints::{Checkpoints, Replayed, States};
 use self::compression::Compression;
 use self::files::Files;
 use self::memory::Memory;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, Violation};
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
@@ -130,7 +130,7 @@ impl Running {
         self.full_until = Some(self.ticks + RECOVERY_TICKS);
     }
 
-    fn step_ended(&mut self, step: &StepEnd<'_>, sizes: &EntrySizes, states: &mut States) -> Result<(), String> {
+    fn step_ended(&mut self, step: &StepEnd<'_>, sizes: &EntrySizes, states: &mut States) -> Result<(), Finding> {
         if self.next_tick.is_none() {
             let start = step.notes.iter().find_map(|note| match note {
                 Note::Configured { index, .. } => Some(*index),
@@ -173,10 +173,12 @@ impl Running {
         step: &StepEnd<'_>,
         sizes: &EntrySizes,
         states: &mut States,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         match *note {
             Note::Applied { index, term, .. } => {
-                let bytes = sizes.get(index, term).ok_or_else(|| format!("applies entry {index}, which no WAL has"))?;
+                let bytes = sizes.get(index, term).ok_or_else(|| {
+                    finding!("applies entry {index}, which no WAL has").about(index).about_file(".wal")
+                })?;
                 self.checkpoints.applied(bytes);
                 self.memory.applied(bytes);
             }
@@ -198,7 +200,7 @@ impl Running {
     }
 
     /// Checks a member that has no disk operation in flight, if it is at rest.
-    fn check_at_rest(&mut self, step: &StepEnd<'_>) -> Result<(), String> {
+    fn check_at_rest(&mut self, step: &StepEnd<'_>) -> Result<(), Finding> {
         let status = step.status;
         let is_full = self.full_until.is_some_and(|until| self.ticks < until);
         if self.is_checked || is_full || self.receiving > 0 || status.phase == Phase::Stopping || self.is_removed {
@@ -206,10 +208,8 @@ impl Running {
         }
         (self.is_checked, self.full_until) = (true, None);
         if status.durable < status.last {
-            return Err(format!(
-                "leaves its disk idle, but only {} of {} entries are durable",
-                status.durable, status.last
-            ));
+            return Err(finding!("leaves its disk idle")
+                .but(Source::Disk, format!("only {} of {} entries are durable", status.durable, status.last)));
         }
         self.files.check_reserve(&self.config, step)?;
         self.checkpoints.check_none_is_due(&self.config, step.view)?;
@@ -234,7 +234,7 @@ impl Storage {
         Storage { members, sizes: EntrySizes::default(), states: States::default(), excuses: Excuses::default() }
     }
 
-    fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), String> {
+    fn issued(&mut self, machine: MachineId, op: u64, action: &DiskAction, disk: &Disk) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         member.in_flight += 1;
         files::check_action(action, disk)?;
@@ -257,7 +257,7 @@ impl Storage {
         running.files.issued(&running.config, op, action, disk)
     }
 
-    fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>) -> Result<(), String> {
+    fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         let Some(running) = &mut member.running else {
             let has = |mark: Mark| step.notes.contains(&Note::Mark(mark.text()));
@@ -273,7 +273,7 @@ impl Storage {
             return Err("discarded corrupt data, and serves without a repair".into());
         }
         if step.status.is_disk_full && !member.was_refused {
-            return Err("reports a full disk, but no allocation has failed".into());
+            return Err(finding!("reports a full disk").but(Source::Disk, "no allocation has failed"));
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
         if member.in_flight == 0 {
@@ -283,7 +283,7 @@ impl Storage {
         Ok(())
     }
 
-    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    fn io(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let member = &mut self.members[machine];
         match (event, &mut member.running) {
             (IoEvent::Keys(keys), _) => member.keyring = keys.keyring(),
@@ -336,7 +336,7 @@ impl Checker for Storage {
         match seen.what {
             Observation::Opened { machine } => self.members[machine] = Incarnation::default(),
             Observation::Io { machine, event } => {
-                self.io(machine, event).map_err(|what| Violation::safety(NAME, seen.at, format!("{machine} {what}")))?
+                self.io(machine, event).map_err(|what| what.by(machine).safety(NAME, seen.at))?
             }
             _ => {}
         }

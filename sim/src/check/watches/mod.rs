@@ -48,7 +48,7 @@ use detcd_core::types::Revision;
 use self::streams::Streams;
 use self::watcher::Watcher;
 use super::model::Store;
-use super::{CheckConfig, Checker, Interest, RevisionSource, Violation};
+use super::{CheckConfig, Checker, Finding, Interest, RevisionSource, Source, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::PerMachine;
 use crate::observe::{IoEvent, Observation, Observed};
@@ -108,10 +108,12 @@ impl ReferenceLog {
 
     /// Takes the next revision from the witness. Whether the revision itself is possible is for the serializability
     /// checker; here it only has to be in order.
-    fn take(&mut self, at: Nanos, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
+    fn take(&mut self, at: Nanos, revision: Revision, events: &Arc<[Event]>) -> Result<(), Finding> {
         let head = self.head();
         if revision != head + 1 {
-            return Err(format!("revision {revision} came after revision {head}"));
+            return Err(finding!("revision {revision} came after revision {head}")
+                .about_revision(revision)
+                .about_revision(head));
         }
         self.unread.push_back(events.clone());
         self.reported_at.push_back(at);
@@ -119,7 +121,7 @@ impl ReferenceLog {
     }
 
     /// Applies all reported revisions to the store.
-    fn read(&mut self) -> Result<(), String> {
+    fn read(&mut self) -> Result<(), Finding> {
         while let Some(events) = self.unread.pop_front() {
             self.store.append(self.store.head() + 1, &events)?;
         }
@@ -133,7 +135,7 @@ impl ReferenceLog {
     }
 
     /// Gives up every state older than that of `revision`.
-    fn forget_below(&mut self, revision: Revision) -> Result<(), String> {
+    fn forget_below(&mut self, revision: Revision) -> Result<(), Finding> {
         if revision > self.store.floor() {
             self.read()?;
             let floor = self.store.floor();
@@ -204,6 +206,10 @@ impl Watches {
     /// # Errors
     /// Returns a one-line description of the violation that this event reveals.
     pub fn take(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), String> {
+        self.check_event(at, event).map_err(|finding| finding.to_string())
+    }
+
+    fn check_event(&mut self, at: Nanos, event: &HistoryEvent) -> Result<(), Finding> {
         match event {
             HistoryEvent::Invoke { op, request: Request::Compact(compact), .. } => {
                 self.reference.compactions.insert((compact.revision, Some(*op)));
@@ -246,7 +252,7 @@ impl Watches {
         }
     }
 
-    fn revision(&mut self, at: Nanos, revision: Revision, events: &Arc<[Event]>) -> Result<(), String> {
+    fn revision(&mut self, at: Nanos, revision: Revision, events: &Arc<[Event]>) -> Result<(), Finding> {
         self.reference.take(at, revision, events)?;
         if !self.watchers.is_empty() {
             self.reference.read()?;
@@ -270,16 +276,16 @@ impl Watches {
         Ok(())
     }
 
-    fn receive(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), String> {
+    fn receive(&mut self, id: WatcherId, response: &WatchResponse) -> Result<(), Finding> {
         let Some(watcher) = self.watchers.get_mut(&id).filter(|_| !self.ended.contains(&id)) else {
-            return Err(format!("watcher {} received something after its end", id.0));
+            return Err(finding!("watcher {} received something after its end", id.0).about(id));
         };
         watcher.deferred.push_back(response.clone());
         self.catch_up(id)
     }
 
     /// Checks those responses of a watcher that the reference watcher has caught up with: in a live run, all.
-    fn catch_up(&mut self, id: WatcherId) -> Result<(), String> {
+    fn catch_up(&mut self, id: WatcherId) -> Result<(), Finding> {
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         let was_created = watcher.is_created();
         let mut waits = false;
@@ -291,10 +297,15 @@ impl Watches {
                     break;
                 }
                 let head = self.reference.store.head();
-                return Err(format!("watcher {} was told of revision {named}, but the newest is {head}", id.0));
+                return Err(finding!("watcher {} was told of revision {named}", id.0)
+                    .but(Source::Model, format!("the newest is {head}"))
+                    .about(id)
+                    .about_revision(named));
             }
             let Some(response) = watcher.deferred.pop_front() else { break };
-            watcher.receive(&response, &self.reference).map_err(|what| format!("watcher {}: {what}", id.0))?;
+            watcher
+                .receive(&response, &self.reference)
+                .map_err(|what| finding!("watcher {}: ", id.0).about(id).then(what))?;
         }
         if waits {
             self.waiting.insert(id);
@@ -332,14 +343,14 @@ impl Watches {
         }
     }
 
-    fn forget(&mut self) -> Result<(), String> {
+    fn forget(&mut self) -> Result<(), Finding> {
         let needed = self.watchers.values().filter_map(Watcher::needs).min().unwrap_or(Revision::MAX);
         let compacted = self.shown_compactions.iter().flatten().fold(self.compacted_certain, |min, it| min.min(it - 1));
         self.reference.forget_below(compacted.min(self.reference.head() - WINDOW_REVISIONS).min(needed - 1))
     }
 
     /// The first thing that an open watcher should have got by `now`.
-    fn overdue(&self, now: Nanos) -> Option<String> {
+    fn overdue(&self, now: Nanos) -> Option<Finding> {
         let healed = self.healed?;
         self.watchers.iter().find_map(|(id, watcher)| {
             if watcher.is_canceled() {
@@ -347,14 +358,15 @@ impl Watches {
             }
             let since = watcher.opened_at().max(healed);
             let (since, what) = match watcher.first_expected() {
-                _ if !watcher.is_created() => (since, "its created response".to_string()),
+                _ if !watcher.is_created() => (since, "its created response".into()),
                 Some(revision) => {
                     let reported_at = self.reference.reported_at(revision).unwrap_or(0);
-                    (since.max(reported_at), format!("revision {revision}"))
+                    (since.max(reported_at), finding!("revision {revision}").about_revision(revision))
                 }
                 None => return None,
             };
-            (now > since.saturating_add(self.settle)).then(|| format!("watcher {} did not get {what}", id.0))
+            (now > since.saturating_add(self.settle))
+                .then(|| finding!("watcher {} did not get ", id.0).about(id).then(what))
         })
     }
 }
@@ -375,7 +387,7 @@ impl Checker for Watches {
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         match seen.what {
             Observation::History(event) => {
-                self.take(seen.at, event).map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                self.check_event(seen.at, event).map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Io { machine, event } => {
                 if let IoEvent::StepEnded(end) = event
@@ -384,7 +396,7 @@ impl Checker for Watches {
                     self.shown_compactions[machine] = Some(end.view.compacted());
                 }
                 let checked = self.streams.observe(machine, event);
-                checked.map_err(|detail| Violation::safety(NAME, seen.at, detail))
+                checked.map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Opened { machine } if self.reference.is_simulated => {
                 self.shown_compactions[machine].get_or_insert(0);
@@ -407,11 +419,11 @@ impl Checker for Watches {
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
         if let Some(id) = self.waiting.difference(&self.ended).next() {
-            let detail = format!("watcher {} was told of a revision that never came to exist", id.0);
-            return Err(Violation::safety(NAME, at, detail));
+            let finding = finding!("watcher {} was told of a revision that never came to exist", id.0).about(id);
+            return Err(finding.safety(NAME, at));
         }
         match self.overdue(at) {
-            Some(detail) => Err(Violation::liveness(NAME, at, detail)),
+            Some(finding) => Err(finding.liveness(NAME, at)),
             None => Ok(()),
         }
     }

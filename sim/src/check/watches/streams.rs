@@ -26,6 +26,7 @@ use prost::Message;
 
 use super::watcher::{NO_WATCH_ID, mod_revision, watched_range};
 use crate::check::model::KeyRange;
+use crate::check::{Finding, Source, Topic};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
 
@@ -44,21 +45,21 @@ impl Streams {
         Streams(PerMachine::new(machines, |_| None))
     }
 
-    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), String> {
+    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
         let slot = &mut self.0[machine];
         match (event, slot.as_mut()) {
             (IoEvent::Recovered(config), _) => *slot = Some(Member::new(config)),
             (IoEvent::StepEnded(end), Some(member))
                 if matches!(end.status.phase, Phase::Serving | Phase::Repairing) =>
             {
-                member.finished(end).map_err(|what| format!("{machine} {what}"))?;
+                member.finished(end).map_err(|what| what.by(machine))?;
             }
             (IoEvent::StepEnded(_), Some(_)) => *slot = None,
             (IoEvent::StreamInput { stream, op }, Some(member)) => member.input(stream, op),
             (IoEvent::Pushed { stream, batch, now }, Some(member)) => {
                 member
                     .pushed(stream, batch, now)
-                    .map_err(|what| format!("{machine} sent stream {} {what}", stream.0))?;
+                    .map_err(|what| finding!("{machine} sent stream {} ", stream.0).about(stream).then(what))?;
             }
             (IoEvent::StreamEnded(stream), Some(member)) => drop(member.streams.remove(&stream)),
             _ => {}
@@ -107,7 +108,8 @@ struct Stream {
 
 #[derive(Debug)]
 enum Request {
-    Create(WatchCreateRequest),
+    /// With the member's revision at its arrival.
+    Create(WatchCreateRequest, Revision),
     Cancel(i64),
 }
 
@@ -145,7 +147,7 @@ impl Member {
             (StreamOp::Request(request) | StreamOp::RequestBy(_, request), Some(stream)) => {
                 match &request.request_union {
                     Some(RequestUnion::CreateRequest(create)) => {
-                        stream.unanswered.push_back(Request::Create(create.clone()));
+                        stream.unanswered.push_back(Request::Create(create.clone(), self.revision));
                     }
                     Some(RequestUnion::CancelRequest(cancel)) => {
                         stream.unanswered.push_back(Request::Cancel(cancel.watch_id));
@@ -162,7 +164,7 @@ impl Member {
         }
     }
 
-    fn pushed(&mut self, id: StreamId, batch: &[WatchMessage], now: Instant) -> Result<(), String> {
+    fn pushed(&mut self, id: StreamId, batch: &[WatchMessage], now: Instant) -> Result<(), Finding> {
         self.check_at = Instant::default();
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
         let mut batch_bytes = 0;
@@ -171,7 +173,7 @@ impl Member {
                 return Err("a response without credit".into());
             }
             if batch_bytes >= self.limits.batch_bytes {
-                return Err(format!("a response in a batch that had {batch_bytes} bytes already"));
+                return Err(finding!("a response in a batch that had {batch_bytes} bytes already"));
             }
             let head = fragments[0].head();
             if fragments[0].events().is_empty() {
@@ -193,7 +195,7 @@ impl Member {
         Ok(())
     }
 
-    fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), String> {
+    fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), Finding> {
         self.revision = end.view.revision();
         if self.responses > 0 {
             self.check_events_of_step(end)?;
@@ -218,22 +220,26 @@ impl Member {
             if stream.credit > 0
                 && let Some(owed) = stream.owed(&records, self.revision)
             {
-                return Err(format!("is idle, although stream {} has credit and is owed {owed}", id.0));
+                return Err(finding!("is idle")
+                    .although(Source::State, format!("stream {} has credit and is owed {owed}", id.0))
+                    .about(id));
             }
         }
         Ok(())
     }
 
-    fn check_events_of_step(&mut self, end: &StepEnd<'_>) -> Result<(), String> {
+    fn check_events_of_step(&mut self, end: &StepEnd<'_>) -> Result<(), Finding> {
         let (responses, lacking) = (std::mem::take(&mut self.responses), std::mem::take(&mut self.lacks_previous));
         if lacking > end.view.compacted() {
-            return Err(format!("sent an event of revision {lacking} without the prev_kv that it has"));
+            return Err(
+                finding!("sent an event of revision {lacking} without the prev_kv that it has").about_revision(lacking)
+            );
         }
         let slices = SLICES_PER_STEP + end.notes.iter().filter(|note| matches!(note, Note::Applied { .. })).count();
         // A response costs at least one watcher and one event.
         let allowed = slices.saturating_mul(self.limits.slice_events.div_ceil(2));
         if self.is_prompt && responses > allowed {
-            return Err(format!("sent {responses} watch responses in a step whose slices allow {allowed}"));
+            return Err(finding!("sent {responses} watch responses in a step whose slices allow {allowed}"));
         }
         Ok(())
     }
@@ -243,7 +249,7 @@ impl Stream {
     /// Returns whether a progress request must be answered, whatever becomes of the unanswered requests.
     fn can_report(&self, revision: Revision) -> bool {
         let is_no_obstacle = |request: &Request| match request {
-            Request::Create(create) => create.start_revision <= revision,
+            Request::Create(create, _) => create.start_revision <= revision,
             Request::Cancel(_) => false,
         };
         self.has_started(revision) && self.unanswered.iter().all(is_no_obstacle)
@@ -258,13 +264,13 @@ impl Stream {
     fn next_request(&mut self) -> Option<Request> {
         let (watchers, compacted) = (&self.watchers, &self.compacted);
         std::iter::from_fn(|| self.unanswered.pop_front()).find(|request| match request {
-            Request::Create(_) => true,
+            Request::Create(..) => true,
             Request::Cancel(id) => watchers.contains_key(id) || compacted.contains(id),
         })
     }
 
     /// Checks a response without events. The store was at `before` when the step began.
-    fn control(&mut self, head: &WatchResponse, before: Revision, now: Instant, limits: Limits) -> Result<(), String> {
+    fn control(&mut self, head: &WatchResponse, before: Revision, now: Instant, limits: Limits) -> Result<(), Finding> {
         let (id, revision) = (head.watch_id, head.header.as_ref().map_or(0, |header| header.revision));
         if head.created {
             return self.created(head, revision);
@@ -280,32 +286,44 @@ impl Stream {
             };
             self.watchers.remove(&id);
             self.is_owed_progress &= !self.watchers.is_empty();
-            return if is_valid { Ok(()) } else { Err(format!("an invalid cancellation of watcher {id}")) };
+            return if is_valid { Ok(()) } else { Err(finding!("an invalid cancellation of watcher {id}")) };
         }
         if revision < before {
-            return Err(format!("progress at revision {revision}, although it is at {before}"));
+            return Err(finding!("progress at revision {revision}")
+                .although(Source::State, format!("it is at {before}"))
+                .about(Topic::WatchProgress));
         }
         if id == NO_WATCH_ID {
             self.progress_requests = self.progress_requests.checked_sub(1).ok_or("progress without a request")?;
             self.is_owed_progress = false;
             let has_started = self.has_started(revision);
-            return if has_started { Ok(()) } else { Err("progress without watchers, or before one starts".into()) };
+            return if has_started {
+                Ok(())
+            } else {
+                Err(finding!("progress without watchers, or before one starts").about(Topic::WatchProgress))
+            };
         }
         let is_due = |watcher: &&mut Watcher| {
             let is_quiet = watcher.last_events_at.is_none_or(|at| now - at >= limits.progress_interval);
             watcher.request.progress_notify && watcher.request.start_revision <= revision && is_quiet
         };
         let Some(watcher) = self.watchers.get_mut(&id).filter(is_due) else {
-            return Err(format!("a progress notification for watch ID {id}, which is not due"));
+            return Err(
+                finding!("a progress notification for watch ID {id}, which is not due").about(Topic::WatchProgress)
+            );
         };
         (watcher.ticks_left, watcher.tick_by) = (1, None);
         Ok(())
     }
 
-    fn created(&mut self, head: &WatchResponse, revision: Revision) -> Result<(), String> {
-        let Some(Request::Create(request)) = self.next_request() else {
+    fn created(&mut self, head: &WatchResponse, revision: Revision) -> Result<(), Finding> {
+        let Some(Request::Create(request, current)) = self.next_request() else {
             return Err("a created response out of turn".into());
         };
+        if !head.canceled && revision < current {
+            return Err(finding!("a created response with revision {revision}")
+                .although(Source::State, format!("it was at {current} when the request arrived")));
+        }
         let mut id = request.watch_id;
         if head.canceled {
             id = NO_WATCH_ID;
@@ -317,7 +335,8 @@ impl Stream {
             self.next_id += 1;
         }
         if head.watch_id != id || self.watchers.contains_key(&id) {
-            return Err(format!("a created response with ID {}, although {id} is due or taken", head.watch_id));
+            return Err(finding!("a created response with ID {}", head.watch_id)
+                .although(Source::State, format!("{id} is due or taken")));
         }
         if !head.canceled {
             let next = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
@@ -387,13 +406,16 @@ impl Watcher {
 }
 
 /// Checks that the revisions of a response are few enough, and all but the last are shorter than `bytes_max` together.
-fn check_size(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), String> {
+fn check_size(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), Finding> {
     let (mut current, mut revisions, mut bytes) = (0, 0, 0);
     for event in fragments.iter().flat_map(WatchMessage::events) {
         let revision = mod_revision(event.event());
         if revision != current {
             if bytes >= bytes_max || revisions == RESPONSE_REVISIONS_MAX {
-                return Err(format!("revision {revision} in a response that had {bytes} of {bytes_max} bytes already"));
+                return Err(finding!(
+                    "revision {revision} in a response that had {bytes} of {bytes_max} bytes already"
+                )
+                .about_revision(revision));
             }
             (current, revisions) = (revision, revisions + 1);
         }
@@ -403,13 +425,15 @@ fn check_size(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), String
 }
 
 /// Checks that each fragment has one event or is shorter than `bytes_max`, and that no further event would have fit.
-fn check_fragments(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), String> {
+fn check_fragments(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), Finding> {
     for (place, fragment) in fragments.iter().enumerate() {
         let bytes = fragment.encoded_len();
         let next = fragments.get(place + 1).and_then(|next| next.events().first());
         let is_long = fragment.events().len() > 1 && bytes >= bytes_max;
         if is_long || next.is_some_and(|event| bytes + event.field_len() < bytes_max) {
-            return Err(format!("a fragment of {bytes} bytes, although the limit is {bytes_max}"));
+            return Err(
+                finding!("a fragment of {bytes} bytes").although(Source::Settings, format!("the limit is {bytes_max}"))
+            );
         }
     }
     Ok(())
@@ -445,7 +469,7 @@ mod tests {
             member.finished(&end)
         };
         assert_eq!((verdict(1, true), verdict(0, false)), (Ok(()), Ok(())));
-        assert!(verdict(1, false).expect_err("it is late").contains("is owed"));
-        assert!(verdict(0, true).expect_err("it is early").contains("without credit"));
+        assert!(verdict(1, false).expect_err("it is late").to_string().contains("is owed"));
+        assert!(verdict(0, true).expect_err("it is early").to_string().contains("without credit"));
     }
 }

@@ -10,6 +10,7 @@ use detcd_core::types::Revision;
 
 use super::ReferenceLog;
 use crate::check::model::{KeyRange, show_kv};
+use crate::check::{Finding, Source, Topic};
 use crate::history::Nanos;
 
 /// The id of responses that are about the whole stream, or about a watcher that was not created.
@@ -130,7 +131,7 @@ impl Watcher {
     }
 
     /// Checks a response. The reference watcher must already have reported all revisions in it.
-    pub(super) fn receive(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), String> {
+    pub(super) fn receive(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), Finding> {
         if self.state == State::Canceled {
             return Err("it received something after it was canceled".into());
         }
@@ -144,13 +145,14 @@ impl Watcher {
         let bookmark = response.events.is_empty() && !response.canceled;
         let for_stream = bookmark && response.watch_id == NO_WATCH_ID;
         if response.watch_id != self.watch_id && !for_stream {
-            return Err(format!("it received watch id {} as {}", response.watch_id, self.watch_id));
+            return Err(finding!("it received watch id {} as {}", response.watch_id, self.watch_id));
         }
         if response.canceled {
             return self.canceled(response, reference);
         }
         if !self.judged && reference.is_simulated {
-            return Err(format!("it is served from revision {}, which every member had compacted", self.next));
+            return Err(finding!("it is served from revision {}, which every member had compacted", self.next)
+                .about_revision(self.next));
         }
         if !self.judged {
             return Ok(());
@@ -158,7 +160,7 @@ impl Watcher {
         if bookmark { self.bookmark(header) } else { self.events(response, header, reference) }
     }
 
-    fn created(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), String> {
+    fn created(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), Finding> {
         if self.state == State::Created {
             return Err("it was created twice".into());
         }
@@ -169,11 +171,11 @@ impl Watcher {
                 "mvcc: watcher range is empty" if self.range.is_empty() => Ok(()),
                 "etcdserver: mvcc: required revision has been compacted" if self.start < 0 => Ok(()),
                 _ if reference.has_users && crate::check::permissions::refusal_in(response).is_some() => Ok(()),
-                _ => Err(format!("it was refused with \"{reason}\" for no reason in its request")),
+                _ => Err(finding!("it was refused with \"{reason}\" for no reason in its request")),
             };
         }
         if self.range.is_empty() || self.start < 0 {
-            return Err("it was created, but its request had to be refused".into());
+            return Err(finding!("it was created").but(Source::Model, "its request had to be refused"));
         }
         self.state = State::Created;
         self.watch_id = response.watch_id;
@@ -188,46 +190,53 @@ impl Watcher {
         if response.events.is_empty() { Ok(()) } else { Err("its created response has events".into()) }
     }
 
-    fn canceled(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), String> {
+    fn canceled(&mut self, response: &WatchResponse, reference: &ReferenceLog) -> Result<(), Finding> {
         self.state = State::Canceled;
         if !response.events.is_empty() {
             return Err("it was canceled with events".into());
         }
         let revision = response.compact_revision;
         if revision == 0 {
-            return Err(format!("it was canceled for no reason (\"{}\")", response.cancel_reason));
+            return Err(finding!("it was canceled for no reason (\"{}\")", response.cancel_reason));
+        }
+        if !response.cancel_reason.is_empty() {
+            return Err(finding!("it was canceled for a compaction with the reason \"{}\"", response.cancel_reason)
+                .instead_of(Source::Model, "none"));
         }
         if reference.compactions.range((revision, None)..).next().is_none_or(|(compacted, _)| *compacted != revision) {
-            return Err(format!("it was canceled for a compaction at {revision}, which nobody asked for"));
+            return Err(finding!("it was canceled for a compaction at {revision}, which nobody asked for"));
         }
         if revision > reference.compacted_at_most() {
-            return Err(format!("it was canceled for a compaction at {revision}, which no member has applied"));
+            return Err(finding!("it was canceled for a compaction at {revision}, which no member has applied"));
         }
         if self.next >= revision {
-            return Err(format!(
-                "it was canceled for the compaction at {revision}, but had got everything before {}",
-                self.next
-            ));
+            return Err(finding!("it was canceled for the compaction at {revision}")
+                .but(Source::Model, format!("had got everything before {}", self.next)));
         }
         Ok(())
     }
 
-    fn bookmark(&mut self, header: Revision) -> Result<(), String> {
+    fn bookmark(&mut self, header: Revision) -> Result<(), Finding> {
         if self.within > 0 {
-            return Err("it got a bookmark in the middle of a revision".into());
+            return Err(finding!("it got a bookmark in the middle of a revision").about(Topic::WatchProgress));
         }
         if header < self.seen {
-            return Err(format!("it got a bookmark of revision {header} after one or an event of {}", self.seen));
+            return Err(finding!("it got a bookmark of revision {header} after one or an event of {}", self.seen)
+                .about_revision(header)
+                .about(Topic::WatchProgress));
         }
         if let Some(missing) = self.first_expected().filter(|missing| *missing <= header) {
-            return Err(format!("it got a bookmark of revision {header} without the events of revision {missing}"));
+            return Err(finding!("it got a bookmark of revision {header} without the events of revision {missing}")
+                .about_revision(header)
+                .about_revision(missing)
+                .about(Topic::WatchProgress));
         }
         self.seen = header;
         self.next = self.next.max(header + 1);
         Ok(())
     }
 
-    fn events(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), String> {
+    fn events(&mut self, response: &WatchResponse, header: Revision, reference: &ReferenceLog) -> Result<(), Finding> {
         let mut wanted: Vec<&Event> = Vec::new();
         for event in &response.events {
             let revision = mod_revision(event);
@@ -238,7 +247,9 @@ impl Watcher {
                 return Err(self.unexpected(event, revision));
             }
             if revision > front {
-                return Err(format!("it got an event of revision {revision} without those of revision {front}"));
+                return Err(finding!("it got an event of revision {revision} without those of revision {front}")
+                    .about_revision(revision)
+                    .about_revision(front));
             }
             if wanted.first().is_none_or(|first| mod_revision(first) != front) {
                 wanted = reference.store.events(front).iter().filter(|event| self.wants(event)).collect();
@@ -256,54 +267,56 @@ impl Watcher {
             self.seen = revision;
         }
         if header < self.seen {
-            return Err(format!("it got events up to revision {} under a header of {header}", self.seen));
+            return Err(finding!("it got events up to revision {} under a header of {header}", self.seen)
+                .about_revision(self.seen));
         }
         if response.fragment && !self.fragment {
             return Err("it got a fragment that it did not ask for".into());
         }
         if self.within > 0 && !response.fragment {
-            return Err(format!("it got only a part of revision {}", self.seen));
+            return Err(finding!("it got only a part of revision {}", self.seen).about_revision(self.seen));
         }
         Ok(())
     }
 
-    fn unexpected(&self, event: &Event, revision: Revision) -> String {
+    fn unexpected(&self, event: &Event, revision: Revision) -> Finding {
         let shown = event.kv.as_ref().map_or_else(|| "no key".into(), show_kv);
         if revision < self.next {
-            return format!("it got an event of revision {revision} that lies behind it: {shown}");
+            return finding!("it got an event of revision {revision} that lies behind it: {shown}")
+                .about_revision(revision);
         }
-        format!("it got an event of revision {revision} that is not for it: {shown}")
+        finding!("it got an event of revision {revision} that is not for it: {shown}").about_revision(revision)
     }
 
-    fn compare(&self, event: &Event, expected: &Event, reference: &ReferenceLog) -> Result<(), String> {
+    fn compare(&self, event: &Event, expected: &Event, reference: &ReferenceLog) -> Result<(), Finding> {
         let shown = |event: &Event| {
             let kv = event.kv.as_ref().map_or_else(|| "no key".into(), show_kv);
             format!("{:?} {kv}", event.r#type())
         };
         if (event.r#type, &event.kv) != (expected.r#type, &expected.kv) {
-            return Err(format!("it got {} instead of {}", shown(event), shown(expected)));
+            return Err(finding!("it got {}", shown(event)).instead_of(Source::Model, shown(expected)));
         }
         let (Some(kv), Some(got)) = (&event.kv, &event.prev_kv) else {
             return self.prev_kv_absent(event, reference);
         };
         if !self.prev_kv {
-            return Err(format!("it got a prev_kv that it did not ask for, with {}", shown(event)));
+            return Err(finding!("it got a prev_kv that it did not ask for, with {}", shown(event)));
         }
         let before = kv.mod_revision - 1;
         if before < reference.store.floor() || reference.store.at(&kv.key, before) == Some(got) {
             return Ok(());
         }
-        Err(format!("it got prev_kv {} with {}", show_kv(got), shown(event)))
+        Err(finding!("it got prev_kv {} with {}", show_kv(got), shown(event)))
     }
 
-    fn prev_kv_absent(&self, event: &Event, reference: &ReferenceLog) -> Result<(), String> {
+    fn prev_kv_absent(&self, event: &Event, reference: &ReferenceLog) -> Result<(), Finding> {
         let Some(kv) = event.kv.as_ref().filter(|_| self.prev_kv) else { return Ok(()) };
         let before = kv.mod_revision - 1;
         let compacted = reference.compacted_at_most() > before;
         if compacted || before < reference.store.floor() || reference.store.at(&kv.key, before).is_none() {
             return Ok(());
         }
-        Err(format!("it got no prev_kv with {}", show_kv(kv)))
+        Err(finding!("it got no prev_kv with {}", show_kv(kv)))
     }
 }
 

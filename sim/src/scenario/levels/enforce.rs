@@ -218,6 +218,7 @@ impl Scenario {
             "phases.minority_left_behind_permille" => self.phases.minority_left_behind_permille = 0,
             "network.duplicate_permille" => self.network.get_or_insert_default().duplicate_permille = Span::fixed(0),
             "network.snapshot_scale" => self.network.get_or_insert_default().snapshot_scale = None,
+            "disk.intact_quorum_until_ms" => self.disk.get_or_insert_default().intact_quorum_until_ms = None,
             "disk.damaged_members_max" => self.disk.get_or_insert_default().damaged_members_max = None,
             SEVERAL_REGIONS => self.workload.get_or_insert_default().regions.truncate(1),
             EXPECT_BOUNDS => self.expect = Expect::default(),

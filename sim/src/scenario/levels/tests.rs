@@ -8,6 +8,7 @@ const HEAD: &str = "name = 'x'\nwhy = ''\nnodes = 3\n";
 /// Uses every section and field of the table, and so fits no level.
 const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\narchive = {}
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
+    disk.intact_quorum_until_ms = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
     network = { duplicate_permille = 1, snapshot_scale = 2 }\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
     expect = { failed_max = 0, marks = ['a'] }\nracks = { a = ['m1'], b = ['m2'] }
@@ -81,7 +82,8 @@ fn what_is_left_for_a_program_is_a_valid_scenario() {
     let (reduced, left_out) = scenario.for_program("");
     assert_eq!(reduced.problems(), []);
     let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \
-        damaged_members_max, duplicate_permille, minority_left_behind_permille, snapshot_scale";
+        damaged_members_max, duplicate_permille, intact_quorum_until_ms, minority_left_behind_permille, \
+        snapshot_scale";
     assert_eq!(Vec::from_iter(left_out).join(", "), expected);
 }
 

@@ -158,6 +158,7 @@ impl World<'_> {
         let has_flag = permille(draw, 700) && self.cluster.membership.binds && self.cluster.membership.lists(machine);
         let Some(mut members) = self.fetch_members(machine).filter(|_| has_flag) else { return false };
         self.run.record.say(|| format!("{machine} moves its data aside, and joins again"));
+        self.run.mark(Mark::DirectoryReplaced);
         self.report_before_damage(machine);
         self.take_down(machine, Death::Power);
         self.wipe_again(machine);

@@ -6,13 +6,14 @@ use detcd_core::api::Caller;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::DiskOp;
 use detcd_core::{
-    DiskAction, DiskError, DiskReply, Effect, Input, Instant, NodeStatus, Outputs, Phase, StoreView, StreamOp,
+    DiskAction, DiskError, DiskReply, Effect, Input, Instant, NodeStatus, Note, Outputs, Phase, StoreView, StreamOp,
 };
 
 use crate::describe;
 use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
 use crate::machine::MachineId;
+use crate::mark::Mark;
 use crate::observe::{IoEvent, KernelEvent, Notes, Observation, PeerFrame, StepEnd, StepInput, StepOutput, Task};
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
@@ -194,6 +195,10 @@ impl World<'_> {
             self.report_conditions();
         }
         self.cluster[machine].drive.damages.may_lack &= status.phase != Phase::Serving;
+        let has_installed = notes.with_rare().iter().any(|note| matches!(note, Note::Installed { .. }));
+        if has_installed && view.stored_bytes() < view.logical_bytes().0.unsigned_abs() {
+            self.run.mark(Mark::CompressedSnapshotInstalled);
+        }
         self.run.stats.note_leader(status);
         self.run.report_revisions(view);
         self.run.report_compactions(notes.with_rare());
@@ -248,6 +253,12 @@ impl World<'_> {
         let sent_at = self.run.now() + queued_ns.unwrap_or(0);
         if is_snapshot && sent_at > self.run.now() && self.cluster.needs_for_quorum(from, to) {
             self.run.report(KernelEvent::SnapshotQueued(sent_at));
+        }
+        if fate.lost || sent_at > self.run.now() {
+            self.run.report(KernelEvent::MessageHindered(sent_at));
+        }
+        if is_snapshot || kind == "snapshot" {
+            self.run.report(KernelEvent::SnapshotSent(to));
         }
         if let Some(fates) = &mut self.run.stats.fates {
             fates.insert(MessageKey { from, to, ms: self.run.time.now() / 1_000_000, position }, fate);

@@ -31,7 +31,8 @@ impl World<'_> {
         // So can one before the cluster has an incarnation ID, for which it waits until a late member has started.
         let has_id = |host: &Host| host.process.node.as_ref().is_some_and(|node| node.view().founding() != 0);
         let is_detected = is_detected && (self.cluster.late_start.is_none() || self.cluster.hosts.iter().any(has_id));
-        if is_emptied && !(is_detected && self.cluster.is_quorum(is_whole)) {
+        let needs_quorum = is_emptied || self.run.now() < self.run.plan.intact_quorum_until;
+        if is_emptied && !is_detected || needs_quorum && !self.cluster.is_quorum(is_whole) {
             return false;
         }
         self.report_before_damage(machine);

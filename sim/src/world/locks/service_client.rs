@@ -223,7 +223,8 @@ impl ClientSide<'_, '_> {
                 self.lock_session(worker).stage = Stage::Acquiring(turn);
                 self.lock_waits(worker, wait_ns);
             }
-            (Stage::Asking(_), LockServiceReply::Failed(Status::LockKeyLost | Status::NotElected)) => {
+            (Stage::Asking(turn), LockServiceReply::Failed(Status::LockKeyLost | Status::NotElected)) => {
+                self.run.observe(Observation::Lock(LockEvent::LosesKey { mutex: &turn.mutex }));
                 self.run.mark(Mark::ServiceWaiterLostLease);
                 self.end_lock_session(worker);
             }

@@ -24,7 +24,7 @@ use detcd_core::types::{NodeId, Term};
 use detcd_core::{NodeStatus, Note, Role, StoreView};
 use detcd_history::format::{Header, Line, What};
 use detcd_history::streaming::StreamingChecker;
-use detcd_sim::check::Violation;
+use detcd_sim::check::{Finding, Violation};
 use detcd_sim::facts::WARNING;
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
@@ -234,9 +234,9 @@ impl<'a> Checkers<'a> {
             Event::Logged(machine, line) => self.logged.push(format!("{machine} logs: {line}")),
             Event::Seen(seen) => self.promises.as_mut().map_or(Ok(()), |promises| promises.observe(now, seen))?,
             Event::Ready { .. } | Event::BackedUp { .. } if self.promises.is_some() => {}
-            Event::Ready { machine, asked_at, claim } => {
-                self.check_ready(machine, asked_at, claim).map_err(violation("readiness"))?
-            }
+            Event::Ready { machine, asked_at, claim } => self
+                .check_ready(machine, asked_at, claim)
+                .map_err(|why| Finding::from(why).about(machine).safety("readiness", now))?,
             Event::Fault { index, fault, machine, is_active, cut } => {
                 self.fault(now, (index, machine), &fault, is_active, cut)
             }
@@ -252,7 +252,7 @@ impl<'a> Checkers<'a> {
                 self.history.take().map_or(Ok(()), |mut history| history.end())?
             }
             Event::Mark(mark) => *self.marks.entry(mark).or_default() += 1,
-            Event::Violation(kind, checker, detail) => return Err(Violation { kind, checker, at: now, detail }),
+            Event::Violation(kind, checker, finding) => return Err(finding.violation(kind, checker, now)),
         }
         Ok(())
     }

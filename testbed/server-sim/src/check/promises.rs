@@ -13,7 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use detcd_sim::check::Violation;
+use detcd_sim::check::{Finding, Source, Violation};
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
@@ -42,7 +43,7 @@ struct Cluster {
 
 impl Promises {
     pub fn observe(&mut self, now: Nanos, seen: Seen) -> Result<(), Violation> {
-        let violation = |checker| move |detail| Violation::safety(checker, now, detail);
+        let violation = |checker| move |finding: Finding| finding.safety(checker, now);
         match seen {
             Seen::Founded(origin) => {
                 let keys = match origin {
@@ -61,14 +62,20 @@ impl Promises {
             }
             Seen::Read { cluster, machine, keys, asked_at, claim } => {
                 let lacks = self.clusters[cluster].check_keys(&keys, asked_at);
-                lacks.map_err(|what| format!("{machine} {claim}, but {what}")).map_err(violation("promised-data"))
+                lacks
+                    .map_err(|what| Finding::from(claim).but(Source::History, what).by(machine))
+                    .map_err(violation("promised-data"))
             }
             Seen::Probed { cluster, .. } if self.last_recovered() != Some(cluster) => Ok(()),
             Seen::Probed { machine, health, .. } => {
                 let failed = self.failed_probes.entry(machine).or_default();
                 *failed = if health.is_ok() { 0 } else { *failed + 1 };
                 let health = if *failed > FAILED_PROBES_MAX { health } else { Ok(()) };
-                let detail = |body| format!("{machine} is ready, but fails {failed} liveness probes in a row: {body}");
+                let detail = |body| {
+                    finding!("is ready")
+                        .but(Source::History, format!("fails {failed} liveness probes in a row: {body}"))
+                        .by(machine)
+                };
                 health.map_err(detail).map_err(violation("procedures"))
             }
         }
@@ -78,7 +85,7 @@ impl Promises {
         self.clusters.iter().rposition(|cluster| cluster.origin != Origin::Flags)
     }
 
-    fn check_writers(&self) -> Result<(), String> {
+    fn check_writers(&self) -> Result<(), Finding> {
         let writers = self.clusters.iter().filter(|cluster| cluster.origin == Origin::Flags);
         let writers: Vec<_> = writers.filter_map(|it| Some((it.keys.first()?.0, it.last_write?))).collect();
         for (place, (serves_since, younger)) in writers.iter().enumerate() {
@@ -87,7 +94,9 @@ impl Promises {
                 let split_ns = older.0.min(younger.0).saturating_sub(met_at);
                 if split_ns > SPLIT_TIME_MAX {
                     let (one, other, ms) = (older.1, younger.1, split_ns / MS);
-                    return Err(format!("the clusters of {one} and {other} both take writes {ms} ms after they met"));
+                    return Err(finding!("the clusters of {one} and {other} both take writes {ms} ms after they met")
+                        .about(one)
+                        .about(other));
                 }
             }
         }

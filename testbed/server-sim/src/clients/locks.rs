@@ -6,6 +6,7 @@ use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_sim::check::ViolationKind;
+use detcd_sim::finding;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::workload::{PlannedOp, locks, padded};
@@ -91,7 +92,7 @@ pub(crate) async fn abandon(clients: &Clients, draw: u64) -> Option<()> {
     let keys = within(clients.timeout(), client.get(NAME, Some(GetOptions::new().with_prefix()))).await?.ok()?.count();
     let keys = observed(NAME, keys);
     if keys > 1 {
-        let detail = format!("{machine} keeps the keys of {} clients that gave up waiting for a lock", keys - 1);
+        let detail = finding!("keeps the keys of {} clients that gave up waiting for a lock", keys - 1).by(machine);
         clients.world().fail(ViolationKind::Liveness, "locks", detail);
     }
     clients.world().mark("server: the keys of abandoned Lock calls were deleted");

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use detcd_sim::check::ViolationKind;
+use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use futures_util::StreamExt as _;
@@ -88,7 +89,7 @@ async fn intrude(clients: &Clients, machine: MachineId, draw: u64) -> Option<()>
         within(clients.timeout(), connection.http.send_request(request)).await?.ok()?;
     }
     let who = if is_peer { "peer" } else { "client" };
-    world.fail(ViolationKind::Safety, "admission", format!("{machine} answered a {who} with {what}"));
+    world.fail(ViolationKind::Safety, "admission", finding!("answered a {who} with {what}").by(machine));
     Some(())
 }
 
@@ -113,7 +114,7 @@ async fn hoard(clients: &Clients, machine: MachineId) -> Option<()> {
     within(8 * SECOND, join_all(requests.iter().map(send))).await;
     let held: usize = requests.iter().filter(|it| !it.1.get()).map(|it| it.0.load(Ordering::Relaxed)).sum();
     if held > world.settings.memory_budget_bytes + world.settings.socket_buffer_bytes + MEMORY_SLACK_BYTES {
-        let detail = format!("{machine} keeps {} MiB of one client's incomplete requests", held >> 20);
+        let detail = finding!("keeps {} MiB of one client's incomplete requests", held >> 20).by(machine);
         world.fail(ViolationKind::Safety, "memory", detail);
     }
     world.mark("server: a client hoarded memory");

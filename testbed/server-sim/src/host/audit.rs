@@ -16,6 +16,7 @@ use detcd_core::proto::detcdpeer::Frame;
 use detcd_core::types::{DiskOp, NodeId};
 use detcd_core::{DiskAction, DiskError, DiskReply, Effect, Input};
 use detcd_sim::check::ViolationKind;
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use prost::Message as _;
 
@@ -175,7 +176,7 @@ impl Process {
                     it.disk_audit.complete((*op, result), &mut it.volume, &Path::new("/data").join(it.cluster))
                 });
                 if let Some(Err(detail)) = checked {
-                    world.fail(ViolationKind::Safety, "disk-actions", format!("{machine}: {detail}"));
+                    world.fail(ViolationKind::Safety, "disk-actions", finding!("{machine}: {detail}").about(machine));
                 }
             }
             Input::Peer { from, frame } => {
@@ -186,7 +187,7 @@ impl Process {
                         && state.machines.iter().any(|machine| machine.view.has_removed(status.member));
                 drop(state);
                 if !was_sent {
-                    let detail = format!("{machine} receives a frame from {from}, which has not sent it there");
+                    let detail = finding!("receives a frame from {from}, which has not sent it there").by(machine);
                     world.fail(ViolationKind::Safety, "links", detail);
                 }
             }

@@ -13,7 +13,8 @@ use detcd::driver::Step;
 use detcd::environment::{self, Environment, FileSystem as _, Interceptor, Limit, Listen, LogRateLimits, Socket};
 use detcd_core::time::nanos;
 use detcd_core::{Input, Instant, NodeConfig};
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{Source, ViolationKind};
+use detcd_sim::finding;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{Domain, below, nth, permille};
 use detcd_sim::scenario::Load;
@@ -124,7 +125,7 @@ fn report_panics() {
         let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if let Some(process) = Process::current() {
-                let detail = format!("{} panicked: {}", process.owner.machine, panic.payload_as_str().unwrap_or("?"));
+                let detail = finding!("panicked: {}", panic.payload_as_str().unwrap_or("?")).by(process.owner.machine);
                 process.world.fail(ViolationKind::Crash, "no-panic", detail);
             }
             previous(panic);
@@ -242,7 +243,8 @@ impl Environment for Process {
             ($($field:ident)+) => { $(if config.$field != planned.$field {
                 let field = stringify!($field);
                 let machine = self.owner.machine;
-                let detail = format!("{machine} has {field} {:?} instead of {:?}", config.$field, planned.$field);
+                let detail = finding!("has {field} {:?}", config.$field).by(machine);
+                let detail = detail.instead_of(Source::Settings, format!("{:?}", planned.$field));
                 self.world.fail(ViolationKind::Safety, "flags", detail);
             })+ };
         }
@@ -259,7 +261,9 @@ impl Environment for Process {
         copy!(lease_checkpoint_interval auto_compaction watch_batch_bytes watch_fragment_bytes watch_slice_events);
         copy!(apply_slice_keys index_width apply_step_bytes checkpoint_read_bytes leases_per_step released_per_step);
         copy!(checkpoint_stagger_percent watch_window_bytes);
-        config.background_threads = planned.background_threads.max(1);
+        // A server has jobs unless its memory limit is small.
+        let has_jobs = self.world.settings.load.is_some() || permille(nth(self.world.settings.draw, 77), 750);
+        config.background_threads = planned.background_threads.max(has_jobs.into());
         if self.world.settings.load == Some(Load::FullQuota) {
             config.quota_bytes = crate::settings::SMALL_QUOTA_BYTES;
         }

@@ -70,7 +70,9 @@ impl Scratch {
             }
             Event::Started(machine, flags) => Event::Noted(format!("scratch {machine} starts: {}", flags.join(" "))),
             Event::Ended(machine, cause) => Event::Noted(format!("scratch {machine} ends: {cause}")),
-            Event::Violation(kind, checker, detail) => Event::Violation(kind, checker, format!("scratch: {detail}")),
+            Event::Violation(kind, checker, detail) => {
+                Event::Violation(kind, checker, detcd_sim::finding!("scratch: ").then(detail))
+            }
             _ => return,
         });
     }

@@ -12,7 +12,7 @@ use detcd_core::config::{AutoCompaction, CLUSTER_VERSION};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::LogIndex;
 use detcd_core::{NodeStatus, Phase, Role, StoreView};
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::clock::Clock;
 pub(crate) use detcd_sim::history::MS;
 use detcd_sim::history::Nanos;
@@ -279,8 +279,8 @@ impl World {
         self.emit(Event::Mark(mark));
     }
 
-    pub fn fail(&self, kind: ViolationKind, checker: &'static str, detail: String) {
-        self.emit(Event::Violation(kind, checker, detail));
+    pub fn fail(&self, kind: ViolationKind, checker: &'static str, finding: impl Into<Finding>) {
+        self.emit(Event::Violation(kind, checker, finding.into()));
     }
 
     /// Returns the machines of the members that are tended or in the roster, or else of the initial members.

@@ -9,11 +9,12 @@ use std::rc::Rc;
 
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_sim::describe;
+use detcd_core::types::LeaseId;
 use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::scenario::Load;
+use detcd_sim::{describe, finding};
 
-use super::{Kept, Overload, call, connect, ensure, put};
+use super::{Kept, Overload, connect, ensure, put};
 use crate::clients::Connection;
 use crate::host::world::{MS, SECOND, sleep};
 
@@ -29,13 +30,16 @@ impl Overload {
         let (mut watching, renewing) = (connection.client.clone(), connection.client.clone());
         self.expect(Request::LeaseGrant(LEASE)).await?;
         self.spawn_checked(async move |run| run.write_and_read(connection, load).await);
-        self.spawn_checked(async move |_| {
+        self.spawn_checked(async move |run| {
             loop {
                 sleep(SECOND).await;
-                let renewed =
-                    call(renewing.clone(), Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: LEASE.id })).await;
+                let renewed = run
+                    .call(renewing.clone(), Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: LEASE.id }))
+                    .await;
                 let is_alive = matches!(renewed, Ok(Response::LeaseKeepAlive(it)) if it.ttl > 0);
-                ensure(is_alive, "fairness", || "a client that renews its lease every second loses it".into())?;
+                ensure(is_alive, "fairness", || {
+                    finding!("a client that renews its lease every second loses it").about(LeaseId(LEASE.id))
+                })?;
             }
         });
         self.spawn_checked(async move |_| {
@@ -54,20 +58,25 @@ impl Overload {
         let mut written_at = self.world.now();
         for request in [write, get].into_iter().cycle() {
             let (name, began, is_write) = (request.name(), self.world.now(), request.is_write());
-            let outcome = Box::pin(self.clients.call(&mut connection, self.clients.new_op(), request)).await;
+            let op = self.clients.new_op();
+            let outcome = Box::pin(self.clients.call(&mut connection, op, request)).await;
             let (now, allowed) = (self.world.now(), self.slowed(LATENCY_MAX) + self.longest_entry.get());
             match outcome {
                 Outcome::Ok(_) if is_write => written_at = now,
                 Outcome::Ok(_) => {}
                 Outcome::Failed(Status::NoMemory) if matches!(load, Load::StalledWatcher | Load::HungFollower) => {
-                    let detail = || format!("no write is accepted for {} s", ALARM_TIME_MAX / SECOND);
+                    let detail = || finding!("no write is accepted for {} s", ALARM_TIME_MAX / SECOND).about(op);
                     ensure(now - written_at < ALARM_TIME_MAX, "alarm-exit", detail)?;
                 }
                 other => {
-                    return Err(("fairness", format!("a modest client's {name} ends: {}", describe::outcome(&other))));
+                    return Err((
+                        "fairness",
+                        finding!("a modest client's {name} ends: {}", describe::outcome(&other)).about(op),
+                    ));
                 }
             }
-            let detail = || format!("a modest client's {name} takes {} ms of {}", (now - began) / MS, allowed / MS);
+            let detail =
+                || finding!("a modest client's {name} takes {} ms of {}", (now - began) / MS, allowed / MS).about(op);
             ensure(now - began <= allowed, "fairness", detail)?;
             sleep(CALL_INTERVAL).await;
         }

@@ -7,10 +7,11 @@ use std::rc::Rc;
 
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use futures_util::future::join_all;
 
-use super::{COMPACTION_INTERVAL, Kept, Overload, call, describe, ensure, put, txn};
+use super::{COMPACTION_INTERVAL, Kept, Overload, ensure, put, txn};
 use crate::host::world::{MS, SECOND};
 
 const KEYS: usize = 200;
@@ -50,19 +51,20 @@ impl Overload {
             let (completed, pending) = (Rc::clone(&completed), Rc::clone(&pending));
             pending.update(|count| count + 1);
             self.spawn_checked(async move |run| {
-                let (sent_at, result) = (run.world.now(), call(run.client.clone(), write(number as usize, puts)).await);
+                let sent_at = run.world.now();
+                let result = run.call(run.client.clone(), write(number as usize, puts)).await;
                 pending.update(|count| count - 1);
                 let Err(error) = result else {
                     completed.borrow_mut().push(run.world.now());
                     return run.check_history(puts, &completed.borrow());
                 };
                 let waited = run.world.now() - sent_at;
-                let detail = || format!("a write {} after {} ms", describe(error), waited / MS);
-                ensure(error == Some(Status::TooManyRequests) && waited >= WAIT_MIN, "refusals", detail)
+                let detail = || error.of("a write").then(format!(" after {} ms", waited / MS));
+                ensure(error.status == Some(Status::TooManyRequests) && waited >= WAIT_MIN, "refusals", detail)
             });
         }
         let percent = 100 * completed.borrow().iter().filter(|at| **at >= began).count() as u64 * interval / duration;
-        ensure(percent >= 80, "goodput", || format!("the cluster completes {percent} % of its capacity"))?;
+        ensure(percent >= 80, "goodput", || finding!("the cluster completes {percent} % of its capacity"))?;
         let has_drained = self.world.wait_until(self.world.now() + DRAIN_TIME_MAX, || pending.get() == 0).await;
         ensure(has_drained, "backlog", || "writes are still pending long after the load".into())
     }

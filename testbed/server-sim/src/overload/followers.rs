@@ -5,10 +5,11 @@ use std::rc::Rc;
 use detcd_core::Phase;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
-use super::{Kept, Overload, call, ensure, under};
+use super::{Kept, Overload, ensure, under};
 use crate::host::process::{Death, Process};
 use crate::host::world::{MS, SECOND, sleep};
 
@@ -33,12 +34,12 @@ impl Overload {
         loop {
             sleep(SECOND).await;
             let has_all = match Box::pin(self.clients.connect(machine, 0)).await {
-                Some(connection) => call(connection.client, Request::Range(range.clone())).await,
-                None => Err(None),
+                Some(connection) => self.call(connection.client, Request::Range(range.clone())).await.ok(),
+                None => None,
             };
-            let detail = || format!("{machine} has not caught up after {} s", time / SECOND);
+            let detail = || finding!("has not caught up after {} s", time / SECOND).by(machine);
             ensure(self.world.now() < deadline, "backlog", detail)?;
-            if matches!(has_all, Ok(Response::Range(found)) if found.count == count as i64) {
+            if matches!(has_all, Some(Response::Range(found)) if found.count == count as i64) {
                 return Ok(());
             }
         }

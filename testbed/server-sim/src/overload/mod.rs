@@ -26,8 +26,9 @@ use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_core::types::Revision;
-use detcd_sim::check::ViolationKind;
-use detcd_sim::history::Nanos;
+use detcd_sim::check::{Finding, ViolationKind};
+use detcd_sim::finding;
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use detcd_sim::scenario::Load;
@@ -41,10 +42,12 @@ use crate::host::world::{SECOND, World, sleep, within};
 
 /// How long a load waits for a response.
 const TIMEOUT: Nanos = 60 * SECOND;
+/// The client that makes all calls of a load, in the trace.
+const LOAD_CLIENT: ClientId = ClientId(0);
 const COMPACTION_INTERVAL: Nanos = 2 * SECOND;
 
 /// A broken promise: the name of its checker, and what happened.
-type Broken = (&'static str, String);
+type Broken = (&'static str, Finding);
 type Kept<T = ()> = Result<T, Broken>;
 
 struct Overload {
@@ -63,7 +66,9 @@ pub(crate) async fn run(world: &Arc<World>, load: Load) {
     let clients = Clients::new(&Cluster::start(world));
     match apply(clients, load).await {
         Ok(()) => world.mark(load.mark()),
-        Err((checker, detail)) => world.fail(ViolationKind::Liveness, checker, format!("{}: {detail}", load.name())),
+        Err((checker, detail)) => {
+            world.fail(ViolationKind::Liveness, checker, finding!("{}: ", load.name()).then(detail))
+        }
     }
 }
 
@@ -94,7 +99,7 @@ async fn apply(clients: Rc<Clients>, load: Load) -> Kept {
     sleep(2 * SECOND).await;
     wait_until_healthy(&run.world).await?;
     let recovered = run.expect(Request::Put(put("after".into(), 0))).await;
-    recovered.map(drop).map_err(|(_, detail)| ("goodput", format!("after the load, {detail}")))
+    recovered.map(drop).map_err(|(_, detail)| ("goodput", finding!("after the load, ").then(detail)))
 }
 
 async fn wait_until_healthy(world: &World) -> Kept {
@@ -103,10 +108,10 @@ async fn wait_until_healthy(world: &World) -> Kept {
 }
 
 async fn connect(clients: &Clients, machine: MachineId) -> Kept<Connection> {
-    Box::pin(clients.connect(machine, 0)).await.ok_or(("goodput", format!("{machine} accepts no client")))
+    Box::pin(clients.connect(machine, 0)).await.ok_or(("goodput", finding!("accepts no client").by(machine)))
 }
 
-fn ensure(holds: bool, checker: &'static str, detail: impl FnOnce() -> String) -> Kept {
+fn ensure(holds: bool, checker: &'static str, detail: impl FnOnce() -> Finding) -> Kept {
     if holds { Ok(()) } else { Err((checker, detail())) }
 }
 
@@ -133,21 +138,40 @@ fn revision_of(response: &Response) -> Revision {
     response.header().map_or(0, |header| header.revision)
 }
 
-/// Makes a call. Its error is `None` if the member sent no known status in time.
-async fn call(mut client: Client, request: Request) -> Result<Response, Option<Status>> {
-    within(TIMEOUT, Box::pin(messages::send(&mut client, request)))
-        .await
-        .ok_or(None)?
-        .map_err(|error| status_of(&error))
+/// A call that has failed.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    op: OpId,
+    /// `None` if the member sent no known status in time.
+    status: Option<Status>,
 }
 
-fn describe(error: Option<Status>) -> String {
-    error.map_or("gets no answer, or an error that is not etcd's".into(), |status| {
-        format!("fails with \"{}\"", status.message())
-    })
+impl Failure {
+    /// Says that `call` has failed, and how.
+    fn of(self, call: impl std::fmt::Display) -> Finding {
+        let finding = match self.status {
+            Some(status) => finding!("{call} fails with \"{status}\""),
+            None => finding!("{call} gets no answer, or an error that is not etcd's"),
+        };
+        finding.about(self.op)
+    }
 }
 
 impl Overload {
+    /// Makes a call, and records it for the report.
+    async fn call(&self, mut client: Client, request: Request) -> Result<Response, Failure> {
+        let op = self.clients.new_op();
+        self.world.emit(Event::History(HistoryEvent::Invoke { op, client: LOAD_CLIENT, request: request.clone() }));
+        let result = within(TIMEOUT, Box::pin(messages::send(&mut client, request))).await;
+        let result = result.map_or(Err(None), |result| result.map_err(|error| status_of(&error)));
+        let outcome = match &result {
+            Ok(response) => Outcome::Ok(response.clone()),
+            Err(status) => status.filter(|it| says_nothing_was_done(*it)).map_or(Outcome::Unknown, Outcome::Failed),
+        };
+        self.world.emit(Event::History(HistoryEvent::Return { op, outcome }));
+        result.map_err(|status| Failure { op, status })
+    }
+
     /// Draws the parameter `number` of the load.
     fn pick(&self, number: u64, min: usize, max: usize) -> usize {
         min + below(nth(nth(self.world.settings.draw, 25), number), (max - min + 1) as u64) as usize
@@ -161,7 +185,7 @@ impl Overload {
     /// Makes a call that the member has no cause to refuse.
     async fn expect(&self, request: Request) -> Kept<Response> {
         let name = request.name();
-        call(self.client.clone(), request).await.map_err(|error| ("refusals", format!("a {name} {}", describe(error))))
+        self.call(self.client.clone(), request).await.map_err(|error| ("refusals", error.of(format!("a {name}"))))
     }
 
     /// Writes `keys` in transactions of `batch`.
@@ -182,9 +206,11 @@ impl Overload {
     ) -> Kept {
         let deadline = self.world.now() + time;
         for (written, key) in keys.enumerate() {
-            while let Err(error) = call(self.client.clone(), Request::Put(put(key.clone(), value_bytes))).await {
-                ensure(error == Some(Status::NoMemory), "refusals", || format!("a put {}", describe(error)))?;
-                let detail = || format!("NOMEMORY lasts, although the keys fit; only {written} puts were accepted");
+            while let Err(error) = self.call(self.client.clone(), Request::Put(put(key.clone(), value_bytes))).await {
+                ensure(error.status == Some(Status::NoMemory), "refusals", || error.of("a put"))?;
+                let detail = || {
+                    finding!("NOMEMORY lasts, although the keys fit; only {written} puts were accepted").about(error.op)
+                };
                 ensure(self.world.now() < deadline, "alarm-exit", detail)?;
                 sleep(SECOND).await;
             }
@@ -197,9 +223,9 @@ impl Overload {
     async fn compact(&self, physical: bool) -> Kept {
         let get = pb::RangeRequest { key: "none".into(), ..Default::default() };
         let revision = revision_of(&self.expect(Request::Range(get)).await?);
-        match call(self.client.clone(), Request::Compact(pb::CompactionRequest { revision, physical })).await {
-            Ok(_) | Err(Some(Status::Compacted)) => Ok(()),
-            Err(error) => Err(("refusals", format!("a compaction {}", describe(error)))),
+        match self.call(self.client.clone(), Request::Compact(pb::CompactionRequest { revision, physical })).await {
+            Ok(_) | Err(Failure { status: Some(Status::Compacted), .. }) => Ok(()),
+            Err(error) => Err(("refusals", error.of("a compaction"))),
         }
     }
 
@@ -218,7 +244,7 @@ impl Overload {
         let run = Rc::clone(self);
         spawn(async move {
             if let (Err((checker, detail)), Some(load)) = (task(&run).await, run.world.settings.load) {
-                run.world.fail(ViolationKind::Liveness, checker, format!("{}: {detail}", load.name()));
+                run.world.fail(ViolationKind::Liveness, checker, finding!("{}: ", load.name()).then(detail));
             }
         });
     }
@@ -228,19 +254,19 @@ impl Overload {
         let key = |number: usize| put(format!("seen/{number:0width$}", width = self.pick(0, 4, 100)), 0);
         let mut keys = 0;
         loop {
-            match call(self.client.clone(), Request::Put(key(keys))).await {
+            match self.call(self.client.clone(), Request::Put(key(keys))).await {
                 Ok(_) => keys += 1,
-                Err(Some(Status::NoSpace)) => break,
-                Err(error) => return Err(("refusals", format!("a put {}", describe(error)))),
+                Err(Failure { status: Some(Status::NoSpace), .. }) => break,
+                Err(error) => return Err(("refusals", error.of("a put"))),
             }
         }
         self.expect(Request::DeleteRange(deletion("seen"))).await?;
         self.compact(true).await?;
         self.disarm().await?;
         for number in 0..keys / 2 {
-            let written = call(self.client.clone(), Request::Put(key(number))).await;
+            let written = self.call(self.client.clone(), Request::Put(key(number))).await;
             let detail =
-                |error| format!("after {keys} keys were deleted and compacted, put {number} {}", describe(error));
+                |error: Failure| error.of(format!("after {keys} keys were deleted and compacted, put {number}"));
             written.map_err(|error| ("alarm-exit", detail(error)))?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use futures_util::future::try_join_all;
 
-use super::{Kept, Overload, call, connect, describe, ensure, put, revision_of, txn};
+use super::{Kept, Overload, connect, ensure, put, revision_of, txn};
 use crate::host::world::{MS, SECOND, sleep};
 
 impl Overload {
@@ -38,7 +38,7 @@ impl Overload {
         let writes = connections.into_iter().map(async |client| {
             while self.world.now() < until {
                 let write = txn(["a", "b"].map(|key| Op::RequestPut(put(key.into(), 0))));
-                call(client.clone(), write).await.map_err(|it| ("refusals", format!("a write {}", describe(it))))?;
+                self.call(client.clone(), write).await.map_err(|it| ("refusals", it.of("a write")))?;
             }
             Ok(())
         });

@@ -5,9 +5,10 @@ use std::rc::Rc;
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_sim::finding;
 use etcd_client::WatchOptions;
 
-use super::{Kept, Overload, call, deletion, ensure, put, revision_of, under};
+use super::{Kept, Overload, deletion, ensure, put, revision_of, under};
 use crate::clients::raw::{Protocol, WATCH};
 use crate::host::cpu;
 use crate::host::world::{MS, SECOND, sleep};
@@ -23,7 +24,7 @@ impl Overload {
     pub(super) async fn watched_deletion(self: &Rc<Self>) -> Kept {
         let (watchers, keys) = (self.pick(0, 24, 30), self.pick(1, 65, 75));
         self.fill((0..watchers * keys).map(|key| format!("t/{:02}/{key:04}", key / keys)), 0, 100).await?;
-        let broken = |end| ("fairness", format!("the stream of a client that reads promptly ends: {end:?}"));
+        let broken = |end| ("fairness", finding!("the stream of a client that reads promptly ends: {end:?}"));
         let session = self.clients.session(self.machine, Protocol::Grpc).await.map_err(broken)?;
         let mut stream = session.open(WATCH).await.map_err(broken)?;
         for (key, range_end) in (0..watchers).map(|watcher| under(&format!("t/{watcher:02}"))) {
@@ -39,7 +40,7 @@ impl Overload {
             let revision = revision_of(&before) + if is_compacted { 3 } else { 0 };
             let later = async |delay, request| {
                 sleep(delay).await;
-                drop(call(run.client.clone(), request).await);
+                drop(run.call(run.client.clone(), request).await);
             };
             let write = || later(100 * MS, Request::Put(put("t".into(), 0)));
             let compaction = Request::Compact(pb::CompactionRequest { revision, physical: false });
@@ -71,7 +72,7 @@ impl Overload {
         let mut client = connection.ok_or(("goodput", "the member accepts no client".into()))?.client;
         let options = WatchOptions::new().with_prefix().with_prev_key();
         let options = if self.pick(1, 0, 1) == 0 { options } else { options.with_fragment() };
-        let _stalled = client.watch("old/", Some(options)).await.map_err(|error| ("refusals", error.to_string()))?;
+        let _stalled = client.watch("old/", Some(options)).await.map_err(|error| ("refusals", finding!("{error}")))?;
         sleep(SECOND).await;
         self.expect(Request::DeleteRange(deletion("old"))).await?;
         sleep(SECOND).await;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::disk::Disk;
+use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
@@ -141,7 +142,7 @@ impl Operator {
             if !matches!(exit, Exit::Killed | Exit::Signalled) {
                 let exit = format!("{exit:?}");
                 if !service.unit.borrow().may_exit_with(&exit) {
-                    return world.fail(ViolationKind::Crash, "procedures", format!("{machine} exited: {exit}"));
+                    return world.fail(ViolationKind::Crash, "procedures", finding!("exited: {exit}").by(machine));
                 }
                 service.exits.borrow_mut().push(exit);
             }

@@ -34,7 +34,7 @@ pub(crate) async fn warm_up(world: &Arc<World>, scenario: &Scenario) -> Rc<Nemes
     let operator = Clients::new(&Cluster::start(world));
     let nemesis = Nemesis::start(&operator);
     if within(world.plan.converge_within_ns, users::enable_auth(&operator)).await.is_none() {
-        world.fail(ViolationKind::Liveness, "convergence", "failed to create the users".into());
+        world.fail(ViolationKind::Liveness, "convergence", "failed to create the users");
     }
     world.sleep_until(scenario.phases.warmup_ms.min.saturating_sub(1) * MS).await;
     let first_fault = world.plan.faults.first().map_or(world.plan.converge_within_ns, |fault| fault.start);

@@ -118,6 +118,7 @@ impl<'a> Findings<'a> {
             scenario: run.trial.source.toml.clone(),
             lines: run.lines.clone(),
             ending: run.ending.clone(),
+            finding: run.finding.clone(),
             warning: None,
         };
         let (command, output) = (shell_words(run.trial.args.command.iter().cloned()), run.output.clone());

@@ -10,7 +10,7 @@ use detcd_scenarios::campaign::runner::ending_of;
 use detcd_scenarios::catalogue::Source;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
-use detcd_sim::check::ViolationKind;
+use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::facts::WARNING;
 use detcd_sim::plan::Plan;
 use detcd_sim::{RunOptions, TraceLine};
@@ -66,6 +66,7 @@ pub(super) struct Run<'a> {
     pub trial: Trial<'a>,
     pub end: End,
     pub ending: Option<Ending>,
+    pub finding: Option<Finding>,
     pub elapsed: Duration,
     pub output: String,
     pub successful_calls: u64,
@@ -151,12 +152,16 @@ impl<'a> Trial<'a> {
         let outlasted = if plan.faults.is_empty() { 0 } else { world.now().saturating_sub(plan.heal_at) };
         let (report, fitting) =
             (simulation.checkers.report(scenario, seed, &world), world.tap.lock().calls.take_recorded());
-        let (ending, successful_calls, lines) = (ending_of(&report), report.ops, lines.into());
+        let ending = ending_of(&report);
+        let finding = report.verdict.violation().map(|violation| violation.finding.clone());
+        let successful_calls = report.ops;
+        let lines = lines.into();
         let trial = self.clone();
         Ok(Run {
             trial,
             end,
             ending,
+            finding,
             elapsed,
             output,
             successful_calls,

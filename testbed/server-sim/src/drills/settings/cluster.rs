@@ -83,7 +83,7 @@ impl Members {
         spawn(async move {
             let network = futures_util::future::select(dropped, Box::pin(socket::pump(Arc::clone(&own))));
             if within(DRILL_TIME_MAX, network).await.is_none() {
-                own.fail(ViolationKind::Liveness, super::CHECKER, "a drill does not end".into());
+                own.fail(ViolationKind::Liveness, super::CHECKER, "a drill does not end");
             }
         });
         Members {
