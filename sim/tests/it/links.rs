@@ -93,3 +93,19 @@ fn a_quorum_that_needs_a_very_lossy_link_does_not_have_to_make_progress() {
     let outage_ms = run(40_000, text).0.impact.write_outage_ms;
     assert!(outage_ms > 21_000, "{outage_ms}");
 }
+
+/// A follower's ReadIndex round takes up to three round trips, which is longer than the election timeout here.
+#[test]
+fn followers_serve_reads_over_slow_links() {
+    let text = r#"
+        name = "distant"
+        why = "Every ReadIndex reply is late."
+        nodes = 3
+        network = { delay_min_us = 260_000 }
+        phases = { warmup_ms = 20_000, faults_ms = 10_000 }
+        workload = { clients = 100, ops_per_second = 10, timeout_ms = 20_000, mix = { get = 1, others = 0 } }
+    "#;
+    let report = detcd_sim::run(&Scenario::parse("", text).expect("it is valid"), 1, &Default::default());
+    assert_eq!(report.verdict.violation(), None);
+    assert!(report.ops > 100 && report.impact.failed == 0, "{}", report.impact);
+}

@@ -37,7 +37,6 @@ impl Clients {
         self.forward_lease_ops(ctx, store, (leader, term), &retried, out);
         if self.reads.wants_round() {
             let sequence = self.proposals.next_sequence();
-            // The reply to an abandoned round is ignored, so the timeout must be long enough for a slow link.
             self.reads.start_round(sequence, term, ctx.now + ctx.config.election_timeout);
             ctx.forward_request(leader, term, sequence, pb::forward_request::What::ReadIndex(pb::ReadIndex {}), out);
         }

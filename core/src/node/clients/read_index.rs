@@ -30,7 +30,7 @@ impl Clients {
         for (index, waiter) in self.reads.release(store.applied()) {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }
-        // A follower waits for its own apply. It abandons the round if the reply takes an election timeout.
+        // A follower waits for its own apply. It asks again if the reply takes an election timeout.
         for (index, waiter) in self.reads.take_confirmed_for_followers() {
             self.serve_waiter(ctx, log, store, index, waiter, out);
         }

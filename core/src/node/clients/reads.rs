@@ -12,6 +12,9 @@ use crate::node::context::PeerCall;
 use crate::time::Instant;
 use crate::types::{CallId, LeaseId, LogIndex, Revision, Term};
 
+/// The number of timed-out rounds whose late replies still count.
+const OVERDUE_ROUNDS_MAX: usize = 8;
+
 /// A request that waits for a ReadIndex round.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
@@ -80,7 +83,7 @@ pub(crate) struct Round {
     pub(crate) id: u64,
     /// The term in which it started.
     pub(crate) term: Term,
-    /// When it times out, and its reads return to the queue.
+    /// When it times out, and another round starts.
     pub(crate) until: Instant,
     waiters: Vec<Waiter>,
 }
@@ -93,6 +96,9 @@ pub(crate) struct Reads {
     /// This many at the front of `waiting` are known to be no lease operations.
     plain_waiting: usize,
     round: Option<Round>,
+    /// The rounds that have timed out, oldest first. Their own replies and those of later rounds confirm their reads.
+    /// On a slow link every reply may be late.
+    overdue: Vec<Round>,
     /// By read index, and then in the order of their confirmation.
     confirmed: BTreeMap<(LogIndex, u64), Waiter>,
     confirmations: u64,
@@ -115,7 +121,7 @@ impl Reads {
 
     /// Returns whether reads are waiting and no round is in flight.
     pub(crate) fn wants_round(&self) -> bool {
-        self.round.is_none() && !self.waiting.is_empty()
+        self.round.is_none() && (!self.waiting.is_empty() || self.overdue.iter().any(|it| !it.waiters.is_empty()))
     }
 
     /// Starts a round with all waiting reads. `id` must be unique in this incarnation.
@@ -126,13 +132,10 @@ impl Reads {
         self.round = Some(Round { id, term, until, waiters });
     }
 
-    /// Assigns the read index `index` to the reads of round `id`. Does nothing if that round was abandoned. Returns the
-    /// calls that arrived in an earlier term than the round's, each with the round's term.
+    /// Assigns the read index `index` to the reads of round `id` and of earlier ones. Does nothing if that round was
+    /// abandoned. Returns the calls that arrived in an earlier term than the round's, each with the round's term.
     pub(crate) fn complete_round(&mut self, id: u64, index: LogIndex) -> Vec<(CallId, Term)> {
-        if self.round.as_ref().is_none_or(|round| round.id != id) {
-            return Vec::new();
-        }
-        let round = self.round.take().expect("looked at");
+        let Some(round) = self.take_rounds_until(id) else { return Vec::new() };
         let waited = |waiter: &Waiter| match waiter {
             Waiter::Read { call, since, .. } if *since < round.term => Some((*call, round.term)),
             _ => None,
@@ -143,26 +146,39 @@ impl Reads {
         waited
     }
 
-    /// Abandons the current round if it has timed out or the term has changed. Its reads wait for the next round.
-    /// Returns the event to report, if it did.
+    /// Removes the round `id`, and returns it with the reads of all earlier rounds in front of its own.
+    fn take_rounds_until(&mut self, id: u64) -> Option<Round> {
+        let place = self.overdue.iter().chain(&self.round).position(|round| round.id == id)?;
+        let mut round = if place < self.overdue.len() { self.overdue.remove(place) } else { self.round.take()? };
+        round.waiters.splice(0..0, self.overdue.drain(..place).flat_map(|earlier| earlier.waiters));
+        Some(round)
+    }
+
+    /// Ends the current round if it has timed out, and abandons all if the term has changed. Their reads then wait for
+    /// the next round. Returns the event to report, if it did either.
     pub(crate) fn give_up_stale(&mut self, now: Instant, term: Term) -> Option<Event> {
-        let round = self.round.as_ref().filter(|round| round.until <= now || round.term != term)?;
-        let event = if round.term == term { Event::ReadIndexTimedOut } else { Event::ReadIndexLost };
-        self.give_up();
-        Some(event)
+        if self.round.as_ref().or(self.overdue.last())?.term != term {
+            let event = self.round.is_some().then_some(Event::ReadIndexLost);
+            self.give_up();
+            return event;
+        }
+        self.overdue.push(self.round.take_if(|round| round.until <= now)?);
+        if self.overdue.len() > OVERDUE_ROUNDS_MAX {
+            let oldest = self.overdue.remove(0);
+            self.overdue[0].waiters.splice(0..0, oldest.waiters);
+        }
+        Some(Event::ReadIndexTimedOut)
     }
 
     fn give_up(&mut self) {
         self.plain_waiting = 0;
-        if let Some(round) = self.round.take() {
-            self.waiting.splice(0..0, round.waiters);
-        }
+        self.waiting.splice(0..0, self.overdue.drain(..).chain(self.round.take()).flat_map(|round| round.waiters));
     }
 
     /// Handles the leader's rejection of round `id`: parks its reads until the next tick or leader change.
     pub(crate) fn refused(&mut self, id: u64) {
         if self.round.as_ref().is_some_and(|round| round.id == id) {
-            let round = self.round.take().expect("looked at");
+            let round = self.take_rounds_until(id).expect("it is in flight");
             self.parked.extend(round.waiters);
         }
     }
@@ -247,7 +263,7 @@ impl Reads {
         self.plain_waiting = 0;
         self.waiting.retain(wanted);
         self.parked.retain(wanted);
-        if let Some(round) = &mut self.round {
+        for round in self.overdue.iter_mut().chain(&mut self.round) {
             round.waiters.retain(wanted);
         }
         self.confirmed.retain(|_, waiter| wanted(waiter));
@@ -261,7 +277,7 @@ impl Reads {
 
     /// Returns the number of pending reads at all stages.
     pub(crate) fn len(&self) -> usize {
-        let in_round = self.round.as_ref().map_or(0, |round| round.waiters.len());
+        let in_round: usize = self.overdue.iter().chain(&self.round).map(|round| round.waiters.len()).sum();
         self.waiting.len() + in_round + self.confirmed.len() + self.for_followers.len() + self.parked.len()
     }
 
@@ -366,6 +382,22 @@ mod tests {
         reads.start_round(9, Term(4), Instant::NEVER);
         assert_eq!(reads.complete_round(9, LogIndex(6)), [(CallId(2), Term(4))]);
         assert_eq!(reads.release(LogIndex(6)).len(), 3);
+    }
+
+    #[test]
+    fn a_late_reply_confirms_only_the_reads_that_arrived_before_its_round() {
+        let mut reads = Reads::default();
+        for id in 1..=12 {
+            reads.enqueue(is_local(id));
+            reads.start_round(id, Term(1), Instant::from_millis(id));
+            reads.give_up_stale(Instant::from_millis(id), Term(1));
+        }
+        for (id, confirmed) in [(4, 0), (13, 0), (6, 6), (5, 0), (12, 6)] {
+            assert!(reads.wants_round());
+            reads.complete_round(id, LogIndex(5));
+            assert_eq!(reads.release(LogIndex(5)).len(), confirmed, "round {id}");
+        }
+        assert!(reads.is_empty());
     }
 
     #[test]

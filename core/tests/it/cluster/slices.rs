@@ -341,7 +341,7 @@ fn the_sweep_has_no_slices_while_clients_write() {
     assert!(slices_in_60_ms(1, 81) >= 27, "but not when memory is scarce");
 }
 
-/// A follower abandons a ReadIndex round after an election timeout, so the leader must not wait for its own apply.
+/// A follower repeats a ReadIndex round after an election timeout, so the leader must not wait for its own apply.
 #[test]
 fn a_follower_serves_linearizable_reads_while_apply_stays_more_than_an_election_timeout_behind() {
     let (mut cluster, leader) = loaded(|config| config.apply_slice_keys = 4);
