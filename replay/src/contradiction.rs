@@ -44,10 +44,12 @@ pub(crate) fn facts(timeline: &Timeline, finding: &Finding, invariant: &str) -> 
     let end = timeline.lines.partition_point(|line| line.at <= timeline.found_at);
     let lines = &timeline.lines[..end];
     let observed = match lines.last().filter(|line| line.at == timeline.found_at) {
+        Some(line) if matches!(line.facts.kind, "client" | "watch") && !line.facts.history.is_empty() => {
+            ("a client", Some(end - 1))
+        }
         Some(line) if line.machine.is_some() => ("a step", Some(end - 1)),
-        Some(line) if !line.facts.history.is_empty() => ("a client", Some(end - 1)),
         Some(_) => ("the cluster", Some(end - 1)),
-        None => ("the state at the end of the run", None),
+        None => ("a check after the last event", None),
     };
     let expected = match &finding.expected {
         Some(it) => fact(if it.is_value() { "Expected" } else { "But" }, &it.text, origin(lines, finding, it.source)),
@@ -74,7 +76,7 @@ fn origin(lines: &[TraceLine], finding: &Finding, source: Source) -> (&'static s
         Source::Disk => last("the disk, whose last operation completed", "the disks", &|line| {
             is_accused(line) && line.facts.io.iter().any(|io| matches!(io, Io::DiskDone(..)))
         }),
-        Source::Faults => last("the faults, which last changed", "the faults", &|line| line.facts.fault.is_some()),
+        Source::Faults => ("the faults that the simulator has injected", None),
         Source::Frames => ("the peer messages that were delivered", None),
         Source::History => {
             last("the client history", "the client history", &|line| line.facts.history.iter().any(has_subject))

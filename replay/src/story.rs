@@ -156,6 +156,8 @@ pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subj
     let is_about_entry = !wanted.indexes.is_empty();
     let mut flow = Flow::new(wanted);
     let mut related = Related::new(timeline, checker, named);
+    // What a watcher receives was decided in an earlier step of a member.
+    let sender = timeline.cause(end - 1).filter(|_| timeline.lines[end - 1].facts.kind == "watch");
     let mut rows = Vec::new();
     for (event, line) in timeline.lines[..end].iter().enumerate() {
         let is_accused = line.machine.iter().chain(&line.facts.died).any(|it| accused.contains(it));
@@ -178,7 +180,8 @@ pub(crate) fn rows(timeline: &Timeline, checker: &str, named: &mut BTreeSet<Subj
         found.retain(|(_, text)| !text.is_empty() && !text.starts_with("VIOLATION"));
         // Always show the step that violated the invariant. A violation found by the final checks has no such step.
         let is_shown = found.iter().any(|(part, _)| *part == Part::Main);
-        if event + 1 == end && line.at == timeline.found_at && !is_shown && is_accused {
+        let is_last = event + 1 == end && line.at == timeline.found_at;
+        if is_last && !is_shown && is_accused || sender == Some(event) {
             found = Vec::from_iter(line.text.split("; VIOLATION").next().map(|text| (Part::Main, text.into())));
         }
         let Some(part) = found.iter().map(|(part, _)| *part).min() else { continue };

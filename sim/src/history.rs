@@ -21,8 +21,10 @@ pub const MS: Nanos = 1_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// The IDs of the operations with which the simulator probes each member after the faults have ended.
-pub(crate) const PROBES: Range<u64> = 1 << 40..1 << 41;
+/// The IDs of the operations that do not count in a run's impact: the probes of each member after the faults, and the
+/// calls that cause an overload.
+#[doc(hidden)]
+pub const PROBES: Range<u64> = 1 << 40..1 << 41;
 
 impl Number for OpId {
     fn places_behind(self, first: OpId) -> usize {

@@ -308,6 +308,12 @@ impl StoreView {
         self.store.mvcc.history.unexamined_bytes()
     }
 
+    /// Returns the size of the history that counts against the quota: all but its compacted tombstones.
+    #[doc(hidden)]
+    pub fn charged_bytes(&self) -> i64 {
+        self.store.mvcc.charged_bytes()
+    }
+
     /// Returns the digests of the parts of the state, by name. They show where two states differ.
     pub fn digests(&self) -> [(&'static str, Digest); 5] {
         self.store.digests()

@@ -17,6 +17,7 @@ fn topic_of(checker: &str) -> Option<Topic> {
     Some(match checker {
         "acknowledgements" => Topic::Fsyncs,
         "alarms" | "alarm-exit" => Topic::Alarms,
+        "archive" => Topic::Archive,
         "compactions" => Topic::Compaction,
         "elections" => Topic::Votes,
         "encryption" => Topic::Encryption,
@@ -24,6 +25,7 @@ fn topic_of(checker: &str) -> Option<Topic> {
         "permissions" => Topic::Auth,
         "progress" => Topic::Leadership,
         "read-quorum" => Topic::ReadIndex,
+        "recovery" => Topic::Snapshots,
         "replicas-agree" => Topic::Recovery,
         "versions" => Topic::Versions,
         "watches" => Topic::Watches,
@@ -35,6 +37,7 @@ fn topic_of(checker: &str) -> Option<Topic> {
 fn markers_of(topic: Topic) -> &'static [&'static str] {
     match topic {
         Topic::Alarms => &["Alarm {", "alarm=", "quota_reached", "space exceeded"],
+        Topic::Archive => &[" in the archive", " from the archive", "the archive loses", "a clone of"],
         Topic::Auth => &["auth=User", "auth=Role", "auth=Enable", "auth=Disable"],
         Topic::Compaction => &["compacts at", "(compaction:", "to compact"],
         Topic::Compression => &["(compression:"],
@@ -170,7 +173,11 @@ impl<'a> Related<'a> {
             }
         }
         // Skip the parts about calls, which are already shown as operations.
-        for part in line.text.split("; ").filter(|part| line.machine.is_some() && !part.contains("call ")) {
+        for part in line
+            .text
+            .split("; ")
+            .filter(|part| (line.machine.is_some() || line.facts.kind == "disk") && !part.contains("call "))
+        {
             // Every fsync reports the vote again, so skip it unless it has changed.
             let vote = part.strip_prefix("is durable up to ").and_then(|rest| rest.split_once(", "));
             if vote.is_some_and(|(_, vote)| self.votes.insert(line.machine, vote) == Some(vote)) {

@@ -28,10 +28,22 @@ const NAME: &str = "answers";
 /// Both ends give up a snapshot transfer that has been silent for this many election timeouts.
 const SNAPSHOT_ELECTION_TIMEOUTS: u64 = 4;
 
-/// Returns how long an answer may take: for the retry of what an earlier fault has dropped, for the four messages of a
-/// forwarded write, and for two fsyncs in turn.
+/// The longest chain of messages for one request: three ReadIndex rounds of a follower (the one in flight, one for a
+/// token, and its own), each of which waits for a round of the leader, and the notice of a commit.
+const MESSAGES_MAX: u64 = 20;
+/// So many of them may have tail latency.
+const TAILS_MAX: u64 = 4;
+
+/// Returns the election timeout by the slowest clock.
+fn election_timeout(config: &SimulationConfig) -> Nanos {
+    config.election_timeout * 1_000_000 / 1_000_000_u64.saturating_sub(config.clock_lag_ppm_max.unwrap_or(0)).max(1)
+}
+
+/// Returns how long an answer may take: for the retry of what an earlier fault has dropped, for its messages, and for
+/// two fsyncs in turn. Half an election timeout covers heartbeat intervals and short waits for bandwidth.
 fn bound(config: &SimulationConfig) -> Nanos {
-    3 * config.election_timeout / 2 + 4 * config.delivered_within + 2 * config.durable_within
+    let messages = MESSAGES_MAX * config.delivered_within + TAILS_MAX * config.tail_latency;
+    3 * election_timeout(config) / 2 + messages + 2 * config.durable_within
 }
 
 /// Returns whether a request needs no more than a log entry or a ReadIndex round.
@@ -77,6 +89,8 @@ pub(super) struct AnswersCheck {
     members: PerMachine<Member>,
     /// Until when each member may be waiting for a snapshot, unless it catches up by appends.
     snapshot_until: PerMachine<Nanos>,
+    /// The requests that may cause a leadership transfer, and when they time out.
+    transfers: BTreeMap<(MachineId, CallId), Nanos>,
     /// The last index of a leader's log at recent times.
     appended: VecDeque<(Nanos, LogIndex)>,
     /// The entries up to this one were appended more than a quarter of the bound ago.
@@ -91,6 +105,7 @@ impl FromConfig for AnswersCheck {
             conditions: Conditions::default(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             snapshot_until: PerMachine::new(config.members.count(), |_| 0),
+            transfers: BTreeMap::new(),
             appended: VecDeque::new(),
             old: LogIndex(0),
             excuses: Excuses::default(),
@@ -110,7 +125,9 @@ impl AnswersCheck {
             Some(Excuse::PartitionOnPath)
         } else if status.phase != Phase::Serving || status.readiness < Readiness::Ready || cluster[machine].is_removed {
             Some(Excuse::RestartOnPath)
-        } else if (status.term, status.leader) != (cluster[leader].status.term, cluster[leader].id) {
+        } else if (status.term, status.leader) != (cluster[leader].status.term, cluster[leader].id)
+            || self.transfers.values().any(|until| now < *until)
+        {
             Some(Excuse::ElectionOnPath)
         } else {
             let awaits_snapshot = cluster[machine].is_installing || now < self.snapshot_until[machine];
@@ -187,6 +204,9 @@ impl AnswersCheck {
     }
 
     fn finish_call(&mut self, machine: MachineId, id: CallId, has_timed_out: bool) {
+        if !has_timed_out {
+            self.transfers.remove(&(machine, id));
+        }
         let member = &mut self.members[machine];
         let Some(call) = member.calls.remove(&id).filter(|_| has_timed_out) else { return };
         let obstacle = member.obstacle.filter(|(until, _)| *until >= call.arrived_at);
@@ -199,9 +219,10 @@ impl AnswersCheck {
             IoEvent::Called { call, request, .. } if is_judged(request) => {
                 member.calls.insert(call, Call { name: request.name(), arrived_at: now, is_write: request.is_write() });
             }
-            IoEvent::Called { request: Request::MoveLeader(_) | Request::MemberRemove(_), .. } => {
+            IoEvent::Called { call, request: Request::MoveLeader(_) | Request::MemberRemove(_), .. } => {
                 // A leader appends nothing during a transfer, and retries that until the request times out.
-                self.obstruct_all(now + self.config.request_timeout(), Excuse::ElectionOnPath);
+                self.transfers.retain(|_, until| *until > now);
+                self.transfers.insert((machine, call), now + self.config.request_timeout());
             }
             IoEvent::Answered { call, error } => self.finish_call(machine, call, error.is_some_and(is_timeout)),
             IoEvent::Canceled(call) => self.finish_call(machine, call, true),
@@ -253,9 +274,14 @@ impl ModelChecker for AnswersCheck {
                 self.conditions.clone_from(conditions);
                 self.members.machines().try_for_each(|it| self.check_member(cluster, now, it)).map_err(violation)?;
             }
-            Observation::Kernel(KernelEvent::MessageHindered(until)) => self.obstruct_all(until, Excuse::LossOnPath),
+            Observation::Kernel(KernelEvent::MessageLost) => self.obstruct_all(now, Excuse::LossOnPath),
+            Observation::Kernel(KernelEvent::MessageQueued(until))
+                if 4 * MESSAGES_MAX * (until - now) > self.config.election_timeout =>
+            {
+                self.obstruct_all(until, Excuse::LossOnPath)
+            }
             Observation::Kernel(KernelEvent::SnapshotSent(to)) => {
-                self.snapshot_until[to] = now + SNAPSHOT_ELECTION_TIMEOUTS * self.config.election_timeout
+                self.snapshot_until[to] = now + SNAPSHOT_ELECTION_TIMEOUTS * election_timeout(&self.config)
             }
             Observation::Io { machine, event } => self.record_io(cluster, now, machine, event),
             Observation::Crashed { machine } => self.members[machine] = Member::default(),
@@ -302,6 +328,8 @@ mod tests {
         assert!(!may_wait_under(&[M3], &[(M1, M3), (M2, M3)]));
         assert!(may_wait_under(&[M1], &[]));
         assert!(may_wait_under(&[], &[(M2, M1)]));
-        assert!(may_wait(|run| _ = run.kernel(KernelEvent::MessageHindered(1_000 * MS))));
+        assert!(may_wait(|run| _ = run.kernel(KernelEvent::MessageLost)));
+        assert!(may_wait(|run| _ = run.kernel(KernelEvent::MessageQueued(1_100 * MS))));
+        assert!(!may_wait(|run| _ = run.kernel(KernelEvent::MessageQueued(1_001 * MS))));
     }
 }

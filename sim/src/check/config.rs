@@ -65,8 +65,9 @@ pub struct SimulationConfig {
     pub(super) is_core_level: bool,
     /// The longest time that a write and its fsync take on a disk without faults.
     pub(super) durable_within: Nanos,
-    /// The longest latency of a peer message on a link without faults.
+    /// The longest usual latency of a peer message on a link without faults, and the longest tail latency.
     pub(super) delivered_within: Nanos,
+    pub(super) tail_latency: Nanos,
     /// The election timeout.
     pub(super) election_timeout: Nanos,
     /// How long a client waits for a response.
@@ -170,7 +171,8 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             quota_bytes_min: quotas.min().filter(|_| plan.has_quota() || plan.has_low_memory()),
             is_core_level: true,
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
-            delivered_within: plan.topology.latency_max_ns(),
+            delivered_within: plan.topology.max_between(|odds| odds.delay_min_ns + odds.delay_spread_ns),
+            tail_latency: plan.topology.max_between(|odds| odds.tail_ns),
             election_timeout: nanos(plan.nodes[MachineId::at(0)].election_timeout),
             client_timeout: plan.workload.timeout_ns,
             ops_per_second: plan.workload.ops_per_second,

@@ -201,6 +201,14 @@ impl Contents {
                 .instead_of(Source::Model, kept)
                 .about(Topic::Compaction));
         }
+        let last = self.records_until(compacted).take_while(|record| record.kv.mod_revision == compacted);
+        let charged = kept - last.filter(|record| record.is_tombstone).map(|record| size_bytes(record.kv)).sum::<i64>();
+        if view.charged_bytes() != charged && !view.is_sweeping() {
+            return Err(finding!("charges {} bytes to its quota", view.charged_bytes())
+                .instead_of(Source::Model, charged)
+                .about(Topic::Compaction)
+                .about(Topic::Recovery));
+        }
         self.check_versions(view)?;
         match catch_unwind(AssertUnwindSafe(|| view.recompute_digest())) {
             Ok(digest) if digest == view.digest() => Ok(()),

@@ -155,7 +155,8 @@ excuses! {
     Excuses FaultOnPath = "answers: fault",
     /// A request may time out after the leader was cut off from its member, or from too many voters.
     Excuses PartitionOnPath = "answers: partition",
-    /// A request may time out after any peer message was lost at random, or had to wait for bandwidth.
+    /// A request may time out after any peer message was lost at random, or waited for bandwidth for over an
+    /// eightieth of the election timeout.
     Excuses LossOnPath = "answers: loss",
     /// A request may time out after its member, the leader, or too many voters were down, removed or not ready.
     Excuses RestartOnPath = "answers: restart",

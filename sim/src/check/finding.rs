@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use detcd_core::HaltReason;
 use detcd_core::types::{CallId, LeaseId, LogIndex, Revision, StreamId};
 
 use crate::history::{HistoryEvent, OpId, WatcherId};
@@ -62,6 +63,7 @@ pub enum Subject {
 #[expect(missing_docs, reason = "the names are those of the mechanisms")]
 pub enum Topic {
     Alarms,
+    Archive,
     Auth,
     Compaction,
     Compression,
@@ -150,6 +152,14 @@ impl Finding {
     /// Adds the files whose names contain `name` as a subject.
     pub fn about_file(self, name: impl fmt::Display) -> Finding {
         self.about(Subject::File(name.to_string()))
+    }
+
+    /// Adds the file that a member has halted over, if any.
+    pub(super) fn about_halt(self, reason: &HaltReason) -> Finding {
+        match reason {
+            HaltReason::Damaged { file, .. } | HaltReason::Encryption { file, .. } => self.about_file(file),
+            _ => self,
+        }
     }
 
     /// Adds the fact that contradicts the observation.

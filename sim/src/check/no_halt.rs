@@ -169,12 +169,13 @@ impl ModelChecker for NoHaltCheck {
             }
             Observation::Kernel(KernelEvent::Exits { host, reason }) => {
                 let checked = match reason {
-                    Some(reason) => self.check_halt(host, reason, cluster[host.machine].is_removed),
+                    Some(reason) => self
+                        .check_halt(host, reason, cluster[host.machine].is_removed)
+                        .map_err(|it| it.about_halt(reason)),
                     None if host.is_stopping => Ok(()),
                     None => Err("stopped without being asked".into()),
                 };
-                return checked
-                    .map_err(|what| finding!("{} ", host.machine).about(host.machine).then(what).crash(NAME, seen.at));
+                return checked.map_err(|what| what.by(host.machine).crash(NAME, seen.at));
             }
             Observation::Kernel(KernelEvent::DiskFailed { machine, op, is_running: true }) => {
                 return Err(finding!("{machine} went on after disk {op} had failed")

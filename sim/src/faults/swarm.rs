@@ -106,7 +106,7 @@ pub(crate) fn held_full_disks(draw: u64) -> Vec<FaultSpec> {
 /// A leader is isolated together with the clients, so that its uncommitted log outgrows that of its successor. Twice, a
 /// member restarts with a corrupt disk that is also full.
 pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<FaultSpec> {
-    use FaultKind::{ClientCut, Crash, Isolate, NoSpace, Rot, RotTail};
+    use FaultKind::{ClientCut, Crash, Isolate, NoSpace, OneWayCut, Rot, RotTail};
     let timeouts = |min, max| Some(Span::new(min * election_timeout_ms, max * election_timeout_ms));
     let along = |fault: &str, kind, place, duration_ms| FaultSpec {
         after: Some(After { fault: fault.into(), cue: Cue::Starts }),
@@ -117,7 +117,7 @@ pub(crate) fn around_snapshots(draw: u64, election_timeout_ms: u64) -> Vec<Fault
         name: Some("deposed".into()),
         per_minute: Some(Span::new(10, 16)),
         duration_ms: timeouts(2, 3),
-        ..FaultSpec::new(Isolate, FaultTarget::one_of(Group::Leader))
+        ..FaultSpec::new(one_of(nth(draw, 1), &[Isolate, Isolate, OneWayCut]), FaultTarget::one_of(Group::Leader))
     };
     let others = FaultTarget { count: Count::All, but: vec![Group::Named("deposed".into())], ..FaultTarget::default() };
     let crash = FaultSpec {

@@ -107,10 +107,9 @@ impl Topology {
         self.between.iter().flatten().map(in_flight_ns).chain(of_clients).max().unwrap_or(0)
     }
 
-    /// Returns the longest latency between two members, without faults and queues.
-    pub(crate) fn latency_max_ns(&self) -> u64 {
-        let latency_ns = |odds: &LinkOdds| odds.delay_min_ns + odds.delay_spread_ns + odds.tail_ns;
-        self.between.iter().flatten().map(latency_ns).max().unwrap_or(0)
+    /// Returns the maximum of some property of the links between members.
+    pub(crate) fn max_between(&self, property: fn(&LinkOdds) -> u64) -> u64 {
+        self.between.iter().flatten().map(property).max().unwrap_or(0)
     }
 }
 

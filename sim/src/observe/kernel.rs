@@ -75,8 +75,10 @@ pub enum KernelEvent<'a> {
     },
     /// A snapshot chunk waits for bandwidth until this time, and the leader has no quorum without its receiver.
     SnapshotQueued(Nanos),
-    /// The network has lost a peer message at random, or lets it wait for bandwidth until this time.
-    MessageHindered(Nanos),
+    /// The network has lost a peer message at random.
+    MessageLost,
+    /// A peer message waits for bandwidth until this time.
+    MessageQueued(Nanos),
     /// The announcement or a chunk of a snapshot is sent to this machine.
     SnapshotSent(MachineId),
     /// The state of the whole cluster. It is taken at short intervals after all faults have ended.

@@ -191,7 +191,11 @@ impl Focus {
             drawn.ops_per_second = Span::new(35, 60);
         }
         match self {
-            Focus::Snapshots => drawn.ops_per_second = Span::new(40, 60),
+            Focus::Snapshots => {
+                drawn.ops_per_second = Span::new(40, 60);
+                // The writes of a deposed leader should still be pending when it gets its snapshot.
+                drawn.timeout_ms = Span::new(2_000, 6_000);
+            }
             Focus::Nothing | Focus::Upgrade | Focus::LateStart | Focus::AbsentMember => {}
             // The `answers` checker judges only the requests whose clients wait long enough.
             Focus::NewDirectories => drawn.timeout_ms = Span::new(3_000, 6_000),

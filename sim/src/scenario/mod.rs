@@ -242,7 +242,7 @@ section! {
         /// The default is the largest minority of the initial members, and at least 1 if members can join. A swarm that
         /// draws this section allows any number in some runs.
         damaged_members_max: Option<Span> = None, 0..=NODES_MAX;
-        /// Until this time, a disk is corrupted only if the voters with intact disks remain a quorum.
+        /// Until this time of the run, a disk is corrupted only if the voters with intact disks remain a quorum.
         intact_quorum_until_ms: Option<Span> = None, 0..=DAY_MS;
     }
 }

@@ -120,7 +120,7 @@ pub(crate) fn reaches_quota(ctx: &NodeContext, store: &Store, cost_bytes: i64) -
 }
 
 fn charged_bytes(store: &Store) -> i64 {
-    store.state.as_view().store.mvcc.charged_bytes()
+    store.state.as_view().charged_bytes()
 }
 
 /// Adds the cost of the existing leases, which the replicated size of the store does not include.

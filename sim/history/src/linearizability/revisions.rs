@@ -10,9 +10,9 @@ use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
-use detcd_sim::check::{Finding, KeyRange, has_effect, is_linearizable, revisions, serializability, watches};
+use detcd_sim::check::{Finding, KeyRange, Source, has_effect, is_linearizable, revisions, serializability, watches};
 use detcd_sim::finding;
-use detcd_sim::history::HistoryEvent;
+use detcd_sim::history::{HistoryEvent, OpId};
 
 use super::Counterexample;
 use super::operations::{Invocation, events, invocations};
@@ -37,7 +37,7 @@ struct Claims {
 pub(crate) fn check_revisions(lines: &[Line]) -> Result<(), Counterexample> {
     let (invocations, mut claims) = (invocations(lines), Claims::default());
     let proof = |index, checker, who: Finding| {
-        move |what| Counterexample { index, checker, finding: who.then(format!(": {what}")) }
+        move |what: Finding| Counterexample { index, checker, finding: who.then(": ").then(what) }
     };
     for (index, event) in events(lines) {
         match event {
@@ -94,14 +94,15 @@ impl Claims {
         }
     }
 
-    fn returned(&mut self, call: &Invocation<'_>) -> Result<(), String> {
+    fn returned(&mut self, call: &Invocation<'_>) -> Result<(), Finding> {
         let (Some(floor), Some((_, response))) = (self.floors.remove(&call.number), call.answer) else { return Ok(()) };
         let (revision, wrote) = (call.revision(), has_effect(response));
         if revision > 0 && is_linearizable(call.request) && revision - Revision::from(wrote) < floor {
-            return Err(format!("its response has revision {revision}, but {floor} was seen before it began"));
+            return Err(finding!("its response has revision {revision}")
+                .but(Source::History, format!("{floor} was seen before it began")));
         }
         if let Some(other) = (wrote && revision > 0).then(|| self.owners.insert(revision, call.number)).flatten() {
-            return Err(format!("it wrote revision {revision}, and so did operation {other}"));
+            return Err(finding!("it wrote revision {revision}, and so did operation {other}").about(OpId(other)));
         }
         self.newest = self.newest.max(revision);
         for (part, _) in call.parts().into_iter().filter(|(_, is_certain)| *is_certain) {
@@ -118,7 +119,7 @@ impl Claims {
         Ok(())
     }
 
-    fn events(&mut self, events: &[Event], revision: Revision) -> Result<(), String> {
+    fn events(&mut self, events: &[Event], revision: Revision) -> Result<(), Finding> {
         for event in events {
             let KeyValue { key, value, mod_revision, .. } = event.kv.clone().unwrap_or_default();
             self.newest = self.newest.max(mod_revision);
@@ -131,17 +132,21 @@ impl Claims {
         Ok(())
     }
 
-    fn observe(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), String> {
+    fn observe(&mut self, revision: Revision, kind: EventType, key: &Bytes, value: &Bytes) -> Result<(), Finding> {
         let has = || format!("it saw the value {} for {}", shown(value), shown(key));
         if !key.is_empty() && !value.is_empty() && !self.written.contains(&(key.clone(), value.clone())) {
-            return Err(format!("{}, which no client had written", has()));
+            return Err(finding!("{}, which no client had written", has()));
         }
         if revision > 0 && !key.is_empty() {
             match self.changes.entry((revision, kind.into(), key.clone())).or_default() {
                 known if known.is_empty() => known.clone_from(value),
                 known if value.is_empty() || known == value => {}
                 known => {
-                    return Err(format!("{} in revision {revision}, where another client saw {}", has(), shown(known)));
+                    return Err(finding!(
+                        "{} in revision {revision}, where another client saw {}",
+                        has(),
+                        shown(known)
+                    ));
                 }
             }
         }
@@ -150,7 +155,7 @@ impl Claims {
 }
 
 /// Checks that some store could have returned this response at `revision`.
-fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
+fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), Finding> {
     let (range, most) = match part {
         Part::Range(it, _) => (KeyRange::new(&it.key, &it.range_end), it.limit),
         Part::Delete(it, _) => (KeyRange::new(&it.key, &it.range_end), 0),
@@ -159,10 +164,10 @@ fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for kv in part.shown().iter().filter(|kv| !kv.key.is_empty()) {
         if !range.contains(&kv.key) || !seen.insert(&kv.key) || (1..seen.len() as i64).contains(&most) {
-            return Err(format!("its response has {} twice, or outside the requested range or limit", shown(&kv.key)));
+            return Err(finding!("its response has {} twice, or outside the requested range or limit", shown(&kv.key)));
         }
         if ![kv.create_revision, kv.mod_revision, revision].into_iter().filter(|it| *it != 0).is_sorted() {
-            return Err(format!("{} has a mod revision before its creation or after the response", shown(&kv.key)));
+            return Err(finding!("{} has a mod revision before its creation or after the response", shown(&kv.key)));
         }
     }
     Ok(())
@@ -177,7 +182,7 @@ struct Watcher<'a> {
 }
 
 impl Watcher<'_> {
-    fn receive(&mut self, response: &WatchResponse, claims: &Claims) -> Result<(), String> {
+    fn receive(&mut self, response: &WatchResponse, claims: &Claims) -> Result<(), Finding> {
         let header = response.header.map_or(0, |header| header.revision);
         if response.created && self.next == 0 && header > 0 {
             self.next = header.saturating_add(1);
@@ -198,13 +203,13 @@ impl Watcher<'_> {
         let is_late =
             |at: usize| got[at].0 < self.next || (at > 0 && (got[at].0 < got[at - 1].0 || got[at] == got[at - 1]));
         if let Some(at) = (0..got.len()).find(|at| !wants(&got[*at]) || is_late(*at)) {
-            return Err(format!("it received {}, which is unrequested, repeated or out of order", said(&got[at])));
+            return Err(finding!("it received {}, which is unrequested, repeated or out of order", said(&got[at])));
         }
         let last = got.last().map_or(header, |(revision, ..)| *revision);
         let first = if self.next > 0 { self.next } else { got.first().map_or(Revision::MAX, |change| change.0) };
         self.next = self.next.max(if last > 0 { last.saturating_add(1) } else { 0 });
         let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), BTreeSet::from_iter(&got));
         let missed = known.map(|(it, _)| it).take_while(|it| it.0 <= last).find(|it| wants(it) && !got.contains(it));
-        missed.map_or(Ok(()), |missed| Err(format!("it reached revision {last} but missed {}", said(missed))))
+        missed.map_or(Ok(()), |missed| Err(finding!("it reached revision {last} but missed {}", said(missed))))
     }
 }

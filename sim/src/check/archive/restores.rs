@@ -127,8 +127,10 @@ impl Archived {
             let ends_early = |end: &Point| (*after..*last).contains(&end.index) && shared.contains(&end.revision);
             if let Some(end) = spans.iter().map(|span| span.last).find(ends_early) {
                 return Err(finding!("there is a gap after entry {}", end.index)
-                    .although(Source::Archive, format!("{machine} had the next"))
-                    .about(end.index)
+                    .although(
+                        Source::Archive,
+                        format!("{machine} had the next, and has reported entry {last} as archived"),
+                    )
                     .about(machine));
             }
         }

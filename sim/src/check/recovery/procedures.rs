@@ -9,6 +9,7 @@ use detcd_core::{
     DiskError, Effect, HaltReason, Input, Instant, Member, Node, NodeConfig, NodeStatus, Outputs, Role, StoreView,
 };
 
+use crate::check::Finding;
 use crate::disk::{CrashOdds, Disk, SECTOR_BYTES};
 use crate::key_file::KeyFile;
 use crate::prng::{below, nth};
@@ -26,12 +27,12 @@ pub(super) fn back_up_and_restore(
     config: &NodeConfig,
     keys: &KeyFile,
     draw: u64,
-) -> Result<StoreView, String> {
+) -> Result<StoreView, Finding> {
     let mut writer = BackupWriter::new(view.clone(), term);
     let piece_bytes = 1 << (10 + below(draw, 10));
     let file = Vec::from_iter(std::iter::from_fn(|| writer.next_piece(piece_bytes))).concat();
     if file.len() as u64 != writer.file_bytes() {
-        return Err(format!("the file has {} bytes instead of {}", file.len(), writer.file_bytes()));
+        return Err(finding!("the file has {} bytes instead of {}", file.len(), writer.file_bytes()));
     }
     let name = config.name.clone().unwrap_or_else(|| "restored".into());
     let members = vec![Member { id: config.node_id, name, peer_urls: vec!["http://restored:2380".into()] }];
@@ -54,7 +55,7 @@ pub(super) fn force_new_cluster(
     (config, keys): (&NodeConfig, &KeyFile),
     may_refuse: &dyn Fn(&HaltReason) -> bool,
     draw: u64,
-) -> Result<Option<StoreView>, String> {
+) -> Result<Option<StoreView>, Finding> {
     disk.fail_next(None);
     // A member that holds its version may refuse a key.
     let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
@@ -64,7 +65,7 @@ pub(super) fn force_new_cluster(
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
             Ok(survivor) => survivor,
             Err(why) if may_refuse(&why) => return Ok(None),
-            Err(why) => return Err(format!("it refuses its disk: {why}")),
+            Err(why) => return Err(finding!("it refuses its disk: {why}").about_halt(&why)),
         };
         if survivor.others().next().is_none() {
             was_alone = attempt == 1;
@@ -78,7 +79,7 @@ pub(super) fn force_new_cluster(
         match forced {
             Ok(_) => break,
             Err(_) if actions_left == 0 => {}
-            Err(why) => return Err(format!("it fails: {why}")),
+            Err(why) => return Err(finding!("it fails: {why}")),
         }
     }
     let (recovered, caught_up) =
@@ -87,16 +88,16 @@ pub(super) fn force_new_cluster(
     sole(if was_alone { caught_up } else { recovered }).map(Some)
 }
 
-fn sole(view: StoreView) -> Result<StoreView, String> {
+fn sole(view: StoreView) -> Result<StoreView, Finding> {
     if view.members().count() == 1 { Ok(view) } else { Err("it starts with other members".into()) }
 }
 
-fn after_power_loss(why: String) -> String {
-    format!("followed by a power loss, {why}")
+fn after_power_loss(why: Finding) -> Finding {
+    finding!("followed by a power loss, ").then(why)
 }
 
 /// Runs a member without peers until it has applied a new entry. Returns the store that it recovered, and that one.
-fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<(StoreView, StoreView), String> {
+fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> Result<(StoreView, StoreView), Finding> {
     let (mut now, mut out, mut effects) = (Instant::default(), Outputs::default(), VecDeque::new());
     let config = NodeConfig { background_threads: 0, ..config };
     let mut node = Node::open_encrypted(config, Some(encryption), disk.listing(), now, &mut out);
@@ -115,7 +116,7 @@ fn start_alone(config: NodeConfig, encryption: Encryption, disk: &mut Disk) -> R
         }
         let input = match effects.pop_front() {
             Some(Effect::Disk { op, action }) => Input::DiskDone { op, result: disk.perform(action) },
-            Some(Effect::Halt(why)) => return Err(format!("it halts: {why}")),
+            Some(Effect::Halt(why)) => return Err(finding!("it halts: {why}").about_halt(&why)),
             Some(_) => continue,
             None => {
                 now = now.max(node.next_wakeup().at);

@@ -254,8 +254,10 @@ impl World<'_> {
         if is_snapshot && sent_at > self.run.now() && self.cluster.needs_for_quorum(from, to) {
             self.run.report(KernelEvent::SnapshotQueued(sent_at));
         }
-        if fate.lost || sent_at > self.run.now() {
-            self.run.report(KernelEvent::MessageHindered(sent_at));
+        if fate.lost {
+            self.run.report(KernelEvent::MessageLost);
+        } else if sent_at > self.run.now() {
+            self.run.report(KernelEvent::MessageQueued(sent_at));
         }
         if is_snapshot || kind == "snapshot" {
             self.run.report(KernelEvent::SnapshotSent(to));

@@ -28,7 +28,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_core::types::Revision;
 use detcd_sim::check::{Finding, ViolationKind};
 use detcd_sim::finding;
-use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
+use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, PROBES, says_nothing_was_done};
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
 use detcd_sim::scenario::Load;
@@ -59,6 +59,8 @@ struct Overload {
     client: Client,
     /// How long an entry of the load may rightly keep all later ones waiting.
     longest_entry: Cell<Nanos>,
+    /// The number of calls that the load has made.
+    calls: Cell<u64>,
 }
 
 /// Starts a cluster and the well-behaved client, and applies `load`.
@@ -78,7 +80,8 @@ async fn apply(clients: Rc<Clients>, load: Load) -> Kept {
     let members = world.members();
     let machine = members[below(nth(world.settings.draw, 24), members.len() as u64) as usize];
     let client = connect(&clients, machine).await?.client;
-    let run = Rc::new(Overload { world, clients, machine, client, longest_entry: Cell::default() });
+    let run =
+        Rc::new(Overload { world, clients, machine, client, longest_entry: Cell::default(), calls: Cell::default() });
     run.start_bystander(load).await?;
     sleep(2 * SECOND).await;
     run.world.emit(Event::Noted(format!("the load `{}` begins on {machine}", load.name())));
@@ -158,9 +161,10 @@ impl Failure {
 }
 
 impl Overload {
-    /// Makes a call, and records it for the report.
+    /// Makes a call, and records it for the report. The impact of a run is that on the well-behaved client alone.
     async fn call(&self, mut client: Client, request: Request) -> Result<Response, Failure> {
-        let op = self.clients.new_op();
+        self.calls.update(|calls| calls + 1);
+        let op = OpId(PROBES.start + self.calls.get());
         self.world.emit(Event::History(HistoryEvent::Invoke { op, client: LOAD_CLIENT, request: request.clone() }));
         let result = within(TIMEOUT, Box::pin(messages::send(&mut client, request))).await;
         let result = result.map_or(Err(None), |result| result.map_err(|error| status_of(&error)));
