@@ -56,7 +56,8 @@ pub(super) fn chunks(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
 
 /// Creates a valid watcher before and after each invalid one.
 pub(super) fn rejected_watchers(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
-    let (mut cluster, stream) = (CheckedCluster::start(falsifier, 1, nth(draw, 0), |_| {})?, StreamId(1));
+    let mut cluster = CheckedCluster::start(falsifier, 1, nth(draw, 0), |_| {})?;
+    let stream = StreamId(1);
     [StreamOp::Open, StreamOp::Credit(1 << 20)]
         .into_iter()
         .try_for_each(|op| cluster.input(0, Input::Stream { stream, op }))?;

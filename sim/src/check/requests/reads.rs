@@ -40,6 +40,8 @@ pub(super) struct Reads {
     /// Each read, with the time from which the member may drop it.
     pending: BTreeMap<u64, (Reader, Instant)>,
     round: Option<Round>,
+    /// The rounds that have timed out while the pending reads waited. A late response confirms some of those.
+    overdue: BTreeSet<RequestId>,
     last_round: RequestId,
     /// The read index of each confirmed round that is not applied yet, and the last read that the round covers.
     confirmed: VecDeque<(LogIndex, u64)>,
@@ -106,7 +108,9 @@ impl Reads {
 
     /// Processes a response to the round `id`, whose read index is at most `index`. Returns false if it has expired.
     fn record_response(&mut self, step: &Step<'_>, id: RequestId, index: LogIndex) -> bool {
-        let Some(round) = self.round.as_mut().filter(|round| round.id == id) else { return true };
+        let Some(round) = self.round.as_mut().filter(|round| round.id == id) else {
+            return !self.overdue.contains(&id);
+        };
         let Some(covers) = round.covers else { return true };
         if round.until <= step.now {
             return false;
@@ -119,6 +123,7 @@ impl Reads {
             }
         }
         self.round = None;
+        self.overdue.clear();
         self.confirmed.push_back((index, covers));
         true
     }
@@ -139,9 +144,10 @@ impl Reads {
                 None => None,
             };
             if let Some(id) = started.filter(|id| *id > self.last_round) {
-                let (until, covers) = (step.now + step.config.election_timeout, Some(self.arrivals));
-                (self.last_round, self.round) =
-                    (id, Some(Round { id, until, covers, acknowledged_by: BTreeSet::new() }));
+                let until = step.now + step.config.election_timeout;
+                let round = Round { id, until, covers: Some(self.arrivals), acknowledged_by: BTreeSet::new() };
+                self.overdue.extend(self.round.replace(round).map(|earlier| earlier.id));
+                self.last_round = id;
             }
         }
     }
