@@ -10,8 +10,8 @@
 pub mod args;
 #[doc(hidden)]
 pub mod bisect;
-#[doc(hidden)]
 mod contradiction;
+#[doc(hidden)]
 pub mod diff;
 mod divergence;
 mod evidence;
