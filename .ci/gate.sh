@@ -56,6 +56,7 @@ section_format() {
 
 # Also checks that the bans of clippy.toml take effect, on a crate that violates them.
 section_lint() {
+    sleep "${lint_delay:-0}"
     # It reuses the C libraries and proc macros of `build`.
     cargo clippy --workspace --all-targets --locked -- -D warnings
     # The fuzz targets have a lock file of their own, which changes with the crates' dependencies.
@@ -93,6 +94,8 @@ section_build() {
 
 # The README's test command.
 section_test() {
+    # Without etcd, many tests would be skipped.
+    needs_etcd
     time cargo test --workspace --locked --no-fail-fast
 }
 

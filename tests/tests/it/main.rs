@@ -1,6 +1,7 @@
 //! Tests that cross crates: real clusters, etcd's tools and clients, and the repository's own rules.
 
 mod backups;
+mod ci_record;
 mod data_dir;
 mod differential;
 mod etcd_client;
