@@ -132,7 +132,7 @@ section_formats() {
     local -x DETCD_OLD_ETCD_BIN=$PWD/target/ci/old-etcd/usr/bin/etcd
     if [ ! -x "$DETCD_OLD_ETCD_BIN" ]; then
         mkdir -p target/ci/old-etcd
-        as_root apt-get update -qq
+        apt_update
         (cd target/ci/old-etcd && apt-get download -qq etcd-server && dpkg-deb --extract etcd-server_*.deb .)
     fi
     DETCD_ROUND_TRIPS=100 DETCD_CONVERSION_CRASHES=100 integration backups::
@@ -196,7 +196,7 @@ section_clients() {
     command -v npm >/dev/null || missing+=(nodejs npm)
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
-    as_root apt-get update -qq
+    apt_update
     [ ${#missing[@]} -eq 0 ] || as_root apt-get install -y -qq --no-install-recommends "${missing[@]}"
     programs
     tests/clients/run target/debug/detcd
@@ -335,7 +335,7 @@ section_deployment() {
     done
     apt_install "${missing[@]}"
     # tests/hosts finds Debian's mirrors in the package lists.
-    [ -d target/ci/hosts/image ] || as_root apt-get update -qq
+    [ -d target/ci/hosts/image ] || apt_update
     shellcheck tests/hosts
     programs
     package=$(DPKG_DEB_COMPRESSOR_TYPE=none packaging/deb/build target/debug/detcd target/ci)
@@ -355,7 +355,7 @@ section_release() {
     needs_conda kubernetes-helm=4.2.0
     local -x PATH=$PWD/target/ci/kubernetes-helm/bin:$PATH
     target/ci/actionlint/bin/actionlint .github/workflows/*.yml
-    shellcheck packaging/{release,check-release,architecture,cross-build,deb/build,wheel/build}
+    shellcheck packaging/{release,check-release,architecture,cross-build,notices,deb/build,wheel/build}
     programs
     rm -rf target/ci/release
     mkdir -p target/ci/release/programs
