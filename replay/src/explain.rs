@@ -27,7 +27,7 @@ pub fn explain(args: &ViewArgs) -> Result<String, UsageError> {
     let lines = &timeline.lines;
     let mut page = format!("{}: {}\n", timeline.title, timeline.said);
     page.extend(timeline.ending.iter().map(|_| format!("Invariant: {invariant}\n")));
-    page.extend(facts.iter().map(|fact| format!("{fact}\n")));
+    page.extend(facts.iter().filter(|fact| fact.text != invariant).map(|fact| format!("{fact}\n")));
     page.extend(story.first().map(|_| "\nWhat happened\n"));
     page.extend(story.iter().map(|row| row.line(&timeline) + "\n"));
     page += &impact(&timeline);

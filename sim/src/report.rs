@@ -173,7 +173,14 @@ impl RunReport {
         let short = wanted.into_iter().filter(|(_, reached, wanted)| reached < wanted);
         let short = short.map(|(what, reached, wanted)| format!("{reached} of {wanted} {what}"));
         let missed = expect.marks.iter().filter(|mark| !self.marks.contains_key(mark.as_str()));
-        short.chain(missed.map(|mark| format!("not the mark \"{mark}\""))).collect()
+        let percentiles = [
+            ("write_p99_ms_max", expect.write_p99_ms_max, self.impact.write_latency_us),
+            ("read_p99_ms_max", expect.read_p99_ms_max, self.impact.read_latency_us),
+            ("watch_lag_p99_ms_max", expect.watch_lag_p99_ms_max, self.impact.watch_lag_us),
+        ];
+        let empty = percentiles.into_iter().filter(|(_, bound, latency)| bound.is_some() && latency.max == 0);
+        let empty = empty.map(|(name, ..)| format!("no sample for {name}"));
+        short.chain(empty).chain(missed.map(|mark| format!("not the mark \"{mark}\""))).collect()
     }
 
     /// Returns the total number of faults that had an effect.

@@ -72,7 +72,7 @@ func Run(t testing.TB, test func(testing.TB, *Cluster), arguments ...string) {
 				_ = server.Process.Kill()
 			}
 			status := map[bool]int{true: 1}[run.Failed()]
-			_ = json.NewEncoder(stdin).Encode(map[string]any{"status": status, "output": run.text()})
+			_ = json.NewEncoder(stdin).Encode(map[string]any{"status": status, "skipped": run.Skipped(), "output": run.text()})
 			last = <-messages
 		case last = <-messages:
 			run.abandon()

@@ -78,6 +78,16 @@ func TestSetupGetsNoFaults(t *testing.T) {
 	}, "--each-call", "--deny-inconclusive")
 }
 
+func TestAVariableLastsForOneRun(t *testing.T) {
+	Run(t, func(t testing.TB, cluster *Cluster) {
+		if os.Getenv("SET_BY_A_RUN") != "" {
+			t.Fatal("left over")
+		}
+		t.Setenv("SET_BY_A_RUN", "yes")
+		retry(cluster, "range")
+	}, "--each-call", "--deny-inconclusive")
+}
+
 func TestEachWayOfEndingIsReported(t *testing.T) {
 	idle, runs := func(testing.TB, *Cluster) {}, 0
 	for _, it := range []struct {
@@ -91,7 +101,7 @@ func TestEachWayOfEndingIsReported(t *testing.T) {
 		{"healthy --timeout 1s", "the command hangs", true, func(t testing.TB, _ *Cluster) { <-t.Context().Done() }},
 		{"healthy", "panic: boom", true, func(testing.TB, *Cluster) { panic("boom") }},
 		{"healthy", "`crash`", true, func(_ testing.TB, cluster *Cluster) { cluster.Inject(Fault{Kind: "crsh"}) }},
-		{"--each-call", "ok (runs: 2,", false, func(t testing.TB, cluster *Cluster) {
+		{"--each-call", "inconclusive: the test has skipped itself (runs: 2,", false, func(t testing.TB, cluster *Cluster) {
 			retry(cluster, "range")
 			if runs++; runs > 1 {
 				t.Skip()

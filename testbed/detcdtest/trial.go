@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
@@ -79,6 +80,23 @@ func (t *trial) Cleanup(cleanup func()) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
 	t.cleanups = append(t.cleanups, cleanup)
+}
+
+// Setenv and Chdir last for one run. The parent's would last for all.
+func (t *trial) Setenv(key, value string) {
+	if former, exists := os.LookupEnv(key); exists {
+		t.Cleanup(func() { _ = os.Setenv(key, former) })
+	} else {
+		t.Cleanup(func() { _ = os.Unsetenv(key) })
+	}
+	t.TB.Setenv(key, value)
+}
+
+func (t *trial) Chdir(directory string) {
+	if former, err := os.Getwd(); err == nil {
+		t.Cleanup(func() { t.TB.Chdir(former) })
+	}
+	t.TB.Chdir(directory)
 }
 
 func (t *trial) text() string {

@@ -105,7 +105,8 @@ def run_all(item: pytest.Item, server: Server) -> list[pytest.TestReport]:
                 server.abandon()
                 return reports
             failures = subtests.failures + [report.longreprtext for report in reports if has_failed(report)]
-            server.answer(bool(failures), "\n".join([reports[-1].capstdout, reports[-1].capstderr, *failures]).strip())
+            output = "\n".join([reports[-1].capstdout, reports[-1].capstderr, *failures]).strip()
+            server.answer(bool(failures), any(report.skipped for report in reports), output)
             kept.append(reports if failures or not kept else kept[0])
     if kept:
         explained = server.result.get("explained_run")
@@ -140,7 +141,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     server, cluster = item.stash[RUN]
     try:
         with failing_when_ended(server):
-            cluster.begin()
+            cluster._call("POST", "/begin?provisional")
             return (yield)
     finally:
         with contextlib.suppress(OSError, FaultError):

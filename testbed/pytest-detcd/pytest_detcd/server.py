@@ -47,10 +47,11 @@ class Server:
             log.seek(0)
             self.result = self.result or {"verdict": "failed", "status": 1, "summary": log.read()[-4000:].strip()}
 
-    def answer(self, has_failed: bool, output: str) -> None:
+    def answer(self, has_failed: bool, has_skipped: bool, output: str) -> None:
         assert self._process.stdin
+        result = {"status": int(has_failed), "skipped": has_skipped, "output": output}
         with contextlib.suppress(BrokenPipeError):
-            self._process.stdin.write(json.dumps({"status": int(has_failed), "output": output}).encode() + b"\n")
+            self._process.stdin.write(json.dumps(result).encode() + b"\n")
 
     def abandon(self) -> None:
         """Ends the process without a report."""

@@ -1,10 +1,11 @@
 //! What a request may do to the keys, and whether it has changed any.
 
 use detcd_core::KeyRange;
+use detcd_core::api::validate::is_serializable;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::proto::etcdserverpb::response_op::Response as OpResponse;
-use detcd_core::proto::etcdserverpb::{Compare, TxnRequest, TxnResponse};
+use detcd_core::proto::etcdserverpb::{Compare, RangeResponse, TxnRequest, TxnResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue};
 use detcd_core::types::Revision;
 
@@ -34,6 +35,20 @@ pub(crate) fn key_ranges(request: &Request) -> Vec<(KeyRange, bool)> {
     operations(request).into_iter().filter_map(keys).collect()
 }
 
+/// Returns the keys that a request reads or compares, if its member may answer from a stale store.
+pub(crate) fn serializable_keys(request: &Request) -> Vec<KeyRange> {
+    let is_local = match request {
+        Request::Range(range) => range.serializable && range.revision == 0,
+        Request::Txn(txn) => is_serializable(txn),
+        _ => false,
+    };
+    if !is_local {
+        return Vec::new();
+    }
+    let compared = conditions(request).iter().map(|it| KeyRange::new(&it.key, &it.range_end));
+    key_ranges(request).into_iter().map(|(keys, _)| keys).chain(compared).collect()
+}
+
 /// Returns the revision that a put, deletion or transaction has created, if it changed a key.
 pub(crate) fn written_revision(response: &Response) -> Option<Revision> {
     fn has_written(txn: &TxnResponse) -> bool {
@@ -51,6 +66,18 @@ pub(crate) fn written_revision(response: &Response) -> Option<Revision> {
         _ => false,
     };
     response.header().filter(|_| is_write).map(|header| header.revision)
+}
+
+/// Returns the results of a range, or of the ranges in a transaction.
+pub(crate) fn range_responses(response: &mut Response) -> Vec<&mut RangeResponse> {
+    match response {
+        Response::Range(range) => vec![range],
+        Response::Txn(txn) => {
+            let all = txn.responses.iter_mut().flat_map(|op| &mut op.response);
+            all.filter_map(|op| if let OpResponse::ResponseRange(range) = op { Some(range) } else { None }).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the comparisons of a transaction.

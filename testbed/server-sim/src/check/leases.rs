@@ -34,6 +34,18 @@ pub(super) struct Lease {
     renewed_at: Nanos,
     /// Whether the program has asked to revoke it.
     is_released: bool,
+    /// Whether a reply has shown that it exists. A program that chooses the ID needs none.
+    is_confirmed: bool,
+}
+
+impl Lease {
+    fn new(ttl_s: i64, client: ClientId, at: Nanos) -> Lease {
+        Lease { ttl_s, clients: [client].into(), renewed_at: at, ..Lease::default() }
+    }
+
+    fn is_used(&self) -> bool {
+        self.is_renewed && self.is_confirmed || !self.keys.is_empty()
+    }
 }
 
 /// A lease that has ended although the program had not revoked it.
@@ -130,8 +142,11 @@ fn roles_of(lease: &Lease, places: &[Place]) -> Vec<Role> {
 
 /// Recording.
 impl Leases {
-    pub(super) fn invoke(&mut self, client: ClientId, request: &Request) {
+    pub(super) fn invoke(&mut self, at: Nanos, client: ClientId, request: &Request) {
         match request {
+            Request::LeaseGrant(grant) if grant.id != 0 => {
+                self.live.entry(grant.id).or_insert_with(|| Lease::new(grant.ttl.max(1), client, at));
+            }
             Request::LeaseKeepAlive(renewal) => _ = self.used(renewal.id, client).map(|it| it.is_renewed = true),
             Request::LeaseRevoke(revoke) => _ = self.used(revoke.id, client).map(|it| it.is_released = true),
             _ => {}
@@ -163,10 +178,14 @@ impl Leases {
     pub(super) fn complete(&mut self, at: Nanos, client: ClientId, response: &Response) {
         match response {
             Response::LeaseGrant(grant) => {
-                let lease = Lease { ttl_s: grant.ttl, clients: [client].into(), renewed_at: at, ..Lease::default() };
-                self.live.insert(grant.id, lease);
+                self.live.insert(grant.id, Lease { is_confirmed: true, ..Lease::new(grant.ttl, client, at) });
             }
-            Response::LeaseKeepAlive(renewal) => _ = self.used(renewal.id, client).map(|it| it.renewed_at = at),
+            Response::LeaseKeepAlive(renewal) => {
+                if let Some(lease) = self.used(renewal.id, client) {
+                    lease.renewed_at = at;
+                    lease.is_confirmed |= renewal.ttl > 0;
+                }
+            }
             _ => {}
         }
     }
@@ -184,6 +203,7 @@ impl Leases {
                 let slash = kv.key.iter().rposition(|byte| *byte == b'/').filter(|at| *at > 0);
                 lease.directory = slash.map_or_else(|| without_id(&kv.key, kv.lease), |at| kv.key.slice(..=at));
             }
+            self.roles.entry(Role::Lease { ttl_s: lease.ttl_s, directory: lease.directory.clone() }).or_default();
             lease.keys.insert(kv.key.clone());
             self.owners.insert(kv.key.clone(), kv.lease);
             if kv.version == 1 && self.requested.remove(&(kv.key.clone(), kv.lease)) {
@@ -213,13 +233,13 @@ impl Leases {
     }
 
     /// Notes that a member has removed a lease, and returns it if it has expired. Call this before the revision that
-    /// deletes its keys.
-    pub(super) fn end(&mut self, at: Nanos, after: Revision, id: i64) -> Option<&Expired> {
+    /// deletes its keys. An abandoned lease tests nothing, so only one that `is_by_fault` counts for its roles.
+    pub(super) fn end(&mut self, at: Nanos, after: Revision, id: i64, is_by_fault: bool) -> Option<&Expired> {
         let lease = self.live.remove(&id)?;
         let places = self.places(&lease);
-        let is_used = lease.is_renewed || !lease.keys.is_empty();
+        let is_used = lease.is_used();
         for role in roles_of(&lease, &places).into_iter().filter(|_| is_used) {
-            *self.roles.entry(role).or_default() |= !lease.is_released;
+            *self.roles.entry(role).or_default() |= is_by_fault && !lease.is_released;
         }
         if lease.is_released || !is_used {
             return None;
@@ -245,7 +265,7 @@ impl Leases {
 
     /// Returns the roles of a live lease. It has none until it is used, and none once it is released.
     fn current_roles(&self, lease: &Lease) -> Vec<Role> {
-        let is_used = !lease.is_released && (lease.is_renewed || !lease.keys.is_empty());
+        let is_used = !lease.is_released && lease.is_used();
         if is_used { roles_of(lease, &self.places(lease)) } else { Vec::new() }
     }
 

@@ -93,7 +93,7 @@ impl Served {
                 if self.calls.len() == CALLS_MAX {
                     self.calls.pop_first();
                 }
-                self.leases.invoke(client, request);
+                self.leases.invoke(now, client, request);
                 let request = request.clone();
                 self.calls.insert(op, Call { op, at: now, client, request, after, end: None, struck_by: None });
             }

@@ -59,7 +59,11 @@ pub(crate) struct CallFaults {
     pub armed: Vec<CallFault>,
     /// The faults that would have fitted, each with the first key of its call. `None` unless the run is a recording.
     fitting: Option<Vec<(CallFault, Bytes)>>,
-    pub is_healed: bool,
+    is_healed: bool,
+    /// Whether the test itself has sent the last `begin`.
+    is_in_case: bool,
+    /// Whether calls between two such `begin`s were taken for setup, because no `heal` ended them.
+    pub has_dropped_calls: bool,
     begins: usize,
     counts: BTreeMap<&'static str, u32>,
 }
@@ -69,9 +73,15 @@ impl CallFaults {
         self.fitting = Some(Vec::new());
     }
 
-    /// Marks the end of a test's setup, whose calls get no faults.
-    pub fn begin(&mut self) {
-        self.fitting.iter_mut().for_each(Vec::clear);
+    /// Marks the end of a setup, whose calls get no faults. An earlier case that has ended with `heal` keeps its own.
+    /// A framework's `begin` is provisional: the test may have more setup.
+    pub fn begin(&mut self, is_provisional: bool) {
+        let is_case_over = std::mem::take(&mut self.is_healed) && self.has_begun();
+        if let Some(fitting) = self.fitting.as_mut().filter(|_| !is_case_over) {
+            let dropped = fitting.extract_if(.., |(fault, _)| fault.call.begins == self.begins).count();
+            self.has_dropped_calls |= self.is_in_case && dropped > 0;
+        }
+        self.is_in_case = !is_provisional;
         self.counts.clear();
         self.begins += 1;
     }

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, oneshot};
 use super::call_faults::{CallFaults, CallName};
 use super::world::World;
 use crate::event::Event;
-use crate::operations::{key_ranges, operations, written_revision};
+use crate::operations::{conditions, key_ranges, operations, range_responses, serializable_keys, written_revision};
 
 /// The numbers and IDs of the faults that are tied to calls start here, above those of faults on demand.
 pub(crate) const FIRST_OF_CALLS: u32 = 2_000_000_000;
@@ -256,16 +256,26 @@ impl<'a> Operation<'a> {
     }
 
     /// Returns what a serializable read would get if its member had been partitioned since it last answered the
-    /// program, unless that is `fresh`.
+    /// program, unless that is `fresh`. A transaction's comparisons cannot be evaluated at an earlier revision.
     fn stale(&self, fresh: &Response, machine: MachineId) -> Option<Response> {
-        let (Request::Range(range), Response::Range(fresh)) = (&self.request, fresh) else { return None };
+        if serializable_keys(&self.request).is_empty() || !conditions(&self.request).is_empty() {
+            return None;
+        }
         let world = &self.caller.world;
-        let view = (range.serializable && range.revision == 0).then(|| world.lock().machines[machine].view.clone())?;
+        let view = world.lock().machines[machine].view.clone();
         let revision = world.tap.lock().shown.get(&machine).copied().unwrap_or(1).max(view.compacted());
-        let request = ReadRequest::Range(RangeRequest { revision, ..range.clone() });
-        let mut stale = execute(&view, &request, fresh.header?).ok()?;
+        let mut stale = fresh.clone();
+        let mut differs = false;
+        for (operation, result) in operations(&self.request).into_iter().zip(range_responses(&mut stale)) {
+            let Op::RequestRange(range @ RangeRequest { revision: 0, .. }) = operation else { return None };
+            let request = ReadRequest::Range(RangeRequest { revision, ..range });
+            let Ok(Response::Range(mut old)) = execute(&view, &request, result.header?) else { return None };
+            old.header.as_mut()?.revision = revision;
+            differs |= old.kvs != result.kvs || old.count != result.count;
+            *result = old;
+        }
         stale.header_mut().as_mut()?.revision = revision;
-        matches!(&stale, Response::Range(it) if (&it.kvs, it.count) != (&fresh.kvs, fresh.count)).then_some(stale)
+        differs.then_some(stale)
     }
 }
 
@@ -281,7 +291,7 @@ impl Interceptor for Caller {
     fn call(self: Box<Self>, request: Request, reply: Reply<'_>) -> Reply<'_> {
         Box::pin(async move {
             let tap = &self.world.tap;
-            if matches!(&request, Request::Range(range) if range.serializable) {
+            if !serializable_keys(&request).is_empty() {
                 tap.lock().serializable_at = Some(self.machine);
             }
             let op = OpId(tap.new_number());

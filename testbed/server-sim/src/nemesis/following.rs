@@ -21,7 +21,7 @@ const SPACING: Nanos = 3 * SECOND;
 /// How often a fault is tried if it misses, or finds no leader.
 pub(super) const ATTEMPTS: u64 = 4;
 /// How long each attempt waits for its target and a leader.
-const TARGET_WITHIN: Nanos = 10 * SECOND;
+pub(super) const TARGET_WITHIN: Nanos = 10 * SECOND;
 /// How long a `lease-expiry` waits for other faults to end, because they may mask its consequences.
 const CALM_WITHIN: Nanos = 3 * SECOND;
 
@@ -45,13 +45,21 @@ impl Nemesis {
         true
     }
 
+    /// Returns for how long the program ran after its fault phase, before it asked for the faults to end.
+    pub fn outlasted(&self) -> Nanos {
+        let until = self.healed_at.get().unwrap_or(self.world().now());
+        // A real TTL may run out after the phase.
+        let is_over = self.schedule().active().all(|strike| is_demanded(&strike.fault));
+        self.heal_at().filter(|_| is_over).map_or(0, |at| until.saturating_sub(at.max(self.expired_at.get())))
+    }
+
     /// Returns the end of a program's fault phase, once that has begun.
-    pub fn heal_at(&self) -> Option<Nanos> {
+    fn heal_at(&self) -> Option<Nanos> {
         self.delay.get().map(|delay| self.world().plan.heal_at + delay)
     }
 
     pub fn is_healed(&self) -> bool {
-        self.world().tap.lock().calls.is_healed
+        self.healed_at.get().is_some()
     }
 
     fn is_program_in(&self, when: When) -> bool {
@@ -109,7 +117,8 @@ impl StrikeTask {
         for attempt in 0..ATTEMPTS {
             let has_target = nemesis.wait_for_leader(|| nemesis.is_program_in(when)).await;
             let chosen = encounters.borrow().leases().choose(when, nth(self.strike.fault.draw, attempt));
-            let Some((id, ttl_s)) = chosen.filter(|_| has_target) else { return };
+            let is_in_phase = Some(world.now()) < nemesis.heal_at();
+            let Some((id, ttl_s)) = chosen.filter(|_| has_target && is_in_phase) else { return };
             if *has_real_ttl || ttl_s <= REAL_TTL_S_MAX && !is_brief {
                 let began = world.now();
                 world.tap.withhold(key, id);
@@ -117,6 +126,7 @@ impl StrikeTask {
                     .wait_until(Nanos::MAX, || nemesis.is_healed() || !encounters.borrow().leases().is_in(id, when))
                     .await;
                 world.tap.end(key);
+                nemesis.expired_at.set(world.now());
                 // A program that leaves later may be reacting to its keepalives, as it should.
                 is_brief = world.now() - began < ttl_s as u64 * SECOND / 2;
             } else {

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use detcd_sim::scenario::{FaultKind, When};
 use etcd_client::{Client, Error};
 
-use super::Nemesis;
-use super::following::ATTEMPTS;
+use super::following::{ATTEMPTS, TARGET_WITHIN};
 use super::strike::StrikeTask;
+use super::{Nemesis, is_demanded};
 use crate::event::Event;
 use crate::host::world::{SECOND, World, within};
 
@@ -24,7 +24,9 @@ impl StrikeTask {
             return self.nemesis.end(strike);
         }
         if kind == FaultKind::LeaseExpiry {
+            let awaits_ttl = self.nemesis.program.has_real_ttl && !is_demanded(&strike.fault);
             match self.when() {
+                None | Some(When::Watch) if awaits_ttl => self.expire_lease(When::Lease).await,
                 None | Some(When::Watch) => self.operate(revoke_leases).await,
                 Some(when) => self.expire_lease(when).await,
             }
@@ -40,8 +42,7 @@ impl StrikeTask {
         }
         if kind == FaultKind::WatchCompact && self.when().is_some() {
             for _ in 0..ATTEMPTS {
-                let call = async |client| compact_past_watches(world, client).await;
-                if !self.nemesis.wait_for_leader(|| true).await || self.nemesis.ask_leader(kind, call).await.is_ok() {
+                if !self.nemesis.wait_for_leader(|| true).await || self.nemesis.compact_past_watches().await {
                     break;
                 }
             }
@@ -66,12 +67,29 @@ impl Nemesis {
         loop {
             world.tap.until(|| !world.tap.lock().for_operator.is_empty()).await;
             let (kind, _done) = world.tap.lock().for_operator.pop_front().expect("there is one");
-            let call = async |client| match kind {
-                FaultKind::LeaseExpiry => revoke_leases(client).await,
-                _ => compact_past_watches(world, client).await,
-            };
-            let _ = self.ask_leader(kind, call).await;
+            match kind {
+                FaultKind::LeaseExpiry => _ = self.ask_leader(kind, revoke_leases).await,
+                _ => _ = self.compact_past_watches().await,
+            }
         }
+    }
+
+    /// Adds two revisions and compacts, so that even a watch that has missed nothing cannot resume. Returns whether it
+    /// has succeeded.
+    async fn compact_past_watches(&self) -> bool {
+        let world = self.world();
+        let kind = FaultKind::WatchCompact;
+        let put = async |mut client: Client| client.put(SCRATCH_KEY, "", None).await.map(drop);
+        let delete = async |mut client: Client| client.delete(SCRATCH_KEY, None).await.map(drop);
+        let has_put = self.ask_leader(kind, put).await.is_ok();
+        // A put that has failed may still have committed, and the program must not find its key.
+        for _ in 0..ATTEMPTS {
+            if self.ask_leader(kind, delete).await.is_ok() {
+                return has_put && self.ask_leader(kind, async |client| compact(world, client).await).await.is_ok();
+            }
+            world.wait_until(world.now() + TARGET_WITHIN, || world.is_healthy()).await;
+        }
+        false
     }
 
     /// Makes an operator's call for a fault, and notes its failure in the trace. It fails without a leader, or if the
@@ -93,13 +111,6 @@ impl Nemesis {
         world.emit(Event::Noted(text.clone()));
         Err(text)
     }
-}
-
-/// Adds two revisions and compacts, so that even a watch that has missed nothing cannot resume.
-async fn compact_past_watches(world: &World, mut client: Client) -> Result<(), Error> {
-    client.put(SCRATCH_KEY, "", None).await?;
-    client.delete(SCRATCH_KEY, None).await?;
-    compact(world, client).await
 }
 
 /// Compacts all history, and waits for all running members. One that is partitioned or paused gets a second.

@@ -46,6 +46,10 @@ pub(crate) struct Nemesis {
     program: Followed,
     /// By how much the fault phase is later than planned, once it has begun.
     delay: Cell<Option<Nanos>>,
+    /// When the program first asked for the faults to end.
+    healed_at: Cell<Option<Nanos>>,
+    /// When a fault last stopped withholding the keepalives of one lease.
+    expired_at: Cell<Nanos>,
 }
 
 /// Returns whether the user has asked for this fault during the run.
@@ -100,6 +104,8 @@ impl Nemesis {
             is_paced: Cell::new(None),
             program,
             delay: Cell::new(None),
+            healed_at: Cell::new(None),
+            expired_at: Cell::new(0),
         });
         spawn(Rc::clone(&nemesis).follow_schedule());
         nemesis
@@ -183,6 +189,7 @@ impl Nemesis {
     /// Ends all faults, cancels the planned ones, and waits until the cluster is healthy.
     pub async fn heal(self: &Rc<Self>) -> Result<(), String> {
         let world = self.world();
+        self.healed_at.update(|at| at.or(Some(world.now())));
         world.tap.lock().calls.heal();
         let changes = self.driver.borrow_mut().heal(world.now(), is_healable);
         self.make(changes);

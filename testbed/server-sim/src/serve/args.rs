@@ -61,7 +61,7 @@ pub(super) struct ServeArgs {
     /// How long the scenario injects faults, such as 90s, or `forever`, which is a day (default: its faults_ms)
     #[arg(long, value_name = "TIME", value_parser = parse_fault_time)]
     pub faults_for: Option<Duration>,
-    /// Let every TTL run out instead of revoking a lease early, for a program that relies on its clock
+    /// Let the scenario's faults wait out a TTL instead of revoking the lease, for a program that relies on its clock
     #[arg(long, conflicts_with = "each_call")]
     pub real_ttl: bool,
     /// Stop a command that still runs after this long, report it as hanging, and exit with 124
@@ -174,8 +174,9 @@ impl ServeArgs {
         if !self.keep && self.command.is_empty() && self.out.as_os_str() != DEFAULT_OUT {
             return Err(UsageError("--out requires a command or --keep".into()));
         }
-        let variable = |name| std::env::var(name).ok().filter(|_| self.driven);
-        let (seeds, only) = (variable("DETCD_SEEDS"), variable("DETCD_ONLY"));
+        let variable = |name| std::env::var(name).ok().filter(|text| self.driven && !text.is_empty());
+        let seeds = variable("DETCD_SEEDS");
+        let only = variable("DETCD_ONLY");
         let invalid = |name: &'static str| move |why| UsageError(format!("{name}: {why}"));
         match seeds {
             Some(text) if text.contains("..") => self.seeds = Some(parse_seeds(&text).map_err(invalid("DETCD_SEEDS"))?),

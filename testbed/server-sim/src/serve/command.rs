@@ -80,6 +80,11 @@ pub(super) enum Output {
     Inherited,
 }
 
+pub(super) enum Exit {
+    Status(u8),
+    Skipped,
+}
+
 type Tail = Arc<Mutex<VecDeque<u8>>>;
 
 pub(super) struct Program {
@@ -153,16 +158,18 @@ impl Program {
     }
 
     /// Waits for the exit status, as a shell reports it. Returns `None` if the driver has gone.
-    pub async fn wait(&mut self) -> Option<u8> {
+    pub async fn wait(&mut self) -> Option<Exit> {
         match &mut self.runner {
             Runner::Process(child, ..) => {
                 let status = child.wait().await.expect("a child can be waited for");
-                Some(status.code().or(status.signal().map(|signal| 128 + signal)).map_or(1, |code| code as u8))
+                let code = status.code().or(status.signal().map(|signal| 128 + signal));
+                Some(Exit::Status(code.map_or(1, |code| code as u8)))
             }
             Runner::Driver(line) => {
                 let result: Value = serde_json::from_str(&line.await.ok()?).ok()?;
                 append(&self.tail, result["output"].as_str().unwrap_or_default().as_bytes());
-                result["status"].as_u64().map(|status| status.min(255) as u8)
+                let status = result["status"].as_u64()?.min(255) as u8;
+                Some(if status == 0 && result["skipped"] == true { Exit::Skipped } else { Exit::Status(status) })
             }
         }
     }

@@ -44,7 +44,7 @@ async fn answer(nemesis: &Rc<Nemesis>, request: Request<Incoming>) -> Result<Val
         _ if request.headers().contains_key(ORIGIN) => Err((StatusCode::FORBIDDEN, "web pages have no access".into())),
         (&Method::GET, "/status") => Ok(status(nemesis)),
         (&Method::POST, "/begin") => {
-            nemesis.world().tap.lock().calls.begin();
+            nemesis.world().tap.lock().calls.begin(request.uri().query() == Some("provisional"));
             Ok(status(nemesis))
         }
         (&Method::POST, "/heal") => nemesis.heal().await.map(|()| status(nemesis)).map_err(conflict),

@@ -113,6 +113,9 @@ fn serve_seed(trial: Trial<'_>, results: &mut Results<'_>) -> Result<bool, Usage
         return Ok(false);
     }
     let count = args.max_runs.map_or(trials.len(), |most| trials.len().min(most as usize));
+    if let Some(case) = results.cases.last_mut().filter(|_| count < trials.len()) {
+        case.coverage.note("--max-runs left out {} of the faults", (trials.len() - count).to_string(), false);
+    }
     if count > 0 {
         say(format!("rerunning the command with {count} of the {} faults that fit its calls", trials.len()));
     }

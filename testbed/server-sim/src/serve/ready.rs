@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use detcd_sim::history::Nanos;
 use http::Request;
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::args::ReadyArgs;
@@ -17,6 +18,15 @@ use crate::host::world::{MS, SECOND, sleep, within};
 use crate::nemesis::Nemesis;
 
 const PROBE_TIMEOUT: Nanos = 10 * SECOND;
+
+/// Kills a probe with its children when it is dropped.
+struct ProcessGroup(Pid);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
+}
 
 pub(super) struct Readiness {
     pub args: ReadyArgs,
@@ -46,7 +56,8 @@ impl Readiness {
 
     async fn probe(&self) -> Result<(), String> {
         if let Some(url) = &self.args.ready_url {
-            let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str())).body(String::new());
+            let request =
+                Request::get(url.path_and_query().map_or("/".into(), ToString::to_string)).body(String::new());
             let request = request.map_err(|error| format!("{url}: {error}"))?;
             let (status, _) = control::exchange(url, request).await.map_err(|error| format!("{url}: {error}"))?;
             return status.is_success().then_some(()).ok_or(format!("{url} has status {status}"));
@@ -54,7 +65,11 @@ impl Readiness {
         if let Some(line) = &self.args.ready_command {
             let mut command = Command::new("sh");
             command.args(["-c", line]).envs(self.variables.clone()).stdin(Stdio::null()).kill_on_drop(true);
-            let output = command.output().await.map_err(|error| format!("--ready-command: {error}"))?;
+            let failed = |error| format!("--ready-command: {error}");
+            let child =
+                command.process_group(0).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(failed)?;
+            let _group = child.id().and_then(|id| Pid::from_raw(id as i32)).map(ProcessGroup);
+            let output = child.wait_with_output().await.map_err(failed)?;
             let stderr = String::from_utf8_lossy(&output.stderr);
             let detail = stderr.lines().next_back().map(|line| format!(" ({line})")).unwrap_or_default();
             return output

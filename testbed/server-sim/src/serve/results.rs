@@ -6,7 +6,7 @@ use detcd_history::check::EXIT_NOT_JUDGED;
 use serde_json::{Map, Value, json};
 
 use super::args::ServeArgs;
-use super::run::Run;
+use super::run::{End, Run};
 use super::verdict::Verdict;
 use crate::check::Coverage;
 
@@ -38,7 +38,8 @@ impl Case {
         let trial = &run.trial;
         let met = run.account.tally.named().map(|(name, count)| (name.replace(' ', "_"), json!(count)));
         let is_for_faults = run.expects_faults() || trial.args.each_call.is_some();
-        let coverage = if is_for_faults { run.account.coverage.clone() } else { Coverage::default() };
+        let coverage =
+            if is_for_faults && run.end != End::Skipped { run.account.coverage.clone() } else { Coverage::default() };
         let json = json!({
             "scenario": trial.source.scenario.name, "seed": trial.seed,
             "only": trial.only.as_ref().map(ToString::to_string),

@@ -19,7 +19,7 @@ use detcd_sim::{RunOptions, TraceLine};
 use tokio::runtime::{Builder, Runtime};
 
 use super::args::{ServeArgs, Tls};
-use super::command::{Interrupt, Output, Program, Stopwatch};
+use super::command::{Exit, Interrupt, Output, Program, Stopwatch};
 use super::environment::Environment;
 use super::ports::Ports;
 use super::ready::Readiness;
@@ -63,6 +63,8 @@ pub(super) struct Trial<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Exited(u8),
+    /// A driver's test has skipped itself.
+    Skipped,
     TimedOut(Duration),
     /// By a signal, or because the driver has gone. It has the exit status that this calls for.
     Interrupted(u8),
@@ -76,6 +78,8 @@ pub(super) struct Run<'a> {
     pub number: u64,
     /// Why the planned faults never began.
     pub unready: Option<String>,
+    /// The minima of `[expect]` that it has missed.
+    pub shortfalls: Vec<String>,
     pub end: End,
     pub ending: Option<Ending>,
     pub finding: Option<Finding>,
@@ -164,16 +168,23 @@ impl<'a> Trial<'a> {
         let mut output = String::new();
         let mut elapsed = Duration::ZERO;
         let mut unready = None;
-        let mut heal_at = None;
+        let mut outlasted = 0;
         if let Some(readiness) = self.start_cluster(&mut simulation, &runtime, ports, &environment) {
             (end, output, elapsed) = self.serve(&mut simulation, &runtime, &environment.variables)?;
             unready = readiness.obstacle.take();
-            heal_at = readiness.nemesis.heal_at().filter(|_| !readiness.nemesis.is_healed());
+            outlasted = if world.plan.faults.is_empty() { 0 } else { readiness.nemesis.outlasted() };
         }
-        let ((warnings, account), plan) = (simulation.checkers.findings(), &world.plan);
+        let (warnings, mut account) = simulation.checkers.findings();
+        if world.tap.lock().calls.has_dropped_calls {
+            account.coverage.note(
+                "no {} got a fault; end each case with `heal`",
+                "call between two `begin`s".into(),
+                false,
+            );
+        }
+        let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
         let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
-        let outlasted = heal_at.filter(|_| !plan.faults.is_empty()).map_or(0, |at| world.now().saturating_sub(at));
         let (report, fitting) =
             (simulation.checkers.report(scenario, seed, &world), world.tap.lock().calls.take_recorded());
         let ending = ending_of(&report);
@@ -185,6 +196,7 @@ impl<'a> Trial<'a> {
             trial,
             number: self.runs.replace(self.runs.get() + 1),
             unready,
+            shortfalls: report.shortfalls,
             end,
             ending,
             finding,
@@ -241,11 +253,15 @@ impl<'a> Trial<'a> {
         };
         let end = async {
             tokio::select! {
-                biased;
-                status = exit => status.map_or(End::Interrupted(1), End::Exited),
-                () = interrupt.wait() => End::Aborted,
-                () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
-            }
+                           biased;
+                           status = exit => match status {
+            Some(Exit::Status(status)) => End::Exited(status),
+            Some(Exit::Skipped) => End::Skipped,
+            None => End::Interrupted(1),
+            },
+                           () = interrupt.wait() => End::Aborted,
+                           () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
+                       }
         };
         let end = simulation.run_until(runtime, end).unwrap_or(End::Aborted);
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());

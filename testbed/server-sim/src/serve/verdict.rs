@@ -48,6 +48,7 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             End::Exited(status) => write!(f, "the command ended with exit status: {status}"),
+            End::Skipped => f.write_str("the test has skipped itself"),
             End::TimedOut(time) => write!(f, "the command hangs: it still ran after {:.1} s", time.as_secs_f32()),
             End::Interrupted(_) | End::Aborted => f.write_str("the command was stopped before it ended"),
         }
@@ -70,6 +71,14 @@ fn is_error(line: &str) -> bool {
         || first.starts_with("assert")
 }
 
+/// Returns the stack frames at the end of an output, as Python, pytest, Node or Java print them.
+fn frames(output: &str) -> BTreeSet<&str> {
+    let is_frame = |line: &&str| {
+        line.starts_with("File \"") || line.starts_with("at ") || line.contains(".py:") && line.ends_with("Error")
+    };
+    output.lines().rev().take(FOOTER_LINES_MAX).map(str::trim).filter(is_frame).collect()
+}
+
 /// Returns whether two lines are the same message. They may name different keys or workers.
 fn is_alike(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(words);
@@ -82,7 +91,8 @@ impl Run<'_> {
             (Some(ending), _) if ending.checker == crate::program::CHECKER => Verdict::Failed(ending.detail.clone()),
             (Some(ending), _) => Verdict::Failed(describe(ending)),
             (None, End::Interrupted(_)) => Verdict::Stopped,
-            (None, _) => self.why_inconclusive().map_or(Verdict::Ok, Verdict::Inconclusive),
+            (None, End::Skipped) => Verdict::Inconclusive(self.end.to_string()),
+            (None, _) => self.why_inconclusive().or(self.shortfall()).map_or(Verdict::Ok, Verdict::Inconclusive),
         }
     }
 
@@ -107,11 +117,17 @@ impl Run<'_> {
         })
     }
 
+    /// The minima are for the scenario's own faults.
+    fn shortfall(&self) -> Option<String> {
+        let is_short = self.trial.only.is_none() && !self.shortfalls.is_empty();
+        is_short.then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
+    }
+
     pub fn status(&self) -> u8 {
         match self.end {
             End::Exited(status @ 1..) | End::Interrupted(status) => status,
             End::TimedOut(_) => EXIT_TIMED_OUT,
-            End::Exited(0) | End::Aborted => self.ending.is_some().into(),
+            End::Exited(0) | End::Skipped | End::Aborted => self.ending.is_some().into(),
         }
     }
 
@@ -125,7 +141,10 @@ impl Run<'_> {
         };
         let error = other.error_line().filter(|_| matches!(other.end, End::Exited(1..)));
         let has_error = error.is_none_or(|error| self.output.lines().any(|line| is_alike(line, error)));
-        how(self).is_some() && how(self) == how(other) && has_error
+        // A bare assertion, such as `AssertionError: 5 != 4`, is known only by its place.
+        let is_bare = error.is_some_and(|error| words(error).len() <= 2);
+        let has_place = !is_bare || frames(&other.output).is_subset(&frames(&self.output));
+        how(self).is_some() && how(self) == how(other) && has_error && has_place
     }
 
     /// Returns the line of the program's output that most likely says why it has failed. A test framework's last line
@@ -140,7 +159,7 @@ impl Run<'_> {
     /// Returns whether another run can follow. A driver waits for its test, even if the cluster is gone.
     pub fn can_go_on(&self) -> bool {
         match self.end {
-            End::Exited(_) => true,
+            End::Exited(_) | End::Skipped => true,
             End::Interrupted(_) => false,
             End::TimedOut(_) | End::Aborted => !self.trial.args.driven,
         }

@@ -51,6 +51,7 @@ pub struct Test {
     scenario: String,
     seeds: Range<u64>,
     denies_warnings: bool,
+    has_real_ttl: bool,
     allowed: Vec<String>,
     shrink_runs: u64,
     out: PathBuf,
@@ -64,6 +65,7 @@ impl Test {
             scenario: DEFAULT_SCENARIO.into(),
             seeds: 0..20,
             denies_warnings: false,
+            has_real_ttl: false,
             allowed: Vec::new(),
             shrink_runs: 50,
             out: DEFAULT_OUT.into(),
@@ -83,6 +85,11 @@ impl Test {
     /// Makes each warning, such as a repeated write or a watch gap, a failure.
     pub fn deny_warnings(self) -> Test {
         Test { denies_warnings: true, ..self }
+    }
+
+    /// Lets the scenario's faults wait out a TTL instead of revoking the lease, for code that relies on its clock.
+    pub fn real_ttl(self) -> Test {
+        Test { has_real_ttl: true, ..self }
     }
 
     /// Turns off one warning, such as `repeated-write`.
@@ -130,7 +137,12 @@ impl Test {
             let body = Arc::clone(&body);
             Box::pin(async move { body(Sim(())).await }) as _
         });
-        let body = Body { main, denies_warnings: self.denies_warnings, allowed: self.allowed.clone() };
+        let body = Body {
+            main,
+            denies_warnings: self.denies_warnings,
+            has_real_ttl: self.has_real_ttl,
+            allowed: self.allowed.clone(),
+        };
         let test = Test { name: register(&self.name, body), ..self };
         test.search().unwrap_or_else(|error| panic!("{}: {error}", test.name))
     }
@@ -160,6 +172,7 @@ impl Test {
                 return Ok(Some(Failure::examine(self, source, &report, warnings, account)));
             }
             summary(&warnings).iter().for_each(|text| eprintln!("{} (seed {seed}): warning: {text}", self.name));
+            report.shortfalls.iter().for_each(|it| eprintln!("{} (seed {seed}): [expect] is not met: {it}", self.name));
             coverage.merge(&account.coverage);
         }
         if given.scenario.swarm || given.scenario.faults.is_some_and(|faults| !faults.is_empty()) {

@@ -30,6 +30,7 @@ const TICK: Nanos = 5 * MS;
 pub(super) struct Body {
     pub main: Arc<dyn Fn() -> LocalBoxFuture<'static, Outcome> + Send + Sync>,
     pub denies_warnings: bool,
+    pub has_real_ttl: bool,
     pub allowed: Vec<String>,
 }
 
@@ -62,14 +63,15 @@ pub(super) fn run(
     sink: Option<Sink<'_>>,
 ) -> (RunReport, Vec<String>, Account) {
     let name = &scenario.program.as_ref().expect("a scenario for a program").test;
-    let Body { main, denies_warnings, allowed } = TESTS.lock().unwrap_or_else(PoisonError::into_inner)[name].clone();
+    let Body { main, denies_warnings, has_real_ttl, allowed } =
+        TESTS.lock().unwrap_or_else(PoisonError::into_inner)[name].clone();
     let runtime = paused_runtime(&mut Builder::new_current_thread());
     let _context = runtime.enter();
     let mut simulation = Simulation::new(scenario, seed, Settings::draw(scenario, seed), options, sink);
     simulation.checkers.denies_warnings = denies_warnings;
     simulation.checkers.allow(&allowed);
     let world = Arc::clone(&simulation.world);
-    let program = Followed { encounters: simulation.checkers.encounters(), has_real_ttl: false };
+    let program = Followed { encounters: simulation.checkers.encounters(), has_real_ttl };
     if let Some(nemesis) = simulation.run_until(&runtime, warm_up(&world, scenario, program, true)) {
         let guests = Guests::new(nemesis);
         guests.add("test".into(), Box::new(move || main()));

@@ -4,16 +4,19 @@
 use std::time::Duration;
 
 use detcd_server_sim::{Outcome, Sim, Test};
-use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp, WatchOptions};
+use etcd_client::{Client, Compare, CompareOp, LeaseGrantOptions, LockOptions, PutOptions, Txn, TxnOp, WatchOptions};
 use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+fn test(nodes: u32, faults: &str) -> Test {
+    let scenario = format!("name = 'x'\nwhy = ''\nnodes = {nodes}\nprogram = {{}}\nfaults = [{faults}]");
+    Test::new("story").scenario(&scenario).seeds(0..1).shrink_runs(0).out(env!("CARGO_TARGET_TMPDIR"))
+}
+
 /// Runs `body` with these planned faults, and returns the story of the run.
 fn story(nodes: u32, faults: &str, body: impl AsyncFn(Sim) -> Outcome + Send + Sync + 'static) -> Vec<String> {
-    let scenario = format!("name = 'x'\nwhy = ''\nnodes = {nodes}\nprogram = {{}}\nfaults = [{faults}]");
-    let test = Test::new("story").scenario(&scenario).seeds(0..1).shrink_runs(0).out(env!("CARGO_TARGET_TMPDIR"));
-    let failure = test.find_failure(async move |sim| body(sim).await.and(Err("the end".into())));
+    let failure = test(nodes, faults).find_failure(async move |sim| body(sim).await.and(Err("the end".into())));
     let failure = failure.expect("the test fails");
     assert!(failure.violation.contains("the end"), "{failure}");
     failure.story
@@ -161,4 +164,34 @@ fn an_observer_of_an_election_is_cut_like_a_watch() {
         Ok(())
     });
     assert_has(&lines[0], &["the Observe stream of \"chief\" was cut", "never resumed"]);
+}
+
+#[test]
+fn a_lease_with_a_chosen_id_expires_although_the_reply_to_its_grant_never_came() {
+    let lines = story(1, "{ kind = 'lease-expiry', when = 'lease', at_ms = 0 }", async |sim| {
+        let mut client = sim.client().await;
+        sim.fault("kind = 'disk-stall', duration_ms = 500").await?;
+        let grant = client.lease_grant(600, Some(LeaseGrantOptions::new().with_id(7)));
+        assert!(timeout(SECOND / 10, grant).await.is_err());
+        sleep(SECOND).await;
+        client.put("/services/a", "", Some(PutOptions::new().with_lease(7))).await?;
+        sleep(4 * SECOND).await;
+        Ok(())
+    });
+    assert!(lines.iter().any(|line| line.contains("the lease of \"/services/a\"")), "{lines:?}");
+}
+
+#[test]
+fn with_a_real_ttl_no_planned_fault_ends_a_lease_early() {
+    for when in ["when = 'lease', ", ""] {
+        test(1, &format!("{{ kind = 'lease-expiry', {when}at_ms = 500 }}")).real_ttl().run(async |sim| {
+            let mut client = sim.client().await;
+            let key = enqueue(&mut client, 8).await?;
+            for (seconds, count) in [(7, 1), (3, 0)] {
+                sleep(seconds * SECOND).await;
+                assert_eq!(client.get(key.as_str(), None).await?.count(), count);
+            }
+            Ok(())
+        });
+    }
 }

@@ -4,12 +4,32 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use detcd_server_sim::Outcome;
-use etcd_client::{Client, ConnectOptions, GetOptions, PutOptions};
+use etcd_client::{Client, ConnectOptions, GetOptions, PutOptions, Txn, TxnOp};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// Runs `program` whenever `serve --driven` asks for it, with a client of the first member. Returns the result.
 async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outcome<bool>) -> Outcome<Value> {
+    drive_with_control(flags, async |client, _| program(client).await).await
+}
+
+/// The control API's address.
+struct Control(String);
+
+impl Control {
+    async fn post(&self, path: &str) -> Outcome {
+        let mut stream = tokio::net::TcpStream::connect(self.0.trim_start_matches("http://")).await?;
+        stream.write_all(format!("POST /{path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        let status = BufReader::new(stream).lines().next_line().await?;
+        assert!(status.is_some_and(|it| it.contains("200")));
+        Ok(())
+    }
+}
+
+async fn drive_with_control(
+    flags: &[&str],
+    mut program: impl AsyncFnMut(Client, Control) -> Outcome<bool>,
+) -> Outcome<Value> {
     let (out, mut command) = (tempfile::tempdir()?, tokio::process::Command::new(env!("CARGO_BIN_EXE_detcd-serve")));
     command.args(["serve", "--driven"]).args(flags).args(["--", "test"]).current_dir(&out).env_remove("DETCD_SEEDS");
     let mut server = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
@@ -23,9 +43,12 @@ async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outcome<b
         };
         let user = message["env"]["DETCD_USER"].as_str().and_then(|it| it.split_once(':'));
         let options = user.map(|(name, password)| ConnectOptions::new().with_user(name, password));
-        let result = program(Client::connect(Vec::from_iter(endpoints.split(',').take(1)), options).await?).await;
+        let client = Client::connect(Vec::from_iter(endpoints.split(',').take(1)), options).await?;
+        let control = Control(message["env"]["DETCD_CONTROL"].as_str().ok_or("no control API")?.into());
+        let result = program(client, control).await;
         let output = result.as_ref().map_or_else(ToString::to_string, |_| String::new());
-        let answer = json!({ "status": u8::from(!matches!(result, Ok(true))), "output": output });
+        let has_failed = !matches!(result, Ok(true)) && output != "skip";
+        let answer = json!({ "status": u8::from(has_failed), "skipped": output == "skip", "output": output });
         stdin.write_all(format!("{answer}\n").as_bytes()).await?;
     }
 }
@@ -196,5 +219,101 @@ async fn shrinking_does_not_accept_another_error_with_the_same_status() -> Outco
     let result = drive(&[&file.path().to_string_lossy()], program).await?;
     assert_fails(&result, "lost-reply@2000ms", "it failed again in 5 of 5 runs");
     assert_eq!(result["explained_run"], 6);
+    Ok(())
+}
+
+#[tokio::test]
+async fn shrinking_does_not_accept_a_bare_assertion_from_another_line() -> Outcome {
+    let mut runs = 0;
+    let program = async |mut client: Client| {
+        runs += 1;
+        let line = if client.put("k", "v", None).await.is_ok() { 1 } else { 2 };
+        if runs == 1 { Ok(true) } else { Err(format!("File \"a.py\", line {line}\nAssertionError: 5 != 4").into()) }
+    };
+    let result = drive(&["--each-call", "--shrink-for=1ms"], program).await?;
+    assert_fails(&result, "lost-reply@put:1", "its reply was lost");
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_case_gets_its_faults_or_is_named() -> Outcome {
+    for (steps, faults, gaps) in [("begin heal begin", 2, 0), ("begin begin", 1, 1), ("begin?provisional begin", 1, 0)]
+    {
+        let program = async |mut client: Client, control: Control| {
+            for step in steps.split(' ') {
+                control.post(step).await?;
+                _ = client.put("k", "v", None).await;
+            }
+            Ok(true)
+        };
+        let result = drive_with_control(&["--each-call=lost-reply"], program).await?;
+        let count = |field: &str| result[field].as_array().map(Vec::len);
+        assert_eq!((count("runs"), count("untested")), (Some(1 + faults), Some(gaps)), "{result:#}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_released_or_abandoned_lease_and_a_fresh_transaction_are_not_tested() -> Outcome {
+    let program = async |mut client: Client| {
+        for (key, ttl_s) in [("released", 60), ("abandoned", 2)] {
+            let lease = client.lease_grant(ttl_s, None).await?.id();
+            client.put(key, "", Some(PutOptions::new().with_lease(lease))).await?;
+        }
+        client.delete("released", None).await?;
+        client.txn(serializable_txn()).await?;
+        while client.get("abandoned", None).await?.count() > 0 {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        Ok(true)
+    };
+    let untested = drive(&["--ready-on-begin"], program).await?["untested"].to_string();
+    assert!(["released", "abandoned", "serializable"].iter().all(|it| untested.contains(it)), "{untested}");
+    Ok(())
+}
+
+fn serializable_txn() -> Txn {
+    Txn::new().and_then([TxnOp::get("k", Some(GetOptions::new().with_serializable()))])
+}
+
+#[tokio::test]
+async fn a_serializable_transaction_is_stale() -> Outcome {
+    let program = async |mut client: Client| {
+        let leader = client.status().await?.leader();
+        let mut members = client.member_list().await?.members().to_vec();
+        members.sort_by_key(|member| member.id() != leader);
+        Client::connect(members[1].client_urls(), None).await?.put("k", "v", None).await?;
+        let response = Client::connect(members[0].client_urls(), None).await?.txn(serializable_txn()).await?;
+        Ok(matches!(&response.op_responses()[0], etcd_client::TxnOpResponse::Get(found) if found.count() == 1))
+    };
+    let result = drive(&["--each-call=stale-member", "--shrink-for=1ms"], program).await?;
+    assert_fails(&result, "stale-member@txn:1", "it missed the change of \"k\" at revision 2");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_skip_a_missed_minimum_and_a_bound_without_samples_are_inconclusive() -> Outcome {
+    let program = async |mut client: Client| Ok(client.put("k", "v", None).await.map(|_| true).or(Err("skip"))?);
+    let result = drive(&["--each-call=lost-reply"], program).await?;
+    assert_eq!(result["detail"], "the test has skipped itself");
+    assert_eq!(result["untested"], json!(["no write lost its reply"]));
+
+    let file = scenario("")?;
+    std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect = { ops = 9, read_p99_ms_max = 9 }")?;
+    let result = drive(&[&file.path().to_string_lossy()], program).await?;
+    assert_eq!(result["detail"], "[expect] is not met: 1 of 9 acknowledged operations, no sample for read_p99_ms_max");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_time_after_the_faults_counts_up_to_the_heal() -> Outcome {
+    let file = scenario("{ kind = 'lost-reply', at_ms = 0, duration_ms = 50 }")?;
+    let program = async |_, control: Control| {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        control.post("heal").await.map(|()| true)
+    };
+    std::fs::write(&file, std::fs::read_to_string(&file)? + "\nphases = { warmup_ms = 0, faults_ms = 100 }")?;
+    let result = drive_with_control(&[&file.path().to_string_lossy(), "--startup-faults"], program).await?;
+    assert!(result["runs"][0]["outlasted_faults_ms"].as_u64() > Some(1_000), "{result:#}");
     Ok(())
 }

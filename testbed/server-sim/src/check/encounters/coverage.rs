@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use detcd_core::api::Request;
-
 use super::Encounters;
 use crate::check::leases::Role;
 use crate::check::names;
+use crate::operations::serializable_keys;
 
 /// How many names a line has for each gap.
 const NAMES_MAX: usize = 3;
@@ -16,7 +15,8 @@ const NAMES_MAX: usize = 3;
 pub(crate) struct Coverage(BTreeMap<&'static str, BTreeMap<String, bool>>);
 
 impl Coverage {
-    fn note(&mut self, gap: &'static str, name: String, is_met: bool) {
+    /// Notes whether a thing has met its fault. `gap` has `{}` in place of its name.
+    pub fn note(&mut self, gap: &'static str, name: String, is_met: bool) {
         *self.0.entry(gap).or_default().entry(name).or_default() |= is_met;
     }
 
@@ -90,7 +90,7 @@ impl Encounters {
         if self.tally.replies_lost > 0 || calls().any(|call| call.written().is_some()) {
             coverage.note("no {} lost its reply", "write".into(), self.tally.replies_lost > 0);
         }
-        if calls().any(|call| matches!(&call.request, Request::Range(range) if range.serializable)) {
+        if calls().any(|call| !serializable_keys(&call.request).is_empty()) {
             coverage.note("no {} was stale", "serializable read".into(), self.tally.stale_reads > 0);
         }
         coverage

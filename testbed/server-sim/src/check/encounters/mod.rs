@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use detcd_core::KeyRange;
-use detcd_core::api::Request;
 use detcd_core::types::Revision;
 use detcd_sim::faults::Episode;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
@@ -23,7 +21,7 @@ use self::story::Effect;
 use super::leases::Leases;
 use super::served::{Call, Served};
 use crate::host::world::SECOND;
-use crate::operations::kvs;
+use crate::operations::{kvs, serializable_keys};
 
 /// How long after its end a fault may still be the cause of an error, because of elections and reconnects.
 const AFTERMATH: Nanos = 3 * SECOND;
@@ -177,7 +175,10 @@ impl Encounters {
     /// Notes that a member has removed a lease. Call it before the revision that deletes the keys.
     pub fn end_lease(&mut self, now: Nanos, id: i64) {
         let revision = self.served.revision();
-        if self.served.leases.end(now, revision, id).is_some() {
+        let mut active = self.faults.values().filter(|it| it.to.is_none());
+        let is_by_fault =
+            active.any(|it| matches!(it.episode.kind, LeaseExpiry | WithheldKeepalives | FaultKind::FastForward));
+        if self.served.leases.end(now, revision, id, is_by_fault).is_some() {
             self.tally.leases_expired += 1;
             self.strike_with(&[LeaseExpiry]);
         }
@@ -204,15 +205,13 @@ impl Encounters {
 
     /// Returns the revision and key of a change that a serializable read has missed because of a fault.
     fn missed_by(&self, call: &Call) -> Option<(Revision, Bytes)> {
-        let (Request::Range(range), Some((end, Outcome::Ok(response)))) = (&call.request, &call.end) else {
-            return None;
-        };
-        let keys = KeyRange::new(&range.key, &range.range_end);
+        let Some((end, Outcome::Ok(response))) = &call.end else { return None };
+        let ranges = serializable_keys(&call.request);
         let seen = response.header()?.revision;
-        let is_stale = range.serializable && range.revision == 0 && seen < call.after;
+        let is_stale = !ranges.is_empty() && seen < call.after;
         self.cluster_fault_near(call.at, *end).filter(|_| is_stale)?;
         let mut later = self.served.revisions.range(seen + 1..=call.after).flat_map(|(_, (_, events))| kvs(events));
-        later.find(|kv| keys.contains(&kv.key)).map(|kv| (kv.mod_revision, kv.key.clone()))
+        later.find(|kv| ranges.iter().any(|keys| keys.contains(&kv.key))).map(|kv| (kv.mod_revision, kv.key.clone()))
     }
 
     /// Names a fault, for the end of a clause.
