@@ -9,6 +9,7 @@
 //!     log/closed                                           once `diverged` is deleted, continue in the next branch
 //!     keys/OLD-NEW                                         a former archive key, encrypted with a later one
 //!     keys/used-SINCE-KEY                                  this key encrypts the run or base that begins at SINCE
+//!     keys/used-SINCE-0000000000000000                     plaintext may follow that run
 //! ```
 //!
 //! Names sort by index. `A` and `B` are its leading digits, which keep the directories of a file system small.

@@ -42,6 +42,7 @@ pub(super) struct Stamped {
     pub after: LogIndex,
     pub last: LogIndex,
     pub unix_ms: u64,
+    is_delayed: bool,
 }
 
 /// Where the stamps of an archive pass a time.
@@ -72,7 +73,9 @@ impl Crossings {
         let mut entries = BTreeSet::from([merged.last()?.last]);
         let begins_later = later.first().is_some_and(|first| first.after < merged[0].after);
         later.retain(|range| {
-            let before = merged[..merged.partition_point(|early| early.after <= range.after)].last();
+            // A member that catches up stamps many entries at once, which says nothing of the first of them.
+            let after = if range.is_delayed { LogIndex(range.last.0 - 1) } else { range.after };
+            let before = merged[..merged.partition_point(|early| early.after <= after)].last();
             let is_duplicate = before.is_some_and(|early| early.last >= range.last);
             entries.extend(before.filter(|_| !is_duplicate).map(|early| early.last));
             !is_duplicate
@@ -91,17 +94,42 @@ pub(super) fn falls(from_ms: u64, to_ms: u64) -> bool {
 fn all(catalog: &Catalog, stamps: &Stamps) -> Vec<Stamped> {
     let bases = catalog.bases.iter().map(|base| base.at);
     let mut all: Vec<Stamped> = bases
-        .map(|at| Stamped { after: LogIndex(at.index.0.saturating_sub(1)), last: at.index, unix_ms: at.unix_ms })
+        .map(|at| Stamped {
+            after: LogIndex(at.index.0.saturating_sub(1)),
+            last: at.index,
+            unix_ms: at.unix_ms,
+            is_delayed: false,
+        })
         .collect();
     let Some(start) = all.first().map(|oldest| oldest.after) else { return all };
     for segment in &catalog.segments {
         let named = [Stamp { index: segment.end.index, unix_ms: segment.end.unix_ms, is_delayed: false }];
         let mut after = segment.after.max(start);
         for stamp in stamps.get(segment).map_or(&named[..], Vec::as_slice).iter().filter(|it| it.index > start) {
-            all.push(Stamped { after, last: stamp.index, unix_ms: stamp.unix_ms });
+            all.push(Stamped { after, last: stamp.index, unix_ms: stamp.unix_ms, is_delayed: stamp.is_delayed });
             after = stamp.index;
         }
     }
     all.sort_unstable();
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::names::{Base, Point};
+
+    #[test]
+    fn a_restarted_member_that_fills_a_gap_is_no_sign_of_a_wrong_clock() {
+        let point = |index, unix_ms| Point { index: LogIndex(index), revision: 1, unix_ms };
+        let segment = |after, end| Segment { after: LogIndex(after), end, since: LogIndex(after), digest: 0 };
+        let replayed = segment(1, point(9, 900));
+        let segments = vec![replayed, segment(3, point(5, 200)), segment(5, point(7, 400))];
+        let bases = vec![Base { at: point(1, 100), upload: 0, parts: 0 }];
+        let catalog = Catalog { bases, segments, ..Catalog::default() };
+        for (is_delayed, expected) in [(true, vec![LogIndex(5)]), (false, vec![LogIndex(1), LogIndex(5)])] {
+            let stamps = [(replayed, vec![Stamp { index: LogIndex(9), unix_ms: 900, is_delayed }])].into();
+            assert_eq!(Crossings::find(&catalog, &stamps, 300).unwrap().entries, expected);
+        }
+    }
 }

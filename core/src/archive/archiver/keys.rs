@@ -10,6 +10,9 @@ use crate::archive::names::{KeyLink, KeyUse};
 use crate::encryption::{KeyId, Keyring, MasterKey};
 use crate::types::LogIndex;
 
+/// Stands for plaintext in a [`KeyUse`].
+const PLAINTEXT: KeyId = KeyId(0);
+
 /// A member's master keys.
 #[derive(Debug, Default)]
 pub(super) struct OwnKeys {
@@ -48,7 +51,9 @@ impl OwnKeys {
 #[derive(Debug, Default)]
 pub(super) struct ListedKeys {
     pub links: BTreeSet<KeyLink>,
-    pub uses: BTreeSet<KeyUse>,
+    uses: BTreeSet<KeyUse>,
+    /// The last run whose key a member had when its encryption was turned off.
+    allows_plaintext_after: Option<LogIndex>,
 }
 
 impl ListedKeys {
@@ -56,9 +61,38 @@ impl ListedKeys {
         let mut keys = ListedKeys::default();
         for name in names {
             keys.links.extend(KeyLink::parse(name));
-            keys.uses.extend(KeyUse::parse(name));
+            KeyUse::parse(name).into_iter().for_each(|used| keys.add(used));
         }
         keys
+    }
+
+    pub fn add(&mut self, used: KeyUse) {
+        if used.key == PLAINTEXT {
+            self.allows_plaintext_after = self.allows_plaintext_after.max(Some(used.since));
+        } else {
+            self.uses.insert(used);
+        }
+    }
+
+    /// Returns the last use of a key, if `keyring` writes plaintext and nobody has allowed that since.
+    fn before_plaintext(&self, keyring: &Keyring) -> Option<KeyUse> {
+        self.uses
+            .last()
+            .copied()
+            .filter(|last| keyring.active.is_none() && Some(last.since) > self.allows_plaintext_after)
+    }
+
+    /// Returns the object by which a member that has keys, and is set to write plaintext, allows that to all.
+    pub fn plaintext_consent(&self, keyring: &Keyring) -> Option<KeyUse> {
+        let last = self.before_plaintext(keyring).filter(|_| !keyring.previous.is_empty());
+        last.map(|last| KeyUse { key: PLAINTEXT, ..last })
+    }
+
+    /// Returns the archive's key if a member without any would expose its data. `since` is the start of its run.
+    pub fn forbids_plaintext(&self, since: Option<LogIndex>, keyring: &Keyring) -> Option<KeyId> {
+        let last =
+            self.before_plaintext(keyring).filter(|last| keyring.previous.is_empty() && since <= Some(last.since));
+        last.map(|last| last.key)
     }
 
     fn used_since(&self, since: LogIndex) -> impl Iterator<Item = KeyId> {

@@ -147,6 +147,7 @@ enum Job {
     ReadPeerClock,
     Delete,
     Get,
+    Probe,
 }
 
 /// The archiver of one member. A driver calls [`Archiver::plan`], [`Archiver::request`] and [`Archiver::complete`] in
@@ -214,6 +215,7 @@ impl Archiver {
             }
             self.own_keys.set(keyring);
             self.lists_histories = true;
+            self.lists_keys = true;
             self.upkeep.distrust();
         }
     }
@@ -294,7 +296,9 @@ impl Archiver {
             return Some(self.list(Listing::of(KEYS)));
         } else if let Some(link) = self.unstored_link() {
             return Some(Job::PutKeyLink(link));
-        } else if let Some(job) = self.continue_round(backlog) {
+        } else if let Some(consent) = self.listed_keys.plaintext_consent(&self.own_keys.keyring) {
+            return Some(Job::PutKeyUse(consent));
+        } else if let Some(job) = self.continue_round(member, backlog) {
             return Some(job);
         }
         let is_round_due = self.is_round_due(member, backlog);
@@ -328,6 +332,11 @@ impl Archiver {
                 found
             }
             _ if self.failures.is_some_and(|(_, backoff)| backoff.attempts >= FAILURES_MAX) => Health::Unreachable,
+            // Without a run there is no audit that would say so.
+            _ if let Some(key) = self.missing_key().filter(|_| self.log.is_at_gap()) => {
+                self.events.extend((self.health != Health::WrongKey).then_some(Event::WrongKey(key)));
+                Health::WrongKey
+            }
             _ if run.is_none() || is_stale => Health::Pending,
             Health::Ok if run.is_some_and(|run| self.listed_keys.is_unknown(run.since, self.own_keys.active())) => {
                 Health::Unverified
@@ -340,6 +349,11 @@ impl Archiver {
         } else {
             backlog.doubt(member.now);
         }
+    }
+
+    /// Returns the key for lack of which this member must store nothing.
+    fn missing_key(&self) -> Option<KeyId> {
+        self.listed_keys.forbids_plaintext(self.log.run.map(|run| run.since), &self.own_keys.keyring)
     }
 
     fn own_history(&self) -> History {
@@ -383,6 +397,7 @@ impl Archiver {
             }
             Job::ReadPeerClock => Request::ReadPeerClock,
             Job::Delete => self.upkeep.deletion.as_mut().expect(PLANNED).request(history),
+            Job::Probe => Request::Get { name: history.join(&self.upkeep.probe.as_ref().expect(PLANNED).names[0]) },
             Job::Get => Request::Get { name: history.join(&self.upkeep.reading.as_ref().expect(PLANNED).names[0]) },
         }
     }
@@ -400,6 +415,7 @@ impl Archiver {
             (Job::ReadPeerClock, reply) => self.peer_clock_read(reply),
             (Job::Delete, reply) => self.continue_deletion(reply),
             (Job::Get, reply) => self.object_read(now, reply),
+            (Job::Probe, reply) => self.probed(reply),
             (_, None) => {
                 let (_, mut backoff) = self.failures.unwrap_or((kind, Backoff::default()));
                 backoff.count(now);
@@ -419,7 +435,7 @@ impl Archiver {
                 self.listed_keys.links.insert(link);
                 self.upkeep.unreadable.remove(&link.name());
             }
-            (Job::PutKeyUse(used), _) => drop(self.listed_keys.uses.insert(used)),
+            (Job::PutKeyUse(used), _) => self.listed_keys.add(used),
             (Job::PutSegment(segment, _), _) => self.log.stored(segment),
             (Job::PutPart, _) => self.part_stored(now),
             (job, Some(_)) => panic!("{job:?} has got another request's reply"),

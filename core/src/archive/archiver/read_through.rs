@@ -28,6 +28,14 @@ impl ReadThrough {
         }
     }
 
+    /// Leaves only the last object, and the keys.
+    pub fn of_last_object(mut self) -> ReadThrough {
+        let last = self.names.pop_back();
+        self.names.retain(|name| KeyLink::parse(name).is_some());
+        self.names.extend(last);
+        self
+    }
+
     /// Checks the first of the names, and removes it if it is usable.
     pub fn check(&mut self, history: History, object: Contents) -> Result<(), Problem> {
         self.open(history, object).map_err(|what| Problem { object: history.join(&self.names[0]), what })

@@ -88,6 +88,10 @@ impl Log {
         self.outcome = Some(Outcome::Stored(segment));
     }
 
+    pub fn is_at_gap(&self) -> bool {
+        self.has_gap && self.run.is_none()
+    }
+
     pub fn caught_up(&mut self) {
         self.outcome = Some(Outcome::CaughtUp);
     }
@@ -151,8 +155,22 @@ impl Archiver {
         self.list(Listing::after(LOG, Segment::prefix(from)))
     }
 
+    /// A member without a key never continues an encrypted archive. One with another key locks the others out, so as a
+    /// follower it uploads only what nobody else has in time.
+    fn may_upload(&self, member: &MemberState<'_>) -> bool {
+        let unopened = self.log.run.and_then(|run| self.listed_keys.unopened(run.since, &self.own_keys.keyring));
+        let is_early = self.goes_first(member) && !member.is_leader();
+        self.missing_key().is_none() && !(unopened.is_some() && is_early)
+    }
+
     /// Returns the next request of the round that is under way.
-    pub(super) fn continue_round(&mut self, backlog: &Backlog) -> Option<Job> {
+    pub(super) fn continue_round(&mut self, member: &MemberState<'_>, backlog: &Backlog) -> Option<Job> {
+        if self.log.cut.is_some() && !self.may_upload(member) {
+            self.log.cut = None;
+            self.lists_keys = true;
+            self.log.paused_until = member.now + self.config.percent_of_lag(FOLLOWER_DELAY_PERCENT);
+            self.end_round(member, backlog);
+        }
         if let Some((entries, end, digest)) = self.log.cut.take().and_then(|cut| backlog.oldest_entries(cut)) {
             let after = backlog.start();
             let key = self.own_keys.active();
@@ -208,6 +226,8 @@ impl Archiver {
             self.log.jobs.extend((!tail.is_diverged).then_some(Job::PutMarker(DIVERGED)));
             self.log.jobs.extend((!tail.is_closed).then_some(Job::PutMarker(CLOSED)));
         }
+        // The operator may have deleted this branch with its markers.
+        self.lists_histories |= !tail.is_diverged;
         let name = self.log.foreign.map_or(DIVERGED.into(), |segment| segment.name());
         self.events.push(Event::Diverged(self.own_history().join(&name)));
         self.log.run = None;

@@ -13,6 +13,7 @@ use super::{Archiver, Event, Health, Job, PAUSE_PERCENT};
 use crate::archive::backlog::{Backlog, MemberState};
 use crate::archive::catalog::Chain;
 use crate::archive::names::{Base, History, KeyLink, Point, index_of};
+use crate::archive::reader::Problem;
 use crate::archive::requests::{Listing, Page, Reply};
 use crate::seed;
 use crate::time::Instant;
@@ -80,6 +81,10 @@ pub(super) struct Upkeep {
     /// The last such base that has passed. A store that denies deletions must not have it read again and again.
     cleared_before: LogIndex,
     pub reading: Option<ReadThrough>,
+    /// The read of the newest segment of another member, and the end of the last one that was tried. Release 0.3.0
+    /// continues a run with its own key, and declares none.
+    pub probe: Option<ReadThrough>,
+    probed: LogIndex,
     read_at: Option<Instant>,
     failed_gets: Backoff,
     /// The objects that are listed, but cannot be used.
@@ -214,6 +219,9 @@ impl Archiver {
         if !self.writes_log(member) {
             self.upkeep.stop_reading();
         }
+        if self.missing_key().is_some() {
+            self.upkeep.upload = None;
+        }
         let knows_keys = !self.lists_keys && self.unstored_link().is_none();
         if let Some(audit) = self.upkeep.audit.take_if(|audit| knows_keys && audit.listing.is_none()) {
             self.conclude(audit, member, backlog);
@@ -253,6 +261,9 @@ impl Archiver {
             }
             if self.writes_log(member) {
                 self.choose_witness(member, audit.newest_ms);
+            } else if self.own_keys.active().is_some() && chain.end().index > self.upkeep.probed {
+                self.upkeep.probed = chain.end().index;
+                self.upkeep.probe = Some(self.read_through(&chain).of_last_object());
             }
         }
         if let Some(run) = self.log.run.filter(|_| self.is_base_due(member, backlog)) {
@@ -400,17 +411,27 @@ impl Archiver {
         upkeep.failed_gets = Backoff::default();
         let mut reading = upkeep.reading.take().expect("it has requested this object");
         match (reading.check(history, object), reading.names.front()) {
-            (Err(problem), Some(name)) => {
-                self.events.push(Event::Unreadable(problem));
-                upkeep.unreadable.insert(name.clone());
-                upkeep.distrust();
-            }
+            (Err(problem), Some(name)) => self.note_unreadable(name, problem),
             (_, Some(_)) => upkeep.reading = Some(reading),
             (_, None) => {
                 upkeep.read_at = Some(now);
                 self.events.push(Event::Verified);
             }
         }
+    }
+
+    pub(super) fn probed(&mut self, reply: Option<Reply>) {
+        let Some((mut probe, Reply::Object(object))) = self.upkeep.probe.take().zip(reply) else { return };
+        match probe.check(self.own_history(), object) {
+            Ok(()) => self.upkeep.probe = Some(probe).filter(|probe| !probe.names.is_empty()),
+            Err(problem) => self.note_unreadable(&probe.names[0], problem),
+        }
+    }
+
+    fn note_unreadable(&mut self, name: &str, problem: Problem) {
+        self.events.push(Event::Unreadable(problem));
+        self.upkeep.unreadable.insert(name.into());
+        self.upkeep.distrust();
     }
 
     /// Returns the most urgent request beside the log.
@@ -437,6 +458,8 @@ impl Archiver {
             None
         } else if upkeep.reading.is_some() && upkeep.failed_gets.is_over(member.now, get_pause, get_pause) {
             Some(Job::Get)
+        } else if upkeep.probe.is_some() {
+            Some(Job::Probe)
         } else if upkeep.reads_peer_clock {
             Some(Job::ReadPeerClock)
         } else {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use self::replay::Replay;
 pub use self::select::{ReadError, Selected};
 use super::catalog::{Break, Catalog, Chain, Goal, Span};
-use super::names::{BASES, Base, DIVERGED, History, KEYS, KeyLink, LOG, Point, Segment};
+use super::names::{BASES, Base, DIVERGED, History, KEYS, KeyLink, LOG, PARTS, Point, Segment};
 use super::object::{self, Entries, archive_keys};
 use super::requests::{Contents, MISSING};
 use super::timeline::Stamps;
@@ -163,6 +163,21 @@ impl<'a> Archive<'a> {
             .extend(self.catalog.strays.iter().map(|name| problem(name, "it is foreign: detcd writes no such name")));
         problems.extend(self.catalog.is_diverged.then(|| problem(DIVERGED, TWO_CLUSTERS)));
         problems
+    }
+
+    /// Leaves out the bases of which a listing lacks a part, and notes that as a problem.
+    ///
+    /// # Errors
+    /// Returns the store's error.
+    pub fn list_parts(&mut self) -> Result<(), String> {
+        let parts = BTreeSet::from_iter(list(self.objects, self.history, PARTS)?);
+        self.catalog.bases.retain(|base| {
+            let lost = (0..base.parts).map(|number| base.part_name(number)).find(|name| !parts.contains(name));
+            self.problems
+                .extend(lost.iter().map(|name| Problem { object: self.history.join(name), what: MISSING.into() }));
+            lost.is_none()
+        });
+        Ok(())
     }
 
     /// Reads every object, and replays the whole log. Afterwards [`Archive::problems`] is complete.

@@ -80,3 +80,16 @@ fn the_base_of_another_run_does_not_count_for_one_that_fills_in_its_lost_segment
     copy.tick_if(&mut store, |_| true);
     copy.assert_archived(&store, &Keyring::default());
 }
+
+#[test]
+fn a_member_finds_the_new_branch_although_the_old_one_was_deleted_before_it_looked() {
+    let (mut store, _) = archived(30);
+    let mut members = [forked(100), forked(100)];
+    members.iter_mut().for_each(|member| member.idle_for(40, &mut store));
+    store.remove(&format!("{HISTORY}/log/diverged"));
+    members[0].idle_for(11, &mut store);
+    store.retain(|name, _| !name.starts_with(&format!("{HISTORY}/")));
+    members[1].idle_for(11, &mut store);
+    members[1].assert_archived(&store, &Keyring::default());
+    assert_eq!(store.histories(), [History { branch: 1, ..HISTORY }]);
+}

@@ -29,22 +29,69 @@ fn the_newest_key_opens_what_former_keys_encrypted_and_not_the_reverse() {
 }
 
 #[test]
-fn a_member_with_another_key_or_none_vouches_for_nothing_until_it_has_its_own_base() {
-    for own in [&[2][..], &[]] {
-        let (mut store, mut leader) = running(0);
-        let mut follower = Member::new(false);
-        leader.archiver.set_keyring(&keyring(&[1]));
-        follower.archiver.set_keyring(&keyring(own));
-        for _ in 0..20 {
-            [&mut leader, &mut follower].into_iter().for_each(|member| member.write_for(1, &mut store, true));
-        }
-        assert_eq!((follower.archiver.health(), follower.archiver.restorable()), (Health::WrongKey, None));
-        assert_eq!(follower.archiver.take_events(), [Event::WrongKey(keyring(&[1]).active.unwrap().id())]);
-        follower.status.role = Role::Leader;
-        follower.write_for(5, &mut store, true);
-        follower.idle_for(5, &mut store);
-        follower.assert_archived(&store, &keyring(own));
+fn a_member_with_another_key_vouches_for_nothing_until_it_has_its_own_base() {
+    let (mut store, _, mut follower) = with_follower(&[2]);
+    follower.status.role = Role::Leader;
+    follower.write_for(5, &mut store, true);
+    follower.idle_for(5, &mut store);
+    follower.assert_archived(&store, &keyring(&[2]));
+}
+
+/// Returns a store, a leader with key 1, and a follower that lacks it.
+fn with_follower(own: &[u8]) -> (Store, Member, Member) {
+    let (mut store, mut leader) = running(0);
+    let mut follower = Member::new(false);
+    leader.archiver.set_keyring(&keyring(&[1]));
+    follower.archiver.set_keyring(&keyring(own));
+    for _ in 0..20 {
+        [&mut leader, &mut follower].into_iter().for_each(|member| member.write_for(1, &mut store, true));
     }
+    assert_eq!((follower.archiver.health(), follower.archiver.restorable()), (Health::WrongKey, None));
+    assert_eq!(follower.archiver.take_events(), [Event::WrongKey(keyring(&[1]).active.unwrap().id())]);
+    (store, leader, follower)
+}
+
+#[test]
+fn a_follower_with_a_wrong_key_stores_nothing_when_it_stops() {
+    for own in [&[2][..], &[]] {
+        let (mut store, _, mut follower) = with_follower(own);
+        let before = store.clone();
+        follower.put("value");
+        follower.flush(&mut store);
+        assert!(store == before);
+    }
+}
+
+#[test]
+fn plaintext_follows_an_encrypted_run_only_after_a_member_with_a_key_has_turned_encryption_off() {
+    // The longer time overflows the backlog.
+    for seconds in [20, 200] {
+        let (mut store, mut former, mut keyless) = with_follower(&[]);
+        let before = store.clone();
+        keyless.status.role = Role::Leader;
+        keyless.write_for(seconds, &mut store, true);
+        assert!(store == before && keyless.archiver.health() == Health::WrongKey);
+        former.archiver.set_keyring(&Keyring { active: None, ..keyring(&[0, 1]) });
+        former.tick_if(&mut store, |request| !is_put(request, "log"));
+        keyless.idle_for(30, &mut store);
+        keyless.assert_archived(&store, &Keyring::default());
+    }
+}
+
+#[test]
+fn a_follower_with_a_key_does_not_vouch_for_segments_that_it_cannot_open() {
+    let (mut store, mut leader) = running(0);
+    leader.archiver.set_keyring(&keyring(&[1]));
+    leader.write_for(10, &mut store, true);
+    leader.flush(&mut store);
+    // As if release 0.3.0 had continued a run of key 2.
+    let [actual, declared] = [1, 2].map(|key| keyring(&[key]).active.unwrap().id().to_string());
+    let mut store = store.into_iter().map(|(name, body)| (name.replace(&actual, &declared), body)).collect();
+    let mut follower = Member::new(false);
+    follower.archiver.set_keyring(&keyring(&[2]));
+    (0..100).for_each(|_| follower.put("value"));
+    follower.idle_for(5, &mut store);
+    assert_eq!(follower.archiver.health(), Health::Broken);
 }
 
 #[test]

@@ -363,6 +363,9 @@ fn an_older_base_replaces_one_that_lacks_a_part() {
     let (mut store, newest) = archived(150);
     let part = names(&store, "parts").pop().unwrap();
     store.remove(&part);
+    let mut listed = open(&store);
+    listed.list_parts().unwrap();
+    assert_eq!(listed.problems()[0].object, part);
     let mut archive = open(&store);
     assert_restores(&mut archive, newest);
     assert_eq!(

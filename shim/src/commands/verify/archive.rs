@@ -31,10 +31,7 @@ pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> R
     }
     let (mut reports, mut is_undamaged) = (Vec::new(), true);
     for history in &reader.histories {
-        let archive = match args.lists_only {
-            true => Archive::open(&reader, *history, keyring)?,
-            false => read_whole(&reader, *history, keyring)?,
-        };
+        let archive = check(&reader, *history, keyring, args.lists_only)?;
         is_undamaged &= is_whole(&archive);
         let url = format!("{}/{history}", reader.root);
         reports.push(if args.as_json {
@@ -51,13 +48,18 @@ fn is_whole(archive: &Archive<'_>) -> bool {
     archive.problems().is_empty() && archive.spans().last().is_some_and(|span| span.then.is_none())
 }
 
-/// Reads all objects. If retention deletes some meanwhile, it begins again, a few times.
-fn read_whole<'a>(reader: &'a ArchiveReader<'_>, history: History, keyring: &Keyring) -> Result<Archive<'a>, String> {
+/// Reads or lists all objects. If retention deletes some meanwhile, it begins again, a few times.
+fn check<'a>(
+    reader: &'a ArchiveReader<'_>,
+    history: History,
+    keyring: &Keyring,
+    lists_only: bool,
+) -> Result<Archive<'a>, String> {
     let oldest = |archive: &Archive<'_>| archive.spans().first().map(|span| span.bases[0]);
     let (mut archive, mut retries) = (Archive::open(reader, history, keyring)?, 0..RETRIES);
     loop {
         let listed = oldest(&archive);
-        archive.verify()?;
+        if lists_only { archive.list_parts() } else { archive.verify() }?;
         let problems = archive.problems();
         let lacks_key = |what: &str| what.starts_with("wrong encryption key") || what.contains("no key was given");
         if reader.histories.len() == 1
@@ -101,12 +103,17 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
     Ok(Verified { text, is_undamaged: true })
 }
 
+/// Returns the end of the first segment, if it has revisions without a base. A lost base looks like an expired
+/// one, so this is no damage.
+fn first_unread(archive: &Archive<'_>) -> Option<Point> {
+    let oldest = archive.spans().first()?.bases[0];
+    archive.first_without_base().filter(|first| first.revision < oldest.revision)
+}
+
 fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     let at = |point: Point| format!("{} ({})", point.revision, format_time(point.unix_ms));
     let (mut text, spans, problems) = (line("history", url), archive.spans(), archive.problems());
-    if let Some((first, span)) = archive.first_without_base().zip(spans.first())
-        && first.revision < span.bases[0].revision
-    {
+    if let Some(first) = first_unread(archive) {
         text += &line("unread", format!("the segments from {} to the oldest base, which restore nothing", at(first)));
     }
     for (number, Span { bases, last, then }) in spans.iter().enumerate() {
@@ -126,6 +133,13 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
             line("intact", format!("the last revision that can be restored is {}", span.last.revision))
         }
         Some(_) if args.lists_only => line("ok", "no segment is missing; the objects were not read"),
+        Some(_) if first_unread(archive).is_some() => line(
+            "ok",
+            format!(
+                "every object from revision {} on was read; nothing earlier can be restored",
+                spans[0].bases[0].revision
+            ),
+        ),
         Some(_) => line("ok", "every object was read, and the log leads to the recorded state digests"),
     }
 }
@@ -140,6 +154,7 @@ fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
     json!({
         "history": url, "cluster": format!("{:x}", history.cluster_id.0),
         "whole": is_whole(archive), "spans": spans.iter().map(span).collect::<Vec<_>>(),
+        "firstUnread": first_unread(archive).as_ref().map(at),
         "damage": problems.iter().map(|it| json!({ "object": it.object, "what": it.what })).collect::<Vec<_>>(),
     })
 }

@@ -8,6 +8,7 @@
 //! * There is no gap in entries that a member held in its backlog until it reported a later one.
 //! * A member uploads nothing that was archived before it started, and with a key no plaintext. None takes its own
 //!   cluster's objects for foreign.
+//! * An encrypted archive stays so until encryption is turned off.
 //!
 //! All rules but the first are checked on a copy of the store that loses nothing. Listings and restores are sampled, so
 //! that their cost stays proportional to what was archived.
@@ -46,6 +47,10 @@ const ENTRY_BYTES: u64 = 128;
 const LOW_MEMORY_PARTS: u64 = 16;
 
 type Store = BTreeMap<String, Bytes>;
+
+fn is_plaintext(name: &str, body: &[u8]) -> bool {
+    body.get(9 + name.len()) == Some(&0)
+}
 
 /// The entries that a member has applied one by one since its last start or snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +102,7 @@ pub(super) struct Archived {
     stored_at: BTreeMap<String, Nanos>,
     /// The steps in which the uploader of each segment has applied its entries.
     uploads: BTreeMap<Bytes, Vec<Step>>,
+    has_had_plaintext: bool,
     changes: u64,
     excuses: Excuses,
 }
@@ -114,6 +120,7 @@ impl Archived {
             lossless: Store::new(),
             stored_at: BTreeMap::new(),
             uploads: BTreeMap::new(),
+            has_had_plaintext: false,
             changes: 0,
             excuses: Excuses::default(),
         })
@@ -156,13 +163,19 @@ impl Archived {
 
     fn changed(&mut self, now: Nanos, objects: &Store, change: ArchiveChange<'_>) -> Result<(), Finding> {
         let history = match change {
-            ArchiveChange::Sent { name, body, has_key: true, .. } if body.get(9 + name.len()) == Some(&0) => {
+            ArchiveChange::Sent { name, body, has_key: true, .. } if is_plaintext(name, body) => {
                 return Err(finding!("{name} is plaintext").although(Source::Archive, "its member has a key"));
+            }
+            ArchiveChange::Sent { name, has_key: false, .. } if self.continues_encrypted_log(now, name, objects) => {
+                return Err(
+                    finding!("{name} is plaintext").although(Source::Archive, "nobody has turned encryption off")
+                );
             }
             ArchiveChange::Sent { machine, name, body, .. } => return self.sent(machine, name, body, objects),
             ArchiveChange::Stored(name) => {
                 self.lossless.insert(name.into(), objects[name].clone());
                 self.stored_at.insert(name.into(), now);
+                self.has_had_plaintext |= is_plaintext(name, &objects[name]);
                 self.history_of(name)?
             }
             ArchiveChange::Deleted(name) => {
@@ -193,6 +206,18 @@ impl Archived {
             0 => self.check_history(now, history, false),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether a segment follows one that its member has had time to list, in an archive without plaintext.
+    /// The consent to plaintext is such an object.
+    fn continues_encrypted_log(&self, now: Nanos, name: &str, objects: &Store) -> bool {
+        let Some(Object::Segment(entries)) = Object::parse(name) else { return false };
+        let is_previous = |other: &String| {
+            matches!(Object::parse(other), Some(Object::Segment(had)) if had.end().next() == *entries.start())
+                && history_of(other) == history_of(name)
+                && self.stored_at[other] + self.plan.latency_ns < now
+        };
+        !self.has_had_plaintext && objects.keys().any(is_previous)
     }
 
     fn is_sampled(&self, now: Nanos) -> bool {
