@@ -16,6 +16,9 @@ use crate::os::host::Host;
 /// Reads the directories. Also returns the saved member list, if the member has joined.
 pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), StartError> {
     let dir = &config.data_dir;
+    if Marker::Restoring.is_set(dir) {
+        return Err(StartError::UnfinishedRestore(dir.clone()));
+    }
     let unpaired = config.wal_dir.as_deref().filter(|wal| wal_dir::is_unpaired(dir, wal));
     if unpaired.is_none() {
         wal_dir::attach_existing(dir, config.wal_dir.as_deref())?;
@@ -27,6 +30,8 @@ pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), S
     let has_state = incarnation.is_some() || wal_dir::holds_checkpoint(dir);
     let is_at_bootstrap = recorded_last_index(&marks).is_some_and(|it| it.0 <= config.initial_cluster.len() as u64);
     let (saved, is_damaged) = match Joining::load(config) {
+        // A checkpoint has a newer member list.
+        Err(JoinError::Damaged(_)) if has_wal && wal_dir::holds_checkpoint(dir) => (None, true),
         Err(error) if has_wal && !is_replacement_pending(dir) => return Err(error.into()),
         loaded => (loaded.as_ref().ok().cloned().flatten(), matches!(loaded, Err(JoinError::Damaged(_)))),
     };

@@ -1,6 +1,7 @@
 //! The errors of a start.
 
 use std::io;
+use std::path::PathBuf;
 
 use super::etcdutl::RestoredDirError;
 use super::force_new_cluster::ForceError;
@@ -33,6 +34,9 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// The data directory has only a part of a restore.
+    #[error("--data-dir: the restore into {} has not finished; repeat it, or empty the directory", .0.display())]
+    UnfinishedRestore(PathBuf),
     /// The member cannot join or bootstrap the cluster.
     #[error(transparent)]
     Joining(#[from] JoinError),

@@ -18,7 +18,9 @@ const STAGING_DIR: &str = "restoring";
 pub(crate) async fn before_bootstrap(config: &Config, host: &Host) -> Result<(), String> {
     let Some((source, point)) = config.backups.restore_from.clone() else { return Ok(()) };
     // An invalid URL may have a password or a signature, and must not be logged.
-    Location::of_source(&source)?;
+    if Location::of_source(&source)?.is_none() {
+        tracing::warn!("only an archive's revision is bumped; restart the clients that have seen later revisions");
+    }
     tracing::info!(source = %source.display(), "restoring the data directory");
     let (config, (done, result)) = (config.clone(), tokio::sync::oneshot::channel());
     let args = Restore { file: source, point, ..Restore::default() };

@@ -26,6 +26,8 @@ pub(crate) enum Marker {
     Unusable,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
+    /// `detcd restore` is running, or was interrupted.
+    Restoring,
 }
 
 impl Marker {
@@ -36,6 +38,7 @@ impl Marker {
             Marker::Displaced => "member/displaced",
             Marker::Unusable => "member/unusable",
             Marker::Replacing => "member/replacing",
+            Marker::Restoring => "member/restoring",
         })
     }
 

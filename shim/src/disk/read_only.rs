@@ -10,7 +10,7 @@ use detcd_core::{DiskError, Listing};
 
 use super::data_dir::{DataDirError, files_with_wal};
 use super::etcd_files::has_stray_database;
-use super::wal_dir::{check_id, holds_checkpoint, path_of};
+use super::wal_dir::{check_id, check_not_copied, holds_checkpoint, path_of};
 use crate::config::existing_data::holds_wal;
 use crate::os::fs::{File, LockMode, OpenMode, fs};
 
@@ -43,6 +43,9 @@ impl ReadOnlyDir {
     /// Also fails if that is not the WAL of this data directory.
     pub fn open_with_wal(path: &Path, wal_dir: Option<&Path>) -> Result<ReadOnlyDir, String> {
         let locked = opened_and_locked(path)?;
+        if wal_dir.is_none() {
+            check_not_copied(path).map_err(|error| error.to_string().replacen("--wal-dir: ", "", 1))?;
+        }
         let has_wal_dir = wal_dir.is_some() || fs().exists(&path.join(WAL_DIR));
         let wal_dir = wal_dir.map_or_else(|| path.join(WAL_DIR), Path::to_path_buf);
         let locked = (locked, has_wal_dir.then(|| opened_and_locked(&wal_dir)).transpose()?);

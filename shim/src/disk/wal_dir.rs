@@ -8,7 +8,9 @@
 //! The ID is first written to `member/wal.id.tmp`, then to the WAL directory, and is then renamed. The symlink comes
 //! last. After a crash at any point, the next start continues from there.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::etcdutl::DATABASE;
@@ -24,6 +26,8 @@ use crate::os::host::Host;
 /// The file with the ID, in `member` and in the WAL directory, and its name until it is complete.
 pub(super) const ID_FILE: &str = "wal.id";
 const NEW_ID_FILE: &str = "wal.id.tmp";
+/// The path that the data directory had when it was last given its `--wal-dir`. A copy has the original's.
+const OWNER_FILE: &str = "member/wal.owner";
 
 /// Returns the path of `file`, which is relative to `data_dir`, if the files of `member/wal` are in `wal_dir`.
 pub(crate) fn path_of(data_dir: &Path, wal_dir: &Path, file: &str) -> PathBuf {
@@ -59,7 +63,7 @@ pub fn attach_existing(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Da
 pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let link = data_dir.join(WAL_DIR);
     let Some(wal_dir) = wal_dir.filter(|wal_dir| fs().is_symlink(&link) || !is_same(&link, wal_dir)) else {
-        return check_id(data_dir, &link);
+        return check_not_copied(data_dir).and_then(|()| check_id(data_dir, &link));
     };
     if fs().exists(&data_dir.join(DATABASE)) && !may_be_restored(data_dir, wal_dir) {
         return Err(DataDirError::Etcds(data_dir.into()));
@@ -114,7 +118,34 @@ fn link_locked(
         let linked = durable::sync_dir(&member).and_then(|()| replace_by_link(&link, data_dir, wal_dir));
         linked.map_err(refused("create the symlink", &link))?;
     }
+    // A full disk must not keep the member from starting.
+    if let Some(own) = fs().canonicalize(data_dir).ok().filter(|own| Some(own) != owner(data_dir).as_ref()) {
+        drop(durable::write(&data_dir.join(OWNER_FILE), own.as_os_str().as_bytes()));
+    }
     Ok(())
+}
+
+fn owner(data_dir: &Path) -> Option<PathBuf> {
+    Some(OsString::from_vec(fs().read(&data_dir.join(OWNER_FILE)).ok()?).into())
+}
+
+/// Returns the external WAL of a directory that may be a copy, because it is not known to have run at this path.
+pub(crate) fn doubtful_link(data_dir: &Path) -> Option<PathBuf> {
+    let target = fs().read_link(&data_dir.join(WAL_DIR)).ok()?;
+    (target.is_absolute() && owner(data_dir).is_none_or(|owner| !is_same(&owner, data_dir))).then_some(target)
+}
+
+/// Checks that the symlink does not lead to the WAL of another data directory, from which this one was copied.
+pub(super) fn check_not_copied(data_dir: &Path) -> Result<(), DataDirError> {
+    match owner(data_dir).zip(doubtful_link(data_dir)) {
+        Some((original, wal)) if is_same(&original.join(WAL_DIR), &wal) => Err(DataDirError::WalDir(format!(
+            "{} is a copy of {}, and links to its WAL in {}; name the WAL directory that belongs to the copy",
+            data_dir.display(),
+            original.display(),
+            wal.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Deletes the files in `wal_dir`, after a restore into it has failed.
@@ -143,7 +174,14 @@ fn check(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     }
     check_id(data_dir, wal_dir)?;
     // Even with equal IDs: one of the two may be a stale copy, which lacks acknowledged writes.
-    if holds_wal(&link) && !is_same(&link, wal_dir) {
+    if holds_wal(&link) && !is_same(&link, wal_dir) && check_not_copied(data_dir).is_ok() {
+        if let Some(target) = doubtful_link(data_dir) {
+            return Err(DataDirError::WalDir(format!(
+                "this member's WAL is in {}, not in {other}; nothing was written. If both directories are copies, \
+                 delete the symlink {own}/{WAL_DIR}",
+                target.display()
+            )));
+        }
         return Err(DataDirError::WalDir(format!(
             "this member's WAL is in {own}/{WAL_DIR}, not in {other}; nothing was written. Start without the flag, or \
              move all files from there into an empty {other}"

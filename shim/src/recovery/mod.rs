@@ -4,3 +4,4 @@ pub(crate) mod examined;
 pub(crate) mod newest;
 pub(crate) mod point_in_time;
 pub mod restore;
+mod target_dir;

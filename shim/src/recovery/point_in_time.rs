@@ -108,7 +108,9 @@ pub(crate) fn for_new_cluster(
     warnings.extend(ends_earlier(&archive, point.target));
     let mut revisions = point.revisions_of_archive();
     let highest = reader.highest_revision()?;
-    let is_reused = view.revision().saturating_add(revisions.bump) < highest;
+    // The cluster of an earlier restore may have got further than its archive.
+    let margin = if point.bump.is_none() { ARCHIVE_BUMP / 2 } else { 0 };
+    let is_reused = view.revision().saturating_add(revisions.bump - margin) < highest;
     if is_reused && point.is_only_restore {
         revisions.bump = highest.saturating_add(ARCHIVE_BUMP);
     } else if is_reused {

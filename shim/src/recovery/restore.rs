@@ -17,13 +17,14 @@ use sha2::{Digest as _, Sha256};
 use super::examined::Examined;
 use super::newest::{Selected, Selection, names, position};
 use super::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, unavailable, wanted};
+use super::target_dir::TargetDir;
 use crate::archive::ArchiveReader;
 use crate::config::Config;
 pub use crate::config::arguments::Restore;
 use crate::config::backups::PointInTime;
 use crate::config::encryption::KeySource;
 use crate::config::location::Location;
-use crate::disk::{DataDir, Marker, ReadOnlyDir, etcd_files, performer, wal_dir};
+use crate::disk::{DataDir, ReadOnlyDir, etcd_files, performer, wal_dir};
 use crate::encryption::{self, Keys};
 use crate::logging::progress::Progress;
 use crate::os::blocking::Blocking;
@@ -90,13 +91,13 @@ pub fn restore(args: &Restore) -> Result<String, String> {
 
 /// Like [`restore`], with `config` in place of the flags in `args`.
 pub(crate) fn restore_with(args: &Restore, config: &Config) -> Result<String, String> {
+    let target = TargetDir::claim(config)?;
+    let summary = restore_into_claimed(args, config)?;
+    target.finish().map(|()| summary)
+}
+
+fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, String> {
     let dir = config.data_dir.display();
-    if !wal_dir::is_unused(&config.data_dir) && !Marker::Unusable.is_alone(&config.data_dir) {
-        return Err(format!("--data-dir: {dir} is not empty"));
-    }
-    if let Some(wal) = config.wal_dir.as_ref().filter(|wal| !wal_dir::is_unused(wal)) {
-        return Err(format!("--wal-dir: {} is not empty", wal.display()));
-    }
     let archive = Location::of_source(&args.file)?;
     match archive {
         Some(_) if args.sources().ne([(args.file.as_path(), None)]) => {
@@ -141,7 +142,6 @@ fn write_directory(
 ) -> Result<(), String> {
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
-    Marker::Unusable.set(&config.data_dir, false).map_err(|error| error.to_string())?;
     let mut progress = Progress::new(&Host::start(), "writing the data directory", view.stored_bytes());
     let mut perform = performer(Arc::new(opened));
     let mut perform = |action: DiskAction| {
@@ -150,12 +150,7 @@ fn write_directory(
         }
         perform(action)
     };
-    backup::write_member(node, encryption, view, &mut perform).map_err(|reason| {
-        // Leave the directory empty, as it was, so that the restore can be retried.
-        drop(fs().remove_dir_all(&config.data_dir.join("member")));
-        config.wal_dir.iter().for_each(|wal| wal_dir::clear(wal));
-        reason.to_string()
-    })
+    backup::write_member(node, encryption, view, &mut perform).map_err(|reason| reason.to_string())
 }
 
 /// Returns the recovery instructions for the operator of a member that refuses its damaged data directory.
@@ -246,6 +241,9 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
     let (mut selection, mut warnings, mut are_etcds) = (Selection::new(), Vec::new(), None);
     for (path, wal_dir) in args.sources() {
         let dir = ReadOnlyDir::open_with_wal(path, wal_dir).map_err(cannot_restore(path))?;
+        if let Some(wal) = wal_dir::doubtful_link(path).filter(|_| wal_dir.is_none()) {
+            warnings.push(format!("the WAL was read from {}; for a copy, give --source-wal-dir", wal.display()));
+        }
         if *are_etcds.get_or_insert(dir.etcds_store.is_some()) != dir.etcds_store.is_some() {
             return Err(format!(
                 "only one of {} and {} is an etcd data directory",

@@ -179,15 +179,22 @@ impl Sources<'_> {
         if self.archive.is_none() {
             return Err(format!("{why}; give --archive-url"));
         }
+        let deadline = self.host.now() + Duration::from_secs(u64::from(CATCH_UP_SECONDS) - 1);
         let is_current = |newest: Point| match target {
             // A stamp after the time may come from a fast clock, which only later entries reveal.
-            Target::Time(_) => newest.revision >= self.revision,
+            Target::Time(unix_ms) => {
+                newest.revision >= self.revision || newest.unix_ms > unix_ms && self.host.now() >= deadline
+            }
             Target::Revision(revision) => newest.revision >= revision,
             Target::Newest => true,
         };
         let Archived { view, selected, warnings } = self.with_archive(is_current, |archive| {
             let mut archived = from_archive(archive, target)?;
             archived.warnings.extend(ends_earlier(archive, target).filter(|_| self.is_foreign));
+            let is_behind = archive.newest().is_some_and(|newest| newest.revision < self.revision);
+            if is_behind && !self.is_foreign && matches!(target, Target::Time(_)) {
+                archived.warnings.push("the archive is behind, so a fast clock would go unnoticed".into());
+            }
             Ok(archived)
         })?;
         warnings.iter().for_each(|warning| print(format!("warning: {warning}")));

@@ -58,7 +58,8 @@ impl WriteBack {
     ) -> Result<WriteBack, CallError> {
         let current: BTreeMap<Bytes, KeyValue> = current.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         let (count, mut leases, mut items) = (former.len(), BTreeMap::from([(0, true)]), Vec::new());
-        former.retain(|kv| current.get(&kv.key).is_none_or(|now| now.value != kv.value));
+        let differs = |now: &KeyValue, kv: &KeyValue| now.value != kv.value || args.overwrites && now.lease != kv.lease;
+        former.retain(|kv| current.get(&kv.key).is_none_or(|now| differs(now, kv)));
         // Owners come before their dependents, which a controller would otherwise collect as garbage.
         former.sort_by_key(|kv| kv.create_revision);
         for mut former in former {

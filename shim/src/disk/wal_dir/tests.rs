@@ -204,3 +204,19 @@ fn a_volume_that_comes_back_may_be_replaced_again_but_not_that_of_another_member
     assert_eq!([&data, &late, &other].map(|dir| is_unpaired(dir, &wal)), [false, true, false]);
     assert!(attach(&other, Some(&wal)).is_err());
 }
+
+#[test]
+fn a_copy_of_both_directories_uses_only_its_own_wal() {
+    let dirs = Dirs::new();
+    dirs.run("a", Some("wal"));
+    for paths in [["a", "copy"], ["wal", "copied-wal"]] {
+        let copied = std::process::Command::new("cp").arg("-a").args(paths).current_dir(&dirs.0).status();
+        assert!(copied.expect("it starts").success());
+    }
+    fs::write(dirs.path("wal/0.wal"), "later").expect("a segment");
+    dirs.assert_refused("copy", None, "is a copy of");
+    assert!(ReadOnlyDir::open(&dirs.path("copy")).is_err_and(|why| why.contains("is a copy of")));
+    assert_eq!([Some("copied-wal"), None].map(|wal| dirs.segment("copy", wal)), ["a", "a"]);
+    dirs.rename("a", "moved");
+    assert_eq!(dirs.segment("moved", None), "later");
+}

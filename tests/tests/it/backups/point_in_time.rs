@@ -175,6 +175,58 @@ fn undelete_writes_back_from_the_history_or_the_archive_and_keeps_newer_writes()
     let (is_done, said) = undelete(&[&all[..], &["--overwrite", "--without-lease"]].concat());
     assert!(is_done && said.contains("wrote 2 key(s)\n397 key(s) still have that value"), "{said}");
     assert_eq!((value("key 000"), value("leased")), (Some((b"a".to_vec(), 0)), Some((b"as long as that".to_vec(), 0))));
+
+    let (_, revision) = keys(&cluster);
+    with_client(&cluster, async |client| {
+        let lease = client.lease_grant(600, None).await.expect("it grants").id();
+        client.put("key 000", "a", Some(PutOptions::new().with_lease(lease))).await.expect("it writes");
+    });
+    assert!(undelete(&["key 000", "--overwrite", "--revision", &revision.to_string()]).0);
+    assert_eq!(value("key 000"), Some((b"a".to_vec(), 0)));
+}
+
+#[test]
+fn a_killed_restore_starts_no_member_and_can_be_repeated() {
+    let mut source = Cluster::start(&sole(&launch::detcd())).expect("it comes up");
+    with_client(&source, async |client| client.put("k", "v", None).await.expect("it writes"));
+    let expected = keys(&source);
+    source.terminate(0).expect("it stops");
+
+    let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
+    let dir = cluster.members()[0].data_dir();
+    let stalled = cluster.folder().join("stalled");
+    assert!(Command::new("mkfifo").arg(&stalled).status().expect("it starts").success());
+    let arguments = ["restore", text(&stalled), "--data-dir", text(&dir)];
+    let mut killed = Command::new(launch::detcd()).args(arguments).spawn().expect("it starts");
+    wait_until("the marker", || dir.join("member/restoring").exists());
+    killed.kill().and_then(|()| killed.wait()).expect("it ends");
+    std::fs::create_dir(dir.join("member/snap")).expect("a directory");
+    std::fs::write(dir.join("member/snap/partial.ckpt.tmp"), "half").expect("a file");
+    assert!(cluster.start_all().is_err());
+    assert!(cluster.members()[0].log().contains("has not finished"));
+
+    let (is_done, said) = restore(&cluster, 0, &source.members()[0].data_dir(), &[]);
+    assert!(is_done, "{said}");
+    cluster.start_all().expect("it opens");
+    assert_eq!(keys(&cluster), expected);
+}
+
+#[test]
+fn undelete_takes_a_time_that_is_archived_although_later_writes_are_not() {
+    let (cluster, archive) = archiving(&["--archive-max-lag", "1h"]);
+    let endpoint = &cluster.endpoints()[0];
+    let archive_now = || assert!(detcd(&["archive-now", "--endpoints", endpoint]).0);
+    with_client(&cluster, async |client| client.put("k", "v", None).await.expect("it writes"));
+    archive_now();
+    let listed: serde_json::Value =
+        serde_json::from_str(&detcd(&["verify", text(&archive), "--list", "-w", "json"]).1).expect("JSON");
+    let time = listed["spans"][0]["bases"].as_array().and_then(|all| all.last()?["time"].as_str()).expect("a time");
+    with_client(&cluster, async |client| client.delete("k", None).await.expect("it deletes"));
+    archive_now();
+    with_client(&cluster, async |client| client.put("later", "", None).await.expect("it writes"));
+    let (is_done, said) =
+        detcd(&["undelete", "k", "--endpoints", endpoint, "--archive-url", text(&archive), "--time", time]);
+    assert!(is_done && said.contains("wrote 1 ") && said.contains("the archive is behind"), "{said}");
 }
 
 /// Writes the keys, or deletes those without a value, and compacts.

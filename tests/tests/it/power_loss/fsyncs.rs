@@ -21,7 +21,7 @@ pub const NEEDED: &[(&str, &str)] = &[
     ("moved WAL", "wal.id.tmp after a write"),
     ("moved WAL", "member after creating wal.id.tmp"),
     ("moved WAL", "wal after renaming to wal.id"),
-    ("moved WAL", "member after creating wal"),
+    ("moved WAL", "member after creating wal.owner"),
     ("auto-TLS", "key.pem.tmp after a write"),
     ("auto-TLS", "cert.pem.tmp after a write"),
     ("auto-TLS", "peer after no change"),
@@ -41,6 +41,7 @@ pub const NEEDED: &[(&str, &str)] = &[
     ("restore", "snap after renaming to *-*.ckpt"),
     ("restore", "*-*.wal after a write"),
     ("restore", "wal after renaming to durable.marks"),
+    ("restore", "member after removing restoring"),
     ("conversion", "wal after renaming to etcdutl.wal"),
     ("log compression", "detcd-*-*-*-*-*.*.log.gz after a write"),
     ("log compression", "logs after creating detcd-*-*-*-*-*.*.log.gz"),
@@ -62,6 +63,9 @@ pub const NOT_NEEDED: &[&str] = &[
     "snap after renaming to db.tmp",
     "peer after renaming to cert.pem",
     "*.etcd after creating fixtures",
+    // These guard against a start on an unfinished restore or on a copy, for which nothing was acknowledged.
+    "member after creating restoring",
+    "wal.owner after a write",
     // This orders the ID before the symlink, which matters if the WAL's volume is then unmounted.
     "member after renaming to wal.id",
     // This orders the key before the certificate, which matters after a second interruption.
