@@ -16,6 +16,8 @@ pub struct Flags {
     pub member: NodeId,
     /// The number of initial members.
     pub founders: usize,
+    /// The URLs that the member asks, and without `--statefulset` the names of the other initial members.
+    pub known_peers: Vec<String>,
     /// Whether the flags rule out founding, as `--initial-cluster-state existing` does.
     pub joins: bool,
     /// `--initial-cluster-require-all`.
@@ -178,6 +180,12 @@ impl Report {
         let progress = |it: &Report| (it.incarnation != 0, it.has_history(), it.applied);
         let is_restored_since = other.is_freshly_restored() && self.is_from_flags();
         !self.is_apart_from(other) && !is_restored_since && progress(self) > progress(other)
+    }
+
+    /// Returns whether this is the cluster of the flags, or has one of their peers. An address may lead to any other.
+    pub(super) fn is_meant_by(&self, flags: &Flags) -> bool {
+        let mut labels = self.members.iter().flat_map(|member| member.peer_urls.iter().chain([&member.name]));
+        self.cluster == flags.cluster || labels.any(|label| flags.known_peers.contains(label))
     }
 
     /// Finds the starting member by its URLs, its initial ID or its addresses. Of several at one address, it is one

@@ -81,8 +81,9 @@ impl Evidence<'_> {
     fn without_data(&self) -> Decision {
         let best = self.best_report();
         let listed = best.and_then(|(peer, report)| self.by_report(peer, report));
+        let has_leader = best.is_some_and(|(_, report)| report.leader != NodeId(0));
         match (listed, self.directory) {
-            (Some(decision), _) if matches!(decision.rule, Rule::Added | Rule::Joining) => decision,
+            (Some(decision), _) if has_leader && matches!(decision.rule, Rule::Added | Rule::Joining) => decision,
             // Another answer may be newer, or may object.
             _ if self.answers.contains(&Answer::Pending) && !self.is_founding_under_way() => Rule::Asking.into(),
             (Some(decision), _) => decision,
@@ -126,7 +127,10 @@ impl Evidence<'_> {
         let is_surplus = flags.pods.as_ref().is_some_and(|pods| !pods.is_empty() && !pods.contains(&flags.member));
         let rule = match own {
             None if is_surplus => Rule::NotWanted,
-            None if flags.adds_itself && report.has_history() => Rule::AddsItself,
+            None if flags.adds_itself && report.has_history() => match self.is_meant(report) {
+                true => Rule::AddsItself,
+                false => Rule::OtherCluster,
+            },
             None if is_foreign => Rule::OtherCluster,
             None if self.is_overdue && !flags.adds_itself => Rule::NotAdded,
             None => Rule::NotListed,
@@ -228,7 +232,7 @@ impl Evidence<'_> {
             let history = (has_leader, report.incarnation != 0, !report.is_from_flags(), report.has_history());
             // Between equals, which only older releases send, the one that lists less decides less.
             let caution = own.map_or(2, |own| u8::from(own.has_started));
-            (is_saved && has_leader, is_added, self.is_related(report), history, caution)
+            (is_saved && has_leader, is_added, self.is_related(report), self.is_meant(report), history, caution)
         };
         self.reports().filter(|(_, it)| self.is_news(it) && is_newest(it)).max_by_key(|(_, it)| rank(it))
     }
@@ -240,6 +244,10 @@ impl Evidence<'_> {
             || self.reports().any(|(_, it)| it.cluster == report.cluster && it.find(self.flags).is_some())
     }
 
+    fn is_meant(&self, report: &Report) -> bool {
+        self.is_related(report) || report.is_meant_by(self.flags)
+    }
+
     /// Returns whether `report` may override what the directory says.
     fn is_news(&self, report: &Report) -> bool {
         match self.directory {
@@ -247,9 +255,12 @@ impl Evidence<'_> {
             Directory::Empty => self.flags.joins || report.has_history() || report.cluster == self.flags.cluster,
             Directory::Joining(saved) if saved.has_history() && saved.is_apart_from(report) => {
                 let is_live = self.leaders_of(report).next().is_some() || report.is_freshly_restored();
-                is_live && (self.is_related(report) || self.flags.adds_itself)
+                is_live && (self.is_related(report) || self.flags.adds_itself && self.is_meant(report))
             }
-            Directory::Joining(saved) => !saved.supersedes(report),
+            Directory::Joining(saved) => {
+                let had_served = saved.member(report.from).is_some_and(|peer| peer.has_started);
+                !saved.supersedes(report) || had_served && report.is_freshly_restored()
+            }
             // Its vote would help that peer to found a second cluster.
             _ => report.has_history(),
         }

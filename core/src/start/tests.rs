@@ -283,3 +283,33 @@ fn of_two_clusters_behind_one_service_at_most_one_is_ready() {
     assert!(!yields_service(&restored, &leaderless(started())) && !yields_service(&started(), &started()));
     assert!(yields_service(&started(), &recovered(OTHER, started())));
 }
+
+#[test]
+fn a_member_adds_itself_only_to_a_cluster_that_has_one_of_its_peers() {
+    let answers = &[Answer::Report(Report { cluster: OTHER, ..running(30, None) })];
+    for (peer, rule) in [("u2", Rule::AddsItself), ("m3", Rule::AddsItself), ("u7", Rule::OtherCluster)] {
+        let flags = &Flags { adds_itself: true, joins: true, known_peers: vec![peer.into()], ..flags(3) };
+        assert_eq!(decide(&Evidence { flags, directory: &Directory::Empty, answers, is_overdue: true }).rule, rule);
+    }
+}
+
+#[test]
+fn a_waiting_replacement_turns_to_a_second_restore_but_not_to_a_late_member_of_the_first() {
+    let restored = Report { has_writes: true, ..genesis(OURS) };
+    for (had_served, rule) in [(true, Rule::LateFounder), (false, Rule::Joining)] {
+        let mut saved = Report { from: OWN, ..recovered(OURS, started()) };
+        saved.members[1].has_started = had_served;
+        assert_eq!(decision(&Directory::Joining(saved), std::slice::from_ref(&restored)).0, rule);
+    }
+}
+
+#[test]
+fn the_first_answer_decides_only_if_it_has_a_leader() {
+    let joining = Directory::Joining(Report { from: OWN, ..started() });
+    for (directory, report, rule) in [(&joining, started(), Rule::Joining), (&Directory::Empty, added(), Rule::Added)] {
+        for (report, rule) in [(report.clone(), rule), (leaderless(report), Rule::Asking)] {
+            let answers = &[Answer::Report(report), Answer::Pending];
+            assert_eq!(decide(&Evidence { flags: &flags(3), directory, answers, is_overdue: false }).rule, rule);
+        }
+    }
+}

@@ -6,6 +6,7 @@
 //! added since. A start without the flag re-arms it.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::initial_cluster::same_urls;
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, Marker, performer};
 use crate::os::urls::Url;
-use crate::peers::{Dialer, Occupant, occupant};
+use crate::peers::{Dialer, Occupant, occupant, peer_urls};
 
 /// How long a listener may stay silent. A proxy needs several connect timeouts to find that its backend is gone.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
@@ -151,7 +152,9 @@ async fn check_unreachable(
     other: &pb::Member,
     dialer: &Dialer,
 ) -> Result<(), ForceError> {
-    for url in other.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()) {
+    // Members also find each other by their flags.
+    let configured = config.initial_cluster.iter().filter(|(name, _)| *name == other.name).flat_map(|(_, urls)| urls);
+    for url in BTreeSet::from_iter(peer_urls(other).into_iter().chain(configured.cloned())) {
         if is_own(config, &url, dialer).await {
             continue;
         }

@@ -1,6 +1,5 @@
 //! Gathers the evidence for [`detcd_core::start::decide`], and carries out its decision.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,9 +102,10 @@ impl Start {
                 force_new_cluster::check(config)?;
             }
             let founding = &config.with_wanted_founders(&survey.wanted);
-            let flags = &flags(founding, &survey.wanted);
             self.starting.announce(founding, &directory);
             survey.add(saved.iter().flat_map(Joining::other_peer_urls));
+            survey.add(self.starting.witnesses().into_iter());
+            let flags = &flags(founding, survey);
             let evidence = Evidence { flags, directory: &directory, answers: &survey.answers, is_overdue: false };
             let reason = decide(&evidence).rule;
             if reason != waiting.0 {
@@ -180,10 +180,10 @@ impl Start {
     /// Keeps the question open while a joining member has no snapshot. Returns if its next start would turn to another
     /// cluster, as after a force or a restore.
     pub async fn join_outdated(&self, published: &Published) {
-        let flags = &flags(&self.config, &(0..0));
         let mut survey = Survey::new(self);
         let saved = Joining::load(&self.config).ok().flatten();
         survey.add(saved.iter().flat_map(Joining::other_peer_urls));
+        let flags = &flags(&self.config, &survey);
         let lacks_state = || published.view().applied() == LogIndex(0) && published.view().founding() == 0;
         while let Some(saved) = saved.as_ref().filter(|_| lacks_state()).map(Joining::report) {
             if published.status().borrow().leader != NodeId(0) {
@@ -205,11 +205,14 @@ impl Start {
     }
 }
 
-/// `wanted` are the ordinals of `--statefulset`.
-fn flags(config: &Config, wanted: &Range<u32>) -> Flags {
+fn flags(config: &Config, survey: &Survey<'_>) -> Flags {
     let id_of = |url: Url| ids::member_id([url.to_string().as_str()], &config.cluster_token);
     let (cluster, founders) = config.members();
+    // The pods of all StatefulSets may have the same names.
+    let names =
+        founders.iter().map(|it| it.name.clone()).filter(|name| *name != config.name && config.stateful_set.is_none());
     Flags {
+        known_peers: survey.urls.iter().map(Url::to_string).chain(names).collect(),
         name: config.name.clone(),
         peer_urls: config.advertised_peer_urls().iter().map(Url::to_string).collect(),
         cluster,
@@ -223,7 +226,7 @@ fn flags(config: &Config, wanted: &Range<u32>) -> Flags {
         pods: config
             .stateful_set
             .as_ref()
-            .map(|set| wanted.clone().filter_map(|it| set.url_of(it)).map(id_of).collect()),
+            .map(|set| survey.wanted.clone().filter_map(|it| set.url_of(it)).map(id_of).collect()),
     }
 }
 
@@ -240,8 +243,8 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         _ => (true, "decided how to start"),
     };
     let hint = matches!(rule, Rule::OtherCluster | Rule::ClusterExists).then_some(
-        "start or add the members of that cluster; to found a new one instead, stop all listed members, and empty \
-         their data directories",
+        "start or add the members of that cluster, or update their peer URLs; to found a new one instead, stop all \
+         members, and empty their data directories, including member/unusable",
     );
     match is_usual {
         true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),

@@ -12,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use super::initial_cluster::same_urls;
 use super::start::Start;
 use crate::os::urls::Url;
-use crate::peers::{MemberList, ask_for_members, peer_urls};
+use crate::peers::{MemberList, Starting, ask_for_members, peer_urls};
 
 /// The pause between two requests to one URL.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -127,6 +127,9 @@ async fn ask(Start { config, dialer, starting, .. }: &Start, url: &Url) -> Reply
         let list = starting.received_from(url, dialer.host.now()).ok_or(error)?;
         io::Result::Ok((Answer::Report(list.report()), Some(list)))
     })?;
+    if let Answer::Empty { founds, .. } = &mut answer {
+        founds.take_if(|it| *it == Starting::ANY_RESTORED && config.backups.restore_from.is_some());
+    }
     let own = config.advertised_peer_urls();
     if let (Answer::Report(report), Some(MemberList { list, .. })) = (&mut answer, &list)
         && list.members.iter().all(|member| peer_urls(member) != own)

@@ -1,6 +1,6 @@
 //! What a member that has no state yet answers its peers, and what they tell it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ use crate::os::urls::Url;
 /// How long a member list counts that a peer has sent by itself.
 const FRESH_FOR: Duration = Duration::from_secs(10);
 
+/// Bounds the URLs that peers can make a starting member ask.
+const WITNESSES_MAX: usize = 16;
+
 /// The state that the start shares with the peer ports.
 #[derive(Default)]
 pub struct Starting(Mutex<State>);
@@ -26,11 +29,16 @@ struct State {
     /// `None` if the member has data.
     welcome: Option<Welcome>,
     genesis: Option<StoreView>,
+    /// The URLs of peers that have said, unasked, that this founder belongs to their cluster.
+    witnesses: BTreeSet<Url>,
     /// The last list from each URL that this member has failed to reach.
     received: BTreeMap<Url, Option<(Instant, MemberList)>>,
 }
 
 impl Starting {
+    /// The cluster that a member announces while it waits for a peer's `--restore-from`. It agrees to no empty one.
+    pub const ANY_RESTORED: ClusterId = ClusterId(u64::MAX);
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -48,7 +56,8 @@ impl Starting {
         };
         let mut state = self.lock();
         state.genesis = is_founder.then(|| StateMachine::genesis(cluster, &founders).view());
-        let cluster = if is_founder { cluster } else { ClusterId(0) };
+        let accepted = if config.backups.restore_from.is_some() { Starting::ANY_RESTORED } else { ClusterId(0) };
+        let cluster = if is_founder { cluster } else { accepted };
         state.welcome = verdict.map(|verdict| Welcome { verdict, cluster, local });
     }
 
@@ -67,10 +76,25 @@ impl Starting {
         received.filter(|(at, _)| now.since(*at) < FRESH_FOR).map(|(_, list)| list)
     }
 
+    /// Returns the peers that must be asked although the flags may not list them.
+    pub fn witnesses(&self) -> BTreeSet<Url> {
+        self.lock().witnesses.clone()
+    }
+
     pub(super) fn receive(&self, sent: &MemberList, now: Instant) {
-        let from = sent.report().from;
-        for url in sent.list.members.iter().filter(|member| member.id == from.0).flat_map(peer_urls) {
-            self.lock().received.entry(url).and_modify(|last| *last = Some((now, sent.clone())));
+        let report = sent.report();
+        let mut state = self.lock();
+        let local = state.welcome.map(|welcome| welcome.local.0);
+        let own = state.genesis.iter().flat_map(StoreView::members).find(|member| Some(member.id) == local);
+        let is_listed = own.is_some_and(|own| {
+            sent.list.members.iter().any(|member| member.name == own.name && peer_urls(member) == peer_urls(own))
+        });
+        for url in sent.list.members.iter().filter(|member| member.id == report.from.0).flat_map(peer_urls) {
+            if is_listed && report.has_history() && state.witnesses.len() < WITNESSES_MAX {
+                state.witnesses.insert(url.clone());
+                state.received.entry(url.clone()).or_default();
+            }
+            state.received.entry(url).and_modify(|last| *last = Some((now, sent.clone())));
         }
     }
 }

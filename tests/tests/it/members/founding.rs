@@ -124,3 +124,25 @@ fn one_stale_member_raises_the_metric_and_only_its_quorum_stops_a_new_cluster() 
     cluster.restart(0).expect("it keeps its cluster");
     write_everywhere(&cluster, &[0], "kept");
 }
+
+#[test]
+fn founders_heed_a_member_that_their_flags_do_not_list() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "precious");
+    let listed = [0, 1].map(|place| format!("m{}={}", place + 1, cluster.members()[place].peer_url())).join(",");
+    for place in [0, 1] {
+        cluster.kill(place);
+        empty(&cluster, place);
+        add_flags(&mut cluster, place, &["--initial-cluster", &listed]);
+    }
+    cluster.launch(0).expect("it starts");
+    wait_for_log(&cluster, 0, &format!("{}: is in cluster", cluster.members()[2].peer_url()));
+}
+
+#[test]
+fn a_member_that_waits_for_a_restore_agrees_to_no_empty_cluster() {
+    let mut cluster = three();
+    add_flags(&mut cluster, 1, &["--restore-from", "backup.db"]);
+    (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
+    wait_for_log(&cluster, 0, "is empty, but has other flags");
+}

@@ -80,4 +80,7 @@ fn a_cluster_whose_addresses_have_all_changed_finds_its_members_by_their_flags()
     cluster.start_all().expect("they elect a leader");
     write_everywhere(&cluster, &[0, 1, 2], "after");
     assert!(cluster.members()[0].log().contains("has another peer URL than the member list"));
+    cluster.kill(0);
+    add_flags(&mut cluster, 0, &["--force-new-cluster"]);
+    assert!(cluster.restart(0).is_err() && cluster.members()[0].log().contains("may still be running"));
 }
