@@ -18,9 +18,9 @@ pub const API_WAIT_MAX: Duration = Duration::from_secs(30);
 pub enum Size {
     /// The ordinals that it wants, at least one.
     Wants(Range<u32>),
-    /// It has no replicas, or is being deleted. The cluster is meant to stop as it is.
+    /// It has no replicas, is being deleted or is gone. The cluster is meant to stop as it is.
     Stopped,
-    /// The API refuses the request, or has no such object, as after an uninstallation.
+    /// The API refuses the request, as after an uninstallation, or while it restarts.
     Refused,
     /// The API does not answer.
     Unknown,
@@ -138,6 +138,7 @@ pub fn advise(size: &Size, pods: &[Pod]) -> Option<Advice> {
 pub fn awaits_removal(ordinal: u32, size: &Size, last: Option<&Size>, waited: Duration) -> bool {
     match (size, last) {
         (Size::Unknown, Some(last @ Size::Wants(_))) => last.is_surplus(Some(ordinal)) || waited < API_WAIT_MAX,
+        (Size::Refused, Some(last)) => last.is_surplus(Some(ordinal)),
         _ => size.is_surplus(Some(ordinal)),
     }
 }
@@ -207,12 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_api_ends_only_the_wait_of_a_pod_that_was_wanted() {
+    fn a_silent_or_refusing_api_ends_only_the_wait_of_a_pod_that_was_wanted() {
         let last = Some(&Size::Wants(0..3));
         assert!(awaits_removal(2, &Size::Unknown, last, Duration::ZERO));
         assert!(!awaits_removal(2, &Size::Unknown, last, API_WAIT_MAX));
         assert!(awaits_removal(3, &Size::Unknown, last, API_WAIT_MAX));
         assert!(!awaits_removal(3, &Size::Wants(0..4), last, Duration::ZERO));
-        assert!(!awaits_removal(3, &Size::Refused, last, Duration::ZERO));
+        assert!(!awaits_removal(3, &Size::Stopped, last, Duration::ZERO));
+        assert!(!awaits_removal(2, &Size::Refused, last, Duration::ZERO));
+        assert!(awaits_removal(3, &Size::Refused, last, API_WAIT_MAX));
     }
 }

@@ -3,7 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use detcd_core::wal::{MARKS_FILE, WAL_DIR, recorded_incarnation_id};
+
 use super::reclaim::SpaceReclaimer;
+use super::wal_dir;
 use crate::os::fs::{OpenMode, fs};
 use crate::os::host::Host;
 
@@ -23,9 +26,15 @@ pub(crate) fn next_name(data_dir: &Path, unix_s: u64) -> String {
     format!("lost-{}", times(data_dir).last().map_or(unix_s, |last| unix_s.max(last.saturating_add(1))))
 }
 
-/// Returns the names of all but the newest.
-pub(crate) fn outdated(data_dir: &Path) -> Vec<String> {
-    times(data_dir).iter().rev().skip(1).map(|time| format!("lost-{time}")).collect()
+/// Returns the names of the directories, oldest first.
+pub(crate) fn names(data_dir: &Path) -> Vec<String> {
+    times(data_dir).iter().map(|time| format!("lost-{time}")).collect()
+}
+
+/// Returns the cluster incarnation ID of the data in one of them, if it can be read.
+pub(crate) fn incarnation(data_dir: &Path, name: &str) -> Option<u64> {
+    let marks = wal_dir::path_of(data_dir, &data_dir.join(WAL_DIR).join(name), MARKS_FILE);
+    recorded_incarnation_id(&fs().read(&marks).ok()?)
 }
 
 /// Deletes the directories with this name. Large files are freed gradually.
@@ -46,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_older_directories_with_our_names_are_deleted() {
+    fn only_directories_with_our_names_are_deleted() {
         let root = tempfile::tempdir().expect("a folder");
         let names = ["wal/lost-9", "snap/lost-9", "wal/lost-10", "snap/lost-10", "wal/lost-8-keep", "wal/lost+found"];
         let dirs = names.map(|name| root.path().join("member").join(name));
@@ -55,7 +64,7 @@ mod tests {
             std::fs::write(dir.join("file"), "data").expect("written");
         }
         assert_eq!([5, 20].map(|now| next_name(root.path(), now)), ["lost-11", "lost-20"]);
-        assert_eq!(outdated(root.path()), ["lost-9"]);
+        assert_eq!(super::names(root.path()), ["lost-9", "lost-10"]);
         delete(&Host::start(), root.path(), "lost-9").expect("deleted");
         assert_eq!(dirs.map(|dir| dir.exists()), [false, false, true, true, true, true]);
     }

@@ -310,19 +310,25 @@ fn start_peer_tasks(
 /// Starts the tasks that do an operator's work, once the node has loaded.
 fn start_upkeep(config: &Config, calls: &Arc<Calls>, scaling: Option<Arc<Scaling>>) -> Vec<Task> {
     let users = config.accounts.clone().map(|it| DeclaredUsers::new(it, Arc::clone(calls), config.users.bcrypt_cost));
-    let mut tasks = vec![prune_lost(Arc::clone(calls), config.data_dir.clone()).boxed()];
+    let mut tasks = vec![prune_lost(Arc::clone(calls), config.data_dir.clone(), config.encryption.is_some()).boxed()];
     tasks.extend(users.map(|users| users.run().boxed()));
     tasks.extend(scaling.map(|scaling| scaling.run().boxed()));
     tasks.into_iter().map(|task| calls.host().spawn(after_loading(calls.published().status(), task))).collect()
 }
 
 /// Deletes all but the newest of the directories that were moved aside, once a linearizable read has shown that this
-/// directory has all committed data and is bound.
-async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf) {
-    for name in lost::outdated(&data_dir) {
+/// directory has all committed data and is bound. No key change rewrites them, so with encryption the newest goes too,
+/// if it has nothing that this cluster lacks.
+async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf, has_keys: bool) {
+    let mut names = lost::names(&data_dir);
+    let newest = names.pop().filter(|_| has_keys);
+    for name in names.into_iter().chain(newest.clone()) {
         let read = || calls.call(Caller::Member, Request::AuthStatus(Default::default()));
         while read().await.is_err() || calls.status().standing != Standing::Counts {
             calls.host().sleep(READY_RETRY_INTERVAL).await;
+        }
+        if Some(&name) == newest.as_ref() && lost::incarnation(&data_dir, &name) != Some(calls.view().founding()) {
+            return tracing::warn!(name, "data that was moved aside may be plaintext or under an old key; delete it");
         }
         let host = calls.host().clone();
         let data_dir = data_dir.clone();

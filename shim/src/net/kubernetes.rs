@@ -42,7 +42,7 @@ impl StatefulSet {
         StatefulSet { config, host, state: Mutex::default() }
     }
 
-    /// Returns the last result other than [`Size::Unknown`].
+    /// Returns the last result other than [`Size::Unknown`] and [`Size::Refused`].
     pub fn last_answer(&self) -> Option<Size> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).last_answer.clone()
     }
@@ -64,7 +64,7 @@ impl StatefulSet {
             }
             size
         });
-        if size != Size::Unknown {
+        if !matches!(size, Size::Unknown | Size::Refused) {
             state.last_answer = Some(size.clone());
         }
         size
@@ -91,7 +91,11 @@ impl StatefulSet {
 fn interpret(status: StatusCode, body: &[u8]) -> Result<Size, (Size, String)> {
     let object: Value = serde_json::from_slice(body).unwrap_or_default();
     if status != StatusCode::OK {
-        let size = if matches!(status.as_u16(), 401 | 403 | 404) { Size::Refused } else { Size::Unknown };
+        let size = match status.as_u16() {
+            401 | 403 => Size::Refused,
+            404 => Size::Stopped,
+            _ => Size::Unknown,
+        };
         return Err((size, format!("{status}: {}", object["message"].as_str().unwrap_or_default())));
     }
     let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
@@ -117,6 +121,7 @@ mod tests {
             (200, r#""spec":{}}"#, Size::Unknown),
             (429, r#""spec":{"replicas":3}}"#, Size::Unknown),
             (403, "", Size::Refused),
+            (404, "", Size::Stopped),
         ] {
             let body = format!(r#"{{"kind":"StatefulSet",{fields}"#);
             let result = interpret(StatusCode::from_u16(status).expect("a status"), body.as_bytes());

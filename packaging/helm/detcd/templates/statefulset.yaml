@@ -110,7 +110,7 @@ spec:
         - --listen-peer-urls={{ $peer }}://0.0.0.0:2380
         - --initial-advertise-peer-urls={{ $peer }}://$(POD).$(MEMBERS):2380
         - "--initial-cluster={{ join ",\\\n          " $founders }}"
-        - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
+        - --initial-cluster-state={{ ternary "new" "existing" (or .Values.bootstrap (not (empty .Values.restore.from))) }}
         # A pod that has lost its volume rejoins, a new one adds itself, and the leader removes surplus ones.
         - --auto-replace
         - --auto-join

@@ -213,3 +213,17 @@ fn a_recording_of_an_encrypted_member_needs_a_public_key_and_replays_without_the
     assert_eq!(Flight::of(&which).and_then(|flight| flight.run(&mut |line| report += line)), Ok(true));
     assert!(report.contains("from a checkpoint"), "{report}");
 }
+
+#[test]
+fn a_member_that_rejoins_with_a_key_keeps_no_plaintext_aside() {
+    let mut cluster = start(3, &["--auto-replace".into()]);
+    write(&cluster);
+    wait_for("the WAL", || leaks(&cluster));
+    wait_for("the members to meet", || cluster.has_met());
+    cluster.terminate(0).unwrap();
+    fs::write(cluster.members()[0].data_dir().join("member/replacing"), "").unwrap();
+    set_keys(&mut cluster, &[1]);
+    cluster.restart(0).unwrap();
+    assert!(cluster.members()[0].log().contains("moved this member's data aside"));
+    wait_for("the plaintext to go", || !leaks(&cluster));
+}
