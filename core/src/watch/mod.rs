@@ -23,9 +23,9 @@
 //!   requests that arrive while events wait for credit get a single response after those events; etcd responds after
 //!   the events that it has queued, or not at all. There is no response if the stream has no watchers, or has one that
 //!   starts at a future revision.
-//! - Created and canceled responses also wait for credit. If more than [`CONTROL_REPLIES_MAX`] are waiting, the client
-//!   is sending without reading, and its stream is closed with "too many requests". etcd stops reading the client's
-//!   requests instead; a driver can do likewise by not delivering requests while its writes are blocked.
+//! - Created and canceled responses also wait for credit. If more than [`CONTROL_REPLIES_MAX`] are waiting, and three
+//!   for each watcher, the client is sending without reading, and its stream is closed with "too many requests". etcd
+//!   stops reading the client's requests instead, which can deadlock a client while its writes are blocked.
 //!
 //! This module knows nothing about Raft, leases, permissions or other members.
 
@@ -67,7 +67,7 @@ use crate::time::{Instant, nanos};
 use crate::types::{Revision, StreamId};
 pub use crate::watch_message::{SharedEvent, WatchMessage};
 
-/// The maximum number of created and canceled responses that may wait for credit before their stream is closed.
+/// The number of created and canceled responses that may wait for credit, even on a stream without watchers.
 pub const CONTROL_REPLIES_MAX: usize = 1024;
 /// The minimum interval between progress notifications (contract, section 1.2).
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -284,7 +284,7 @@ impl WatchHub {
             state.credit = state.credit.saturating_sub_unsigned(reply.encoded_len() as u64);
             out.effects.push(Effect::Push { stream, batch: vec![reply.into()] });
         }
-        if self.streams[&stream].control.len() > CONTROL_REPLIES_MAX {
+        if self.streams[&stream].has_excess_replies() {
             self.end(stream, Status::TooManyRequests, out);
         } else {
             self.refresh(stream);
@@ -462,6 +462,7 @@ impl WatchHub {
         self.interests.add(&range, self.first_unmatched());
         let state = self.streams.get_mut(&stream).expect("the stream is open");
         state.watchers += 1;
+        state.watchers_peak = state.watchers_peak.max(state.watchers);
         state.compacted.remove(&id);
         if lagging {
             state.lagging.insert(id);

@@ -14,6 +14,9 @@ use crate::types::Revision;
 /// The ID of a watcher within its stream.
 pub(super) type WatchId = i64;
 
+/// A watcher may be created, canceled and created again before its client reads the first reply.
+const REPLIES_PER_WATCHER: u64 = 3;
+
 /// How many watchers that a compaction canceled are remembered per stream.
 const COMPACTED_MAX: usize = 1_024;
 
@@ -28,6 +31,8 @@ pub(super) struct Stream {
     pub next_id: WatchId,
     /// How many watchers it has.
     pub watchers: u64,
+    /// The most that it has had at once.
+    pub watchers_peak: u64,
     /// The watchers that have unsent events in the store.
     pub lagging: RoundRobin<WatchId>,
     /// The response for a large revision that is partly collected. The other watchers wait for it.
@@ -47,6 +52,11 @@ pub(super) struct Stream {
 }
 
 impl Stream {
+    /// Returns whether more replies wait than creating and canceling all its watchers at once can explain.
+    pub fn has_excess_replies(&self) -> bool {
+        self.control.len() as u64 > super::CONTROL_REPLIES_MAX as u64 + REPLIES_PER_WATCHER * self.watchers_peak
+    }
+
     /// Returns whether the stream has work to do once it has credit.
     pub fn is_pending(&self) -> bool {
         !self.control.is_empty() || !self.lagging.is_empty() || self.progress_asked || !self.progress_due.is_empty()

@@ -6,7 +6,7 @@ use crate::os::host::Host;
 /// The largest budget of the client connections, and of the gateway's JSON.
 pub const CONNECTION_BYTES_MAX: usize = 512 << 20;
 /// The largest budget of waiting requests, and of the credit of watch streams.
-const QUEUE_BYTES_MAX: usize = 128 << 20;
+pub(super) const QUEUE_BYTES_MAX: usize = 128 << 20;
 /// About twice the memory of an idle watch stream.
 const BYTES_PER_WATCH_STREAM: usize = 8 << 10;
 /// The limit that is assumed if there is none.
@@ -52,7 +52,7 @@ mod tests {
         for limit_bytes in [128 << 20, 256 << 20, 4 << 30, 1 << 40] {
             let it = Budgets::of(&Host::start(), Some(limit_bytes), 2 << 20);
             let bytes = it.log_bytes + 2 * (it.connection_bytes + it.queue_bytes) as u64 + it.watch_credit_bytes;
-            assert!(bytes <= limit_bytes / 2, "{it:?}");
+            assert!(bytes + it.connection_bytes as u64 / 4 <= limit_bytes / 2, "{it:?}");
         }
     }
 }

@@ -51,6 +51,8 @@ pub struct Calls {
     chunked_ranges_max: usize,
     /// One permit for each watch stream that may still be opened.
     pub streams_free: Arc<Semaphore>,
+    /// Each watch stream that has filled its window holds a clone, which counts them.
+    pub busy_streams: Arc<()>,
     pub budgets: Budgets,
     /// Whether clients are served only while authentication is enabled.
     pub requires_auth: bool,
@@ -136,6 +138,7 @@ impl Calls {
             next_stream: AtomicU64::new(1),
             calls_max,
             calls_free: Arc::new(Semaphore::new(calls_max)),
+            busy_streams: Arc::default(),
             long_reads_free: Arc::new(Semaphore::new(LONG_READS_MAX)),
             chunked_ranges_free: Arc::new(Semaphore::new(chunked_ranges_max)),
             chunked_ranges_max,

@@ -13,14 +13,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use detcd_core::Instant;
 use detcd_core::api::{Request, validate};
 use detcd_core::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 use detcd_core::types::CallId;
+use detcd_core::{Instant, MemoryUse};
 use prost::Message;
 
 use self::window::Window;
+use super::budgets::QUEUE_BYTES_MAX;
 
+/// Waiting requests never take the use of memory beyond this share of the limit, except within their own budget.
+const SPARE_BELOW_PERCENT: u64 = 70;
 /// The cost of a call, in a unit that is about the CPU time of one operation of a transaction, or of a KiB.
 const CALL_COST: u64 = 2;
 /// What a waiting request takes beside its message.
@@ -175,6 +178,8 @@ pub(crate) struct FairQueue<T> {
     turns_lead: i64,
     bytes: usize,
     bytes_max: usize,
+    /// The limit that free memory allows, which may be higher.
+    spare_bytes: usize,
 }
 
 impl<T> FairQueue<T> {
@@ -190,6 +195,7 @@ impl<T> FairQueue<T> {
             turns_lead: 0,
             bytes: 0,
             bytes_max: limits.bytes_max,
+            spare_bytes: 0,
         }
     }
 
@@ -235,6 +241,13 @@ impl<T> FairQueue<T> {
         self.calls.insert(call, Entry { queued, due, saturated: self.window.saturated });
     }
 
+    /// Lets a burst wait in half of the memory that is free below [`SPARE_BELOW_PERCENT`].
+    pub fn set_memory(&mut self, memory: MemoryUse) {
+        let others = memory.used_bytes.saturating_sub(self.bytes as u64);
+        let free = memory.share_bytes(SPARE_BELOW_PERCENT).saturating_sub(others);
+        self.spare_bytes = (free / 2).min(QUEUE_BYTES_MAX as u64) as usize;
+    }
+
     /// Returns the number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.calls.len()
@@ -242,7 +255,8 @@ impl<T> FairQueue<T> {
 
     /// Removes the newest request of the client that holds most, if the memory or the pending requests have run out.
     pub fn evict(&mut self, lacks_places: bool) -> Option<Queued<T>> {
-        let (_, largest) = self.holders.last().filter(|_| lacks_places || self.bytes > self.bytes_max)?;
+        let (_, largest) =
+            self.holders.last().filter(|_| lacks_places || self.bytes > self.bytes_max.max(self.spare_bytes))?;
         self.remove(*self.backlogs[largest].calls.last()?)
     }
 

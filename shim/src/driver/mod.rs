@@ -307,6 +307,9 @@ impl<B: IoBackend> Driver<B> {
             Item::Input { input, permit } => {
                 match &input {
                     Input::Cancel { call } if !self.calls.cancel(*call, now) => return,
+                    Input::Memory(memory) => {
+                        self.calls.set_memory(memory.with_reserve(self.node.view().deletion_bytes()))
+                    }
                     Input::Stream { stream, op: StreamOp::Close } => drop(self.streams.remove(stream)),
                     _ => {}
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use detcd_core::activity::Activity;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::types::CallId;
-use detcd_core::{Input, Instant};
+use detcd_core::{Input, Instant, MemoryUse};
 
 use super::Published;
 use super::fair_queue::{Client, FairQueue, Outcome, QueueLimits, Queued, Ticket};
@@ -41,6 +41,10 @@ pub(super) struct Pending {
 impl Pending {
     pub fn new(calls_max: usize, limits: QueueLimits) -> Pending {
         Pending { calls: BTreeMap::new(), calls_max, queues: [limits; 2].map(FairQueue::new) }
+    }
+
+    pub fn set_memory(&mut self, memory: MemoryUse) {
+        self.queues.iter_mut().for_each(|queue| queue.set_memory(memory));
     }
 
     /// Returns the most requests that may be pending.

@@ -16,7 +16,7 @@ use detcd_core::api::{ReadRequest, Status, validate};
 use detcd_core::types::Revision;
 use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
 use futures_util::TryStreamExt;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use super::SHORT_BYTES_MAX;
 use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release};
@@ -32,6 +32,8 @@ const BYTES_PER_INLINE_KEY: usize = 256;
 const BYTES_PER_SLICE_KEY: usize = 16;
 /// The memory that a waiting read is charged for its task and request, on top of its plan.
 const TICKET_BYTES: usize = 4 << 10;
+/// Waiting reads have 1/N of the budget again, because they wait when the running ones have left nothing.
+const WAITING_PARTS: usize = 4;
 /// How often a read that waits for memory evicts stalled responses.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that holds at most 1/N of the budget may use the budget's last quarter.
@@ -54,6 +56,8 @@ pub struct LargeReads {
     ledger: Mutex<Ledger>,
     /// Notified when a read releases memory.
     released: Notify,
+    /// The memory for waiting reads, in units of [`TICKET_BYTES`].
+    waiting_free: Semaphore,
 }
 
 #[derive(Default)]
@@ -125,6 +129,7 @@ impl LargeReads {
     pub fn new(calls: &Arc<Calls>, memory: Arc<Memory>, metrics: LargeReadMetrics) -> Arc<LargeReads> {
         Arc::new(LargeReads {
             calls: Arc::clone(calls),
+            waiting_free: Semaphore::new(memory.budget_bytes() / WAITING_PARTS / TICKET_BYTES),
             memory,
             piece_bytes: calls.host().limit(Limit::ResponsePiece, SHORT_BYTES_MAX),
             slices: Lanes::new(calls, metrics.busy_seconds.clone()),
@@ -259,10 +264,15 @@ impl Ticket {
     /// Waits until the read holds `bytes`, and holds `waiting_bytes` meanwhile. Fails at its deadline, or if they
     /// can never fit. Unless it answers a write, it also fails if not even a waiting read fits.
     async fn wait_for(&mut self, bytes: usize, waiting_bytes: usize) -> Result<(), Status> {
-        let (reads, has_written) = (Arc::clone(&self.reads), self.reader.has_written);
+        let reads = Arc::clone(&self.reads);
+        let has_written = self.reader.has_written;
         let host = reads.calls.host();
-        if bytes <= reads.memory.budget_bytes() / 2 && (self.hold(TICKET_BYTES + waiting_bytes, 0) || has_written) {
-            let (turn, time_left) = (Arc::clone(&self.turns.memory), self.deadline.since(host.now()));
+        let place =
+            reads.waiting_free.try_acquire_many(u32::try_from(1 + waiting_bytes / TICKET_BYTES).unwrap_or(u32::MAX));
+        let held_bytes = if place.is_ok() { 0 } else { TICKET_BYTES + waiting_bytes };
+        if bytes <= reads.memory.budget_bytes() / 2 && (self.hold(held_bytes, 0) || has_written) {
+            let turn = Arc::clone(&self.turns.memory);
+            let time_left = self.deadline.since(host.now());
             let held = async {
                 let _turn = turn.lock().await;
                 loop {

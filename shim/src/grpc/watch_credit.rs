@@ -6,6 +6,8 @@
 //! Credit cannot be taken back from a client that never reads, so the sum may exceed the total by a factor of 1 +
 //! ln(streams / streams with a full share), about 7 for 65,536. A stream may overrun its credit only to finish the
 //! current revision.
+//!
+//! Most streams are idle. So those that have once filled their window share the budget again, among themselves.
 
 /// The largest window of one stream. That suffices because a reading client's credit returns within one step of the
 /// node.
@@ -33,6 +35,11 @@ impl Credit {
     /// Creates the window of a stream that has just been granted `share_bytes` of credit.
     pub fn new(share_bytes: u64) -> Credit {
         Credit { window_bytes: share_bytes, owed_bytes: 0 }
+    }
+
+    /// Returns whether responses of this size may have used up the node's credit.
+    pub fn is_filled_by(&self, bytes: u64) -> bool {
+        bytes >= self.window_bytes - self.window_bytes / PORTION
     }
 
     /// Records that the client has read `bytes`. Once a quarter of the window has been read, returns the credit to

@@ -29,6 +29,9 @@ pub struct WatchResponses {
     /// The status that follows `batch`, if [`WatchResponses::waiting`] has come across it.
     end: Option<api::Status>,
     credit: Credit,
+    /// The bytes that the client has read since it last had to wait, and its place among the busy streams.
+    burst_bytes: u64,
+    busy: Option<Arc<()>>,
     /// Where to report how far the client has read, for the console.
     pub progress: Option<Arc<WatchProgress>>,
     /// The stream's permit under the limit on open streams. It is handed to the node with the close request.
@@ -55,6 +58,8 @@ impl WatchResponses {
             batch: VecDeque::new(),
             end: None,
             credit,
+            burst_bytes: 0,
+            busy: None,
             progress: None,
             permit: Some(permit),
         })
@@ -101,6 +106,7 @@ impl WatchResponses {
                 Poll::Ready(Some(Pushed::End(why))) => return Poll::Ready(Err(why)),
                 Poll::Ready(None) => return Poll::Ready(Err(api::Status::Stopped)),
                 Poll::Pending => {
+                    self.burst_bytes = 0;
                     self.progress.iter().for_each(|progress| progress.advance(Revision::MAX));
                     return Poll::Pending;
                 }
@@ -129,9 +135,12 @@ impl WatchResponses {
 
     fn taken(&mut self, bytes: u64) {
         let calls = &self.calls;
-        if let Some(bytes) =
-            self.credit.taken(bytes, || share_bytes(calls.budgets.watch_credit_bytes, calls.streams_open()))
-        {
+        self.burst_bytes += bytes;
+        if self.credit.is_filled_by(self.burst_bytes) {
+            self.busy.get_or_insert_with(|| Arc::clone(&calls.busy_streams));
+        }
+        let rivals = || self.busy.as_ref().map_or_else(|| calls.streams_open(), |busy| Arc::strong_count(busy) - 1);
+        if let Some(bytes) = self.credit.taken(bytes, || share_bytes(calls.budgets.watch_credit_bytes, rivals())) {
             calls.enqueue(Input::Stream { stream: self.stream, op: StreamOp::Credit(bytes) });
         }
     }

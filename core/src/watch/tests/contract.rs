@@ -386,15 +386,28 @@ fn a_long_response_is_fragmented_for_watchers_that_allow_it() {
     assert_eq!(bench.sent(), expected);
 }
 
+/// etcd #18879.
+#[test]
+fn many_watchers_are_created_and_canceled_at_once_while_their_stream_has_no_credit() {
+    let mut bench = Bench::new();
+    bench.open(STREAM, 0);
+    (0..3_000).for_each(|_| bench.create(watch("a")));
+    (1..3_000).for_each(|id| bench.cancel(id));
+    assert!(bench.out.effects.is_empty());
+    assert_eq!(bench.hub.watchers(), (1, 0));
+}
+
 #[test]
 fn a_client_that_asks_without_reading_is_refused_in_the_end() {
     let mut bench = Bench::new();
     bench.open(STREAM, 0);
-    for _ in 0..CONTROL_REPLIES_MAX {
+    for id in 0..CONTROL_REPLIES_MAX as i64 / 2 + 1 {
         bench.create(watch("a"));
+        bench.cancel(id);
     }
-    assert!(bench.out.effects.is_empty());
     bench.create(watch("a"));
+    assert!(bench.out.effects.is_empty());
+    bench.cancel(CONTROL_REPLIES_MAX as i64 / 2 + 1);
     let [Effect::EndStream { stream: STREAM, status: Status::TooManyRequests }] = bench.out.effects[..] else {
         panic!("the stream goes on: {:?}", bench.out.effects);
     };

@@ -234,3 +234,13 @@ fn the_window_opens_while_background_work_keeps_the_node_busy() {
     });
     assert_eq!(model.latencies[&1].last(), Some(&Duration::from_millis(101)));
 }
+
+#[test]
+fn a_burst_waits_beyond_the_budget_only_while_memory_is_free() {
+    for (used_bytes, refused) in [(10_000, 0), (60_000, 2_000)] {
+        let mut model = Model::new(10, 5);
+        model.queue.set_memory(MemoryUse { used_bytes, limit_bytes: 100_000 });
+        (0..20_000).for_each(|_| model.send(1, 2));
+        assert_eq!(model.refused[&1], refused);
+    }
+}

@@ -140,6 +140,20 @@ async fn the_responses_of_one_connection_do_not_wait_for_each_other_forever() {
     let ticket = |has_written| reads.ticket(Reader { connection: Arc::clone(&connection), revision: 1, has_written });
     let mut tickets = [true, false].map(ticket);
     assert!(tickets.iter_mut().all(|ticket| ticket.hold(BUDGET / 5, 0)));
+    reads.waiting_free.forget_permits(usize::MAX);
     let waits = tickets.map(async |mut ticket| ticket.wait_for(BUDGET / 5 * 2, BUDGET / 5).await);
     assert_eq!(futures_util::future::join_all(waits).await, [Ok(()), Err(Status::TooManyRequests)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_reads_waits_although_running_ones_hold_all_the_memory() {
+    let reads = large_reads(&FakeNode::new(1));
+    let connection = Arc::<Peer>::default();
+    let ticket = || reads.ticket(Reader { connection: Arc::clone(&connection), revision: 1, has_written: false });
+    let mut running = ticket();
+    assert!(running.hold(BUDGET / 2, 0));
+    let mut waits = Vec::from_iter((0..200).map(|_| Box::pin(async { ticket().wait_for(BUDGET / 8, 0).await })));
+    assert!(waits.iter_mut().all(|wait| futures_util::FutureExt::now_or_never(wait).is_none()));
+    drop(running);
+    assert!(futures_util::future::try_join_all(waits).await.is_ok());
 }

@@ -61,3 +61,15 @@ async fn a_dropped_stream_keeps_its_permit_until_the_node_has_closed_it() {
     drop(items);
     assert_eq!(fake.calls.streams_free.available_permits(), free);
 }
+
+#[tokio::test]
+async fn idle_streams_do_not_shrink_the_window_of_a_busy_one() {
+    let fake = FakeNode::new(1);
+    let mut streams = Vec::from_iter((0..2_000).map(|_| open(&fake)));
+    let full = streams[0].2;
+    let (busy, pushes, first) = streams.last_mut().expect("a stream");
+    assert!(*first < full / 4);
+    pushes.send(Pushed::Batch(vec![response(*first as usize)])).expect("the stream listens");
+    busy.next().await.expect("no error");
+    assert!(credits(&fake.take(), busy.stream())[0] >= full);
+}

@@ -29,6 +29,8 @@ const WINDOW_BYTES: u32 = 1 << 10;
 const REQUEST_BYTES_MAX: usize = 6 << 10;
 /// A read is large if it visits more than one key for this many bytes of a piece: 1,024 keys by default.
 const PIECE_BYTES_PER_KEY: usize = 256;
+/// One read can always wait for each of this many bytes of the budget.
+const BUDGET_BYTES_PER_WAITER: usize = 16 << 10;
 const STALL_MAX: Nanos = 5 * SECOND;
 const WRITE_WAIT_MAX: Nanos = 60 * SECOND;
 
@@ -74,6 +76,11 @@ impl<'a> Hoard<'a> {
     /// Makes reads that wait for memory, until none is left even for a request. Returns them with their starts.
     async fn exhaust(&self, drill: &Drill) -> DrillResult<Vec<(Nanos, Call)>> {
         let mut waiting = Vec::new();
+        let places = drill.world.settings.memory_budget_bytes / BUDGET_BYTES_PER_WAITER;
+        for _ in 0..places {
+            let call = self.session.request(RANGE, &all(drill)).await?;
+            waiting.push((drill.world.now(), call));
+        }
         loop {
             let mut call = self.session.request(RANGE, &all(drill)).await?;
             let began = drill.world.now();
@@ -81,7 +88,7 @@ impl<'a> Hoard<'a> {
                 Some(result) => break refused("a read without memory", result, Status::TooManyRequests)?,
                 None => waiting.push((began, call)),
             }
-            retry_unless!(waiting.len() < LARGE_BYTES >> 10, "any number of reads wait for memory");
+            retry_unless!(waiting.len() < places + (LARGE_BYTES >> 10), "any number of reads wait for memory");
         }
         Ok(waiting)
     }
@@ -91,20 +98,16 @@ impl<'a> Hoard<'a> {
 /// at once if there is none for their request. Reads that are not large are served all the same.
 pub(super) async fn large_reads(drill: &Drill) -> DrillResult {
     skip_unless(!drill.world.compacts_itself())?;
-    let (mut hoard, bytes, _) = Hoard::half(drill).await?;
-    let (count, can_wait) =
-        (hoard.reads.len(), drill.world.settings.memory_budget_bytes / 2 % bytes >= REQUEST_BYTES_MAX);
-    if can_wait {
-        let mut call = hoard.session.request(RANGE, &all(drill)).await?;
-        let early = within(SECOND, call.next()).await.map(|result| result.map(drop));
-        ensure!(early != Some(Ok(())), "a connection holds more than half of the memory for reads");
-        hoard.reads.pop();
-        expect("the keys of a read that has waited", call.receive::<pb::RangeResponse>().await?.kvs.len(), KEYS + 1)?;
-        call.finish().await?;
-        hoard.grow_to(drill, count).await?;
-    }
+    let (mut hoard, ..) = Hoard::half(drill).await?;
+    let count = hoard.reads.len();
+    let mut call = hoard.session.request(RANGE, &all(drill)).await?;
+    let early = within(SECOND, call.next()).await.map(|result| result.map(drop));
+    ensure!(early != Some(Ok(())), "a connection holds more than half of the memory for reads");
+    hoard.reads.pop();
+    expect("the keys of a read that has waited", call.receive::<pb::RangeResponse>().await?.kvs.len(), KEYS + 1)?;
+    call.finish().await?;
+    hoard.grow_to(drill, count).await?;
     let waiting = hoard.exhaust(drill).await?;
-    retry_unless!(!can_wait || !waiting.is_empty(), "no read waits for memory");
     check_which_are_large(drill, &hoard.session).await?;
     for (began, mut call) in waiting {
         check_wait(drill, began, drill.request_timeout(), &mut call, Status::TooManyRequests).await?;
@@ -193,17 +196,14 @@ fn too_many_requests() -> End {
 pub(super) async fn shared_read_memory(drill: &Drill) -> DrillResult {
     let shared_bytes = drill.world.settings.memory_budget_bytes / 4 * 3;
     let (mut first, bytes, began) = Hoard::half(drill).await?;
-    // The read must have memory to wait with.
-    if shared_bytes % bytes >= REQUEST_BYTES_MAX {
-        let _second = Hoard::new(drill, shared_bytes / bytes - first.reads.len()).await?;
-        drill.sleep_after(began, STALL_MAX / 2).await;
-        let mut call = drill.grpc().await?.request(RANGE, &all(drill)).await?;
-        let stall_max = drill.true_time(drill.machine, STALL_MAX);
-        drill.check_timeout("the wait for shared memory", began, stall_max, call.next()).await??;
-        let (_, end) = first.reads.remove(0).resume().rest().await;
-        retry_unless!(end.has_code(Code::ResourceExhausted), "a response that holds up another ends with {end:?}");
-    }
-    drop(first);
+    let second = Hoard::new(drill, shared_bytes / bytes - first.reads.len()).await?;
+    drill.sleep_after(began, STALL_MAX / 2).await;
+    let mut call = drill.grpc().await?.request(RANGE, &all(drill)).await?;
+    let stall_max = drill.true_time(drill.machine, STALL_MAX);
+    drill.check_timeout("the wait for shared memory", began, stall_max, call.next()).await??;
+    let (_, end) = first.reads.remove(0).resume().rest().await;
+    retry_unless!(end.has_code(Code::ResourceExhausted), "a response that holds up another ends with {end:?}");
+    drop([first, second]);
     drill.clean_up().await
 }
 
