@@ -12,11 +12,13 @@ mod verifier;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use detcd_wire::Peer;
 use rustls::pki_types::ServerName;
+use tokio::sync::Mutex;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tokio_util::either::Either;
 
@@ -43,8 +45,10 @@ pub enum Http {
 /// Accepts and initiates TLS connections, reloading the certificate files when they change.
 pub struct Tls {
     host: Host,
-    config: TlsConfig,
-    current: Mutex<Current>,
+    config: Arc<TlsConfig>,
+    current: Arc<Mutex<Current>>,
+    /// How many checks of the files have begun.
+    checks: AtomicU64,
 }
 
 /// The metadata of the TLS files at the last check, whether all of them loaded, and the configurations in use.
@@ -53,6 +57,29 @@ struct Current {
     were_good: bool,
     contents: Contents,
     loaded: Loaded,
+}
+
+impl Current {
+    /// Reloads the files that have changed. This blocks.
+    fn reload(&mut self, config: &TlsConfig) -> Loaded {
+        let stamps = FileStamps::of(config);
+        let are_new = stamps != self.stamps;
+        // After a failure, retry even unchanged files: the cause may be transient, such as a lack of file descriptors.
+        if are_new || !self.were_good {
+            let errors = self.contents.read(config);
+            self.stamps = stamps;
+            self.were_good = errors.is_empty();
+            self.loaded = Loaded::new(config, &self.contents).expect("suites and versions fit, as before");
+            if errors.is_empty() {
+                tracing::info!("reloaded the TLS files");
+            } else if are_new {
+                for error in errors {
+                    tracing::warn!(%error, "failed to reload a TLS file; using its previous contents until fixed");
+                }
+            }
+        }
+        self.loaded.clone()
+    }
 }
 
 /// An unusable TLS file or setting. It displays as one line that names the flag.
@@ -77,29 +104,20 @@ impl Tls {
             return Err(error);
         }
         let loaded = Loaded::new(&config, &contents)?;
-        let current = Mutex::new(Current { stamps, were_good: true, contents, loaded });
-        Ok(Arc::new(Tls { host, config, current }))
+        let current = Arc::new(Mutex::new(Current { stamps, were_good: true, contents, loaded }));
+        Ok(Arc::new(Tls { host, config: Arc::new(config), current, checks: AtomicU64::new(0) }))
     }
 
-    /// Returns the current configurations, reloading changed files first. The check costs about 1% of a handshake.
-    fn current(&self) -> Loaded {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamps = FileStamps::of(&self.config);
-        let are_new = stamps != current.stamps;
-        // After a failure, retry even unchanged files: the cause may be transient, such as a lack of file descriptors.
-        if are_new || !current.were_good {
-            let errors = current.contents.read(&self.config);
-            (current.stamps, current.were_good) = (stamps, errors.is_empty());
-            current.loaded = Loaded::new(&self.config, &current.contents).expect("suites and versions fit, as before");
-            if errors.is_empty() {
-                tracing::info!("reloaded the TLS files");
-            } else if are_new {
-                for error in errors {
-                    tracing::warn!(%error, "failed to reload a TLS file; using its previous contents until fixed");
-                }
-            }
+    /// Returns the configurations as of a check of the files that began after this call. It runs on another thread,
+    /// so that a stalled mount stops only handshakes. Those that wait together share one check.
+    async fn current(&self) -> Loaded {
+        let earlier_checks = self.checks.load(Ordering::SeqCst);
+        let mut current = Arc::clone(&self.current).lock_owned().await;
+        if self.checks.fetch_max(earlier_checks + 1, Ordering::SeqCst) > earlier_checks {
+            return current.loaded.clone();
         }
-        current.loaded.clone()
+        let config = Arc::clone(&self.config);
+        self.host.spawn_blocking(move || current.reload(&config)).await
     }
 
     /// Performs the server side of a handshake, and returns the stream with the client's address and certificate. A
@@ -113,7 +131,7 @@ impl Tls {
         address: Option<SocketAddr>,
         preferred: Http,
     ) -> io::Result<(server::TlsStream<Stream>, Peer)> {
-        let mut server = self.current().server.expect("checked: a port with TLS has a certificate");
+        let mut server = self.current().await.server.expect("checked: a port with TLS has a certificate");
         if preferred == Http::One {
             Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|name| name == b"h2");
         }
@@ -145,7 +163,7 @@ impl Tls {
     where
         S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
     {
-        let mut client = self.current().client;
+        let mut client = self.current().await.client;
         if http == Http::Two {
             Arc::make_mut(&mut client).alpn_protocols = vec![b"h2".to_vec()];
         }
@@ -180,4 +198,30 @@ pub(crate) fn describe_error(error: io::Error) -> io::Error {
         }
         _ => return error,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
+    use super::*;
+
+    /// Reading a FIFO blocks until it is written, which a task on the same thread does here.
+    #[tokio::test]
+    async fn a_stalled_file_blocks_no_other_task_and_waiting_handshakes_share_a_check() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ca");
+        let pem = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap().cert.pem();
+        std::fs::write(&path, &pem).unwrap();
+        let trusted_cas = Some(FlagFile { flag: "trusted-ca-file", path: path.clone() });
+        let tls = Tls::new(Host::start(), TlsConfig { trusted_cas, ..TlsConfig::default() }).unwrap();
+        std::fs::rename(&path, path.with_extension("old")).unwrap();
+        mkfifoat(CWD, &path, Mode::RWXU).unwrap();
+        let recover = async {
+            std::fs::write(&path, &pem).unwrap();
+            std::fs::rename(path.with_extension("old"), &path).unwrap();
+        };
+        tokio::join!(biased; tls.current(), tls.current(), tls.current(), recover);
+        assert_eq!(tls.checks.load(Ordering::SeqCst), 2);
+    }
 }
