@@ -173,19 +173,19 @@ impl Opening {
     ) -> Result<Opened, HaltReason> {
         if let Stage::Writer(opening) = &mut self.stage {
             if self.reading.reads.has(op) {
-                self.reading.reads.disk_done(op, result)?;
+                self.reading.reads.disk_done(op, result);
             } else if !opening.directory_id.disk_done(op, &result, &mut self.reading.disk)? {
                 opening.writer.on_disk_done(op, &result, &mut self.reading.disk)?;
             }
             return self.advance(out);
         }
-        self.reading.reads.disk_done(op, result)?;
+        self.reading.reads.disk_done(op, result);
         if self.feed(out)? { self.advance(out) } else { Ok(Opened::NotYet(self)) }
     }
 
     /// Passes the requested read to the current stage. Returns false if it has not completed yet.
     fn feed(&mut self, out: &mut Outputs) -> Result<bool, HaltReason> {
-        let Some((file, bytes)) = self.reading.reads.take() else { return Ok(false) };
+        let Some((file, bytes)) = self.reading.reads.take()? else { return Ok(false) };
         self.reading.read_bytes += bytes.len() as u64;
         let fed = match &mut self.stage {
             Stage::Log(recovery) => {

@@ -20,14 +20,14 @@ pub(super) struct ReadAhead {
     file: FileName,
     reads: VecDeque<Read>,
     /// All outstanding reads, including those whose data is no longer needed.
-    in_flight: Vec<(DiskOp, FileName)>,
+    in_flight: Vec<DiskOp>,
 }
 
 struct Read {
     op: DiskOp,
     offset: u64,
     end: u64,
-    data: Option<Bytes>,
+    result: Option<Result<DiskReply, DiskError>>,
 }
 
 impl ReadAhead {
@@ -54,13 +54,13 @@ impl ReadAhead {
 
     fn issue(&mut self, offset: u64, len: u64, disk: &mut DiskQueue) {
         let op = disk.issue(DiskAction::Read { file: self.file.clone(), offset, len });
-        self.reads.push_back(Read { op, offset, end: offset + len, data: None });
-        self.in_flight.push((op, self.file.clone()));
+        self.reads.push_back(Read { op, offset, end: offset + len, result: None });
+        self.in_flight.push(op);
     }
 
     /// Returns whether `op` is an outstanding read.
     pub(super) fn has(&self, op: DiskOp) -> bool {
-        self.in_flight.iter().any(|(read, _)| *read == op)
+        self.in_flight.contains(&op)
     }
 
     /// Returns whether the disk has completed all reads.
@@ -68,23 +68,38 @@ impl ReadAhead {
         self.in_flight.is_empty()
     }
 
-    /// Stores the result of a read.
-    pub(super) fn disk_done(&mut self, op: DiskOp, result: Result<DiskReply, DiskError>) -> Result<(), HaltReason> {
-        let at = self.in_flight.iter().position(|(read, _)| *read == op).expect("only reads are in flight");
-        let (_, file) = self.in_flight.remove(at);
-        let DiskReply::Data(data) = result.map_err(|error| read_failed(&file, error))? else {
-            unreachable!("a read gives data")
-        };
+    /// Stores the result of a read. An error counts only once recovery needs those bytes.
+    pub(super) fn disk_done(&mut self, op: DiskOp, result: Result<DiskReply, DiskError>) {
+        let at = self.in_flight.iter().position(|read| *read == op).expect("only reads are in flight");
+        self.in_flight.remove(at);
         if let Some(read) = self.reads.iter_mut().find(|read| read.op == op) {
-            read.data = Some(data);
+            read.result = Some(result);
         }
-        Ok(())
     }
 
     /// Returns the file and the data of the requested read, if it has completed.
-    pub(super) fn take(&mut self) -> Option<(FileName, Bytes)> {
-        let data = self.reads.front_mut()?.data.take()?;
+    pub(super) fn take(&mut self) -> Result<Option<(FileName, Bytes)>, HaltReason> {
+        let Some(result) = self.reads.front_mut().and_then(|read| read.result.take()) else { return Ok(None) };
         self.reads.pop_front();
-        Some((self.file.clone(), data))
+        let DiskReply::Data(data) = result.map_err(|error| read_failed(&self.file, error))? else {
+            unreachable!("a read gives data")
+        };
+        Ok(Some((self.file.clone(), data)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_read_halts_only_when_its_bytes_are_needed() {
+        let mut ahead = ReadAhead { reads_max: 2, file: "".into(), reads: VecDeque::new(), in_flight: Vec::new() };
+        let listing = Listing { files: vec![("file".into(), 2)] };
+        ahead.request("file".into(), 0, 1, &listing, &mut DiskQueue::default());
+        ahead.disk_done(ahead.in_flight[1], Err(DiskError::Io("bad sector".into())));
+        ahead.disk_done(ahead.in_flight[0], Ok(DiskReply::Data("a".into())));
+        assert!(matches!(ahead.take(), Ok(Some((_, data))) if data == "a"));
+        assert!(ahead.take().is_err());
     }
 }
