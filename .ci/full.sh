@@ -40,6 +40,12 @@ section_catalogue() {
     done
 }
 
+# The simulated tests that the gate runs with fewer cases.
+section_thorough() {
+    DETCD_THOROUGH=1 cargo test --locked --workspace --tests -- a_small_cluster_survives a_right_history_stays \
+        a_connected_quorum_keeps runs_with_pauses_and_partitions old_disks:: a_long_history_takes
+}
+
 # Whole servers in simulation, each seed twice to check determinism.
 section_servers() {
     programs

@@ -99,9 +99,9 @@ section_test() {
     time cargo test --workspace --locked --no-fail-fast
 }
 
-# One seed of each scenario, with the binary of `build`; `catalogue` runs forty. The seed is fixed, so a
+# One seed of the broadest scenarios, with the binary of `build`; `catalogue` runs forty of all. The seed is fixed, so a
 # failure is due to the change. `cargo run --release` draws fresh ones.
 section_scenarios() {
     programs
-    target/debug/detcd-sim run --seed 0 --out target/ci/failures
+    target/debug/detcd-sim run swarm drills archive changing-members users --seed 0 --out target/ci/failures
 }

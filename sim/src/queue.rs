@@ -105,7 +105,7 @@ impl<E> Queue<E> {
         let next = self.bucket + 1;
         self.bucket = match self.soon_len {
             0 => next.max(time(self.later.peek()?.0) >> BUCKET_BITS),
-            _ => next,
+            _ => (next..next + BUCKETS).find(|it| !self.soon[bucket_index(*it)].is_empty()).expect("one has events"),
         };
         // `now` is empty, so swapping it with the new bucket reuses its allocation.
         let present = &mut self.soon[bucket_index(self.bucket)];

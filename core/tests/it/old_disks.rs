@@ -123,9 +123,9 @@ fn outcome(number: u64) -> (bool, bool) {
 
 #[test]
 fn nothing_is_lost_over_an_old_disk_without_a_word() {
-    let outcomes: Vec<(bool, bool)> = (0..200).map(outcome).collect();
+    let outcomes: Vec<(bool, bool)> = (0..crate::sized(60, 200)).map(outcome).collect();
     let silent = outcomes.iter().position(|(is_lost, is_reported)| *is_lost && !is_reported);
     assert_eq!(silent, None, "something is gone, and nobody says so");
     let lost = outcomes.iter().filter(|(is_lost, _)| *is_lost).count();
-    assert!(lost > 3, "{lost} losses are too few to be sure");
+    assert!(lost as u64 > crate::sized(1, 3), "{lost} losses are too few to be sure");
 }

@@ -39,11 +39,15 @@ fn swept(scenario: &str, args: &[&str]) -> Value {
 
 #[test]
 fn a_small_cluster_survives_a_crash_at_any_moment_of_any_member() {
+    let max = crate::sized(50, 200);
     let mut torn = 0;
     for node in ["1", "2", "3"] {
-        let swept = swept(SMALL, &["--node", node, "--max", "200"]);
-        assert!(swept["runs"].as_u64().is_some_and(|runs| runs > 150 && swept["outcomes"]["tried"] == runs), "{swept}");
-        assert!(swept["moments"]["tried"].as_u64().is_some_and(|moments| moments > 30), "{swept}");
+        let swept = swept(SMALL, &["--node", node, "--max", &max.to_string()]);
+        assert!(
+            swept["runs"].as_u64().is_some_and(|runs| runs > max * 3 / 4 && swept["outcomes"]["tried"] == runs),
+            "{swept}"
+        );
+        assert!(swept["moments"]["tried"].as_u64().is_some_and(|moments| moments > max * 3 / 20), "{swept}");
         torn += swept["marks"]["wal: a torn tail was cut"].as_u64().unwrap_or(0);
     }
     assert!(torn > 0, "no crash tore a record");

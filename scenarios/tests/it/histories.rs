@@ -175,7 +175,7 @@ fn a_right_history_stays_right_without_witness_or_numbers_and_when_it_is_exporte
         let output = Command::new(env!("CARGO_BIN_EXE_detcd-sim")).args(words.split(' ')).current_dir(&folder).output();
         String::from_utf8(output.expect("it can be run").stdout).expect("text")
     };
-    for seed in 0..3 {
+    for seed in 0..crate::sized(1, 3) {
         let whole = said(&format!("record swarm --seed {seed}"));
         for fields in [&[][..], &["header", "create_revision", "mod_revision", "version"]] {
             let lines = whole.lines().filter(|line| !line.contains(r#""event":"revision""#)).map(|line| {

@@ -1,6 +1,6 @@
 //! Tests the lock workload: workers acquire locks, lose them and become idle, and removing a session affects no other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use detcd_sim::check::{Checker, Interest, Violation};
 use detcd_sim::history::Nanos;
@@ -60,11 +60,13 @@ fn without_faults_many_own_the_lock_in_the_order_in_which_they_asked() {
 
 #[test]
 fn workers_pause_lose_the_lock_and_write_no_more() {
-    let marks: BTreeMap<&str, u64> =
-        (0..12).flat_map(|seed| run(&scenario(""), seed, &RunOptions::default()).marks).collect();
-    for mark in ["lock: a former owner could not write", "lock: a waiter lost its lease in the queue"] {
-        assert!(marks.contains_key(mark), "{mark}: {marks:?}");
-    }
+    let mut missing = vec!["lock: a former owner could not write", "lock: a waiter lost its lease in the queue"];
+    let has_all = (0..12).any(|seed| {
+        let marks = run(&scenario(""), seed, &RunOptions::default()).marks;
+        missing.retain(|mark| !marks.contains_key(mark));
+        missing.is_empty()
+    });
+    assert!(has_all, "{missing:?}");
 }
 
 #[test]
@@ -91,7 +93,7 @@ fn runs_with_pauses_and_partitions_pass_and_are_deterministic() {
     let faults = "[[faults]]\nkind = \"isolate\"\nplace = \"leader\"\nper_minute = 12\nduration_ms = 2_000\n\
                   [[faults]]\nkind = \"pause\"\nplace = \"any\"\nper_minute = 8\nduration_ms = 3_000\n";
     let scenario = scenario(faults);
-    for seed in 0..4 {
+    for seed in 0..crate::sized(1, 4) {
         let report = run(&scenario, seed, &RunOptions::default());
         assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
         assert_eq!(run(&scenario, seed, &RunOptions::default()).digest, report.digest);

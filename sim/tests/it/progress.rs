@@ -32,8 +32,9 @@ fn a_connected_quorum_that_commits_nothing_is_a_liveness_violation() {
 #[test]
 fn a_connected_quorum_keeps_committing_during_a_long_partition() {
     for (nodes, kind) in [(5, "isolate"), (5, "bridge"), (5, "ring"), (4, "ring"), (5, "one-way-cut")] {
-        for seed in 0..4 {
-            let (options, mut is_cut) = (RunOptions { worded: Some(0..0), ..RunOptions::default() }, false);
+        for seed in 0..crate::sized(1, 4) {
+            let options = RunOptions { worded: Some(0..0), ..RunOptions::default() };
+            let mut is_cut = false;
             let report = detcd_sim::run_traced(&scenario(&partition(nodes, kind)), seed, &options, &mut |line| {
                 is_cut |= line.facts.fault.is_some() && !line.facts.cut.is_empty();
             });
