@@ -153,6 +153,7 @@ section_upgrade() {
         build_released $commit
         DETCD_RELEASED_BIN=$PWD/target/released/$commit/detcd integration restarts::upgrade::
     done
+    python3 -B tests/procedures/upgrade.py target/debug/detcd target/released/$released/detcd
 }
 
 # Unpacks a commit into target/released/COMMIT, and builds its `detcd` there.
