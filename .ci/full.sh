@@ -86,7 +86,7 @@ section_real() {
     # It is a race, which not every run hits.
     for seed in 1 2 3 4 5; do
         "${real[@]}" testbed/real/scenarios/paused-leader.toml --server target/ci/etcd/etcd --seed $seed \
-            >target/ci/real.log || break
+            >target/ci/real.log || [ $? -eq 4 ] || break
     done
     grep 'leases violated.*too early' target/ci/real.log
 }

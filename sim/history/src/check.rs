@@ -115,6 +115,8 @@ impl CheckReport {
             self.finding = violation.finding;
         } else if self.acknowledged + self.refused + self.events == 0 {
             self.detail = Some("no request got a response".into());
+        } else if self.acknowledged + self.events == 0 {
+            self.detail = Some("every response was a refusal".into());
         } else if self.unjudged.contains_key(UNDECIDED) {
             self.detail = Some("the linearizability search reached its work limit".into());
         }

@@ -32,7 +32,7 @@ pub struct Outcome {
     checked: CheckReport,
     ending: Option<Ending>,
     is_interrupted: bool,
-    /// Why the run has tested nothing, if the scenario declares faults and none took place.
+    /// Why the run has tested too little.
     inconclusive: Option<&'static str>,
     /// Where the files are, if they were kept.
     directory: Option<PathBuf>,
@@ -84,9 +84,15 @@ impl Outcome {
         history.ending = history.ending.or(ending_of(&run));
         let (checked, ending) = (history.checked.clone(), history.ending.clone());
         let has_faults = source.scenario.settled(setup.seed).faults.is_some_and(|faults| !faults.is_empty());
-        let inconclusive = (has_faults && run.faults.is_empty() && ending.is_none() && !is_interrupted)
-            .then_some("inconclusive: none of the scenario's faults took place");
-        let outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive, directory: None };
+        let is_idle = has_faults && run.faults.is_empty();
+        let has_passed = ending.is_none() && !is_interrupted;
+        let mut outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive: None, directory: None };
+        // The minima are for the whole scenario.
+        let is_short = !outcome.run.shortfalls.is_empty() && outcome.left_out().is_none();
+        let inconclusive = is_idle.then_some("inconclusive: none of the scenario's faults took place");
+        let inconclusive =
+            inconclusive.or(is_short.then_some("inconclusive: [expect] is not met")).filter(|_| has_passed);
+        outcome.inconclusive = inconclusive;
         if !keep && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
             let removed = std::fs::remove_dir_all(&directory);
             return removed.map(|()| outcome).map_err(|error| UsageError(format!("{}: {error}", directory.display())));

@@ -26,7 +26,7 @@ pub(super) struct Lease {
     pub ttl_s: i64,
     pub keys: BTreeSet<Bytes>,
     /// The directory of its first key, or that key if it has no slash. Leases of one purpose share it.
-    directory: Bytes,
+    pub directory: Bytes,
     /// The connections that have used it. A client may have one to each member.
     pub clients: BTreeSet<ClientId>,
     pub is_renewed: bool,
@@ -298,6 +298,10 @@ impl Leases {
         let with_keys = self.live.values().filter(|lease| !lease.keys.is_empty());
         let mut roles = with_keys.flat_map(|lease| self.current_roles(lease));
         roles.any(|role| role.when() == When::Lease && self.roles.get(&role) != Some(&true))
+    }
+
+    pub(super) fn is_renewed(&self, id: i64) -> bool {
+        self.live.get(&id).is_some_and(|lease| lease.is_renewed)
     }
 
     /// Returns whether a lease exists, and is in the state `when`.

@@ -64,6 +64,10 @@ pub(crate) struct CallFaults {
     is_in_case: bool,
     /// Whether calls between two such `begin`s were taken for setup, because no `heal` ended them.
     pub has_dropped_calls: bool,
+    /// Whether a `begin` has followed a `heal`, which has cancelled the planned faults for good.
+    pub has_resumed: bool,
+    /// By case, fault and sort of call, whether that fault has hit such a call.
+    sorts: BTreeMap<(usize, FaultKind, String), bool>,
     begins: usize,
     counts: BTreeMap<&'static str, u32>,
 }
@@ -76,11 +80,13 @@ impl CallFaults {
     /// Marks the end of a setup, whose calls get no faults. An earlier case that has ended with `heal` keeps its own.
     /// A framework's `begin` is provisional: the test may have more setup.
     pub fn begin(&mut self, is_provisional: bool) {
+        self.has_resumed |= self.is_healed;
         let is_case_over = std::mem::take(&mut self.is_healed) && self.has_begun();
         if let Some(fitting) = self.fitting.as_mut().filter(|_| !is_case_over) {
             let dropped = fitting.extract_if(.., |(fault, _)| fault.call.begins == self.begins).count();
             self.has_dropped_calls |= self.is_in_case && dropped > 0;
         }
+        self.sorts.retain(|(begins, ..), _| is_case_over || *begins != self.begins);
         self.is_in_case = !is_provisional;
         self.counts.clear();
         self.begins += 1;
@@ -115,6 +121,18 @@ impl CallFaults {
         self.armed.iter().position(is_due).map(|index| self.armed.remove(index)).is_some()
     }
 
+    /// Notes whether a fault that fits a call has hit it, unless the call belongs to a setup or to final assertions.
+    pub fn note(&mut self, kind: FaultKind, call: CallName, request: &Request, is_hit: bool) {
+        if !self.is_healed && call.begins == self.begins {
+            *self.sorts.entry((call.begins, kind, sort_of(request))).or_default() |= is_hit;
+        }
+    }
+
+    /// Returns what [`CallFaults::note`] has collected.
+    pub fn sorts(&self) -> impl Iterator<Item = (FaultKind, &str, bool)> {
+        self.sorts.iter().map(|((_, kind, sort), is_hit)| (*kind, sort.as_str(), *is_hit))
+    }
+
     /// Returns the recorded faults. The calls of a loop are alike, so each sort of call comes once before any comes
     /// twice.
     pub fn take_recorded(&mut self) -> Vec<CallFault> {
@@ -127,4 +145,14 @@ impl CallFaults {
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.into_iter().map(|(_, fault)| fault).collect()
     }
+}
+
+/// Names the calls that the same code is likely to make: by RPC and key directory, up to the first word with a digit.
+fn sort_of(request: &Request) -> String {
+    let ranges = key_ranges(request);
+    let key = ranges.first().map(|(keys, _)| String::from_utf8_lossy(keys.start())).unwrap_or_default();
+    let directory = key.rfind('/').filter(|at| *at > 0).map_or(&*key, |at| &key[..=at]);
+    let words = directory.split_inclusive(|it: char| !it.is_alphanumeric());
+    let stem = String::from_iter(words.take_while(|word| !word.contains(char::is_numeric)));
+    format!("{} of {stem:?}", request.name())
 }

@@ -232,7 +232,11 @@ impl<'a> Operation<'a> {
         }
         let has_written = written_revision(&response).is_some();
         let has_effect = has_written || self.request.is_write() && operations(&self.request).is_empty();
-        if has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some() {
+        let is_lost = has_written && self.uses_up(LostReply) || has_effect && self.offer(LostReply).is_some();
+        if has_written {
+            world.tap.lock().calls.note(LostReply, self.name, &self.request, is_lost);
+        }
+        if is_lost {
             return Err(Status::Timeout);
         }
         let stale = self.stale(&response, *machine).filter(|_| self.offer(StaleMember).is_some());
@@ -281,6 +285,10 @@ impl<'a> Operation<'a> {
 
 impl Drop for Operation<'_> {
     fn drop(&mut self) {
+        if matches!(self.request, Request::Range(_)) {
+            let has_failed = !matches!(self.outcome, Outcome::Ok(_));
+            self.caller.world.tap.lock().calls.note(LostRequest, self.name, &self.request, has_failed);
+        }
         let event =
             HistoryEvent::Return { op: self.op, outcome: std::mem::replace(&mut self.outcome, Outcome::Unknown) };
         self.caller.world.emit(Event::Served(self.caller.machine, event, self.status));

@@ -175,13 +175,7 @@ impl<'a> Trial<'a> {
             outlasted = if world.plan.faults.is_empty() { 0 } else { readiness.nemesis.outlasted() };
         }
         let (warnings, mut account) = simulation.checkers.findings();
-        if world.tap.lock().calls.has_dropped_calls {
-            account.coverage.note(
-                "no {} got a fault; end each case with `heal`",
-                "call between two `begin`s".into(),
-                false,
-            );
-        }
+        account.coverage.add_calls(&world);
         let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
         let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();

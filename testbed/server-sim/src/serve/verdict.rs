@@ -141,8 +141,8 @@ impl Run<'_> {
         };
         let error = other.error_line().filter(|_| matches!(other.end, End::Exited(1..)));
         let has_error = error.is_none_or(|error| self.output.lines().any(|line| is_alike(line, error)));
-        // A bare assertion, such as `AssertionError: 5 != 4`, is known only by its place.
-        let is_bare = error.is_some_and(|error| words(error).len() <= 2);
+        // An assertion, such as `AssertionError: 5 != 4`, is known only by its place.
+        let is_bare = error.is_some_and(|error| words(error).len() <= 2 || error.to_lowercase().contains("assert"));
         let has_place = !is_bare || frames(&other.output).is_subset(&frames(&self.output));
         how(self).is_some() && how(self) == how(other) && has_error && has_place
     }

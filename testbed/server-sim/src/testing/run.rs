@@ -89,7 +89,8 @@ pub(super) fn run(
         }
         guests.stop();
     }
-    let (warnings, account) = simulation.checkers.findings();
+    let (warnings, mut account) = simulation.checkers.findings();
+    account.coverage.add_calls(&world);
     (simulation.checkers.report(scenario, seed, &world), warnings, account)
 }
 

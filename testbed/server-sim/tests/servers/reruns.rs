@@ -197,7 +197,7 @@ async fn a_pass_names_what_has_met_no_fault() -> Outcome {
         "no holder of \"chief\" lost its lease",
         "no lease of \"chief/\" (TTL 60 s) expired",
         "no watch of \"k\" was cut",
-        "no write lost its reply",
+        "no txn of \"chief/\" lost its reply",
     ];
     assert_eq!(result["untested"], json!(expected));
     assert!(result["summary"].as_str().is_some_and(|it| it.contains(&expected.join("; "))), "{result:#}");
@@ -228,7 +228,11 @@ async fn shrinking_does_not_accept_a_bare_assertion_from_another_line() -> Outco
     let program = async |mut client: Client| {
         runs += 1;
         let line = if client.put("k", "v", None).await.is_ok() { 1 } else { 2 };
-        if runs == 1 { Ok(true) } else { Err(format!("File \"a.py\", line {line}\nAssertionError: 5 != 4").into()) }
+        if runs == 1 {
+            Ok(true)
+        } else {
+            Err(format!("File \"a.py\", line {line}\nAssertionError: False is not true").into())
+        }
     };
     let result = drive(&["--each-call", "--shrink-for=1ms"], program).await?;
     assert_fails(&result, "lost-reply@put:1", "its reply was lost");
@@ -296,7 +300,7 @@ async fn a_skip_a_missed_minimum_and_a_bound_without_samples_are_inconclusive() 
     let program = async |mut client: Client| Ok(client.put("k", "v", None).await.map(|_| true).or(Err("skip"))?);
     let result = drive(&["--each-call=lost-reply"], program).await?;
     assert_eq!(result["detail"], "the test has skipped itself");
-    assert_eq!(result["untested"], json!(["no write lost its reply"]));
+    assert_eq!(result["untested"], json!(["no put of \"k\" lost its reply"]));
 
     let file = scenario("")?;
     std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect = { ops = 9, read_p99_ms_max = 9 }")?;
@@ -315,5 +319,28 @@ async fn the_time_after_the_faults_counts_up_to_the_heal() -> Outcome {
     std::fs::write(&file, std::fs::read_to_string(&file)? + "\nphases = { warmup_ms = 0, faults_ms = 100 }")?;
     let result = drive_with_control(&[&file.path().to_string_lossy(), "--startup-faults"], program).await?;
     assert!(result["runs"][0]["outlasted_faults_ms"].as_u64() > Some(1_000), "{result:#}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() -> Outcome {
+    let file = scenario("{ kind = 'lost-reply', at_ms = 0, duration_ms = '25s' }")?;
+    let program = async |mut client: Client, control: Control| {
+        client.put("setup", "", None).await?;
+        control.post("begin").await?;
+        while client.put("/beat", "", None).await.is_ok() {}
+        client.put("/orders/a1/state", "", None).await?;
+        client.get("/beat", None).await?;
+        control.post("heal").await?;
+        client.get("final", None).await?;
+        control.post("begin").await.map(|()| true)
+    };
+    let result = drive_with_control(&[&file.path().to_string_lossy(), "--ready-on-begin"], program).await?;
+    let expected = [
+        "no range of \"/beat\" failed",
+        "no case after the first `heal` got a planned fault; use --each-call",
+        "no put of \"/orders/\" lost its reply",
+    ];
+    assert_eq!(result["untested"], json!(expected));
     Ok(())
 }

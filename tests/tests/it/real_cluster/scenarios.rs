@@ -67,6 +67,7 @@ fn a_run_without_any_of_its_faults_is_inconclusive() {
     let run = result(&mut real(directory.path(), &launch::detcd(), &scenario), 4);
     assert!(run["verdict"] == "not-judged" && run["detail"].to_string().contains("inconclusive"), "{run}");
     result(&mut real(directory.path(), &launch::detcd(), calm), 0);
+    result(&mut real(directory.path(), &launch::detcd(), &format!("{calm}\nexpect.ops = 1_000_000")), 4);
 }
 
 #[test]

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use detcd_sim::scenario::FaultKind;
+
 use super::Encounters;
 use crate::check::leases::Role;
 use crate::check::names;
+use crate::host::world::World;
 use crate::operations::serializable_keys;
 
 /// How many names a line has for each gap.
@@ -18,6 +21,21 @@ impl Coverage {
     /// Notes whether a thing has met its fault. `gap` has `{}` in place of its name.
     pub fn note(&mut self, gap: &'static str, name: String, is_met: bool) {
         *self.0.entry(gap).or_default().entry(name).or_default() |= is_met;
+    }
+
+    /// Adds the calls of a run.
+    pub fn add_calls(&mut self, world: &World) {
+        let calls = &world.tap.lock().calls;
+        for (kind, sort, is_hit) in calls.sorts() {
+            let gap = if kind == FaultKind::LostReply { "no {} lost its reply" } else { "no {} failed" };
+            self.note(gap, sort.into(), is_hit);
+        }
+        if calls.has_dropped_calls {
+            self.note("no {} got a fault; end each case with `heal`", "call between two `begin`s".into(), false);
+        }
+        if calls.has_resumed && !world.plan.faults.is_empty() {
+            self.note("no {} got a planned fault; use --each-call", "case after the first `heal`".into(), false);
+        }
     }
 
     /// Adds another run.
@@ -55,16 +73,15 @@ impl Encounters {
     pub(super) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
         let leases = &self.served.leases;
-        let roles = leases.roles();
-        let has_ttl = |role: &Role, wanted| matches!(role, Role::Lease { ttl_s, .. } if *ttl_s == wanted);
-        for (role, is_met) in roles.clone() {
+        const WITHOUT_KEYS: &str = "no lease without keys (TTL {} s) expired";
+        for (role, is_met) in leases.roles() {
             let (gap, name) = match role {
                 Role::Lease { ttl_s, directory } if !directory.is_empty() => {
+                    // A session has no key at first, and in some runs never gets one.
+                    coverage.note(WITHOUT_KEYS, ttl_s.to_string(), true);
                     ("no lease of {} expired", format!("{} (TTL {ttl_s} s)", names::quoted(&directory)))
                 }
-                // A session has no key at first.
-                Role::Lease { ttl_s, .. } if roles.keys().filter(|it| has_ttl(it, ttl_s)).count() > 1 => continue,
-                Role::Lease { ttl_s, .. } => ("no lease without keys (TTL {} s) expired", ttl_s.to_string()),
+                Role::Lease { ttl_s, .. } => (WITHOUT_KEYS, ttl_s.to_string()),
                 Role::Holder(lock) => ("no holder of {} lost its lease", names::lock(&lock)),
                 Role::Waiter(lock) => ("no waiter for {} lost its lease", names::lock(&lock)),
             };
@@ -86,11 +103,8 @@ impl Encounters {
             coverage.note("no watch of {} was cut", name.clone(), is_compacted.is_some());
             is_compacted.into_iter().for_each(|it| coverage.note("no watch of {} was compacted", name.clone(), it));
         }
-        let calls = || self.served.calls.values();
-        if self.tally.replies_lost > 0 || calls().any(|call| call.written().is_some()) {
-            coverage.note("no {} lost its reply", "write".into(), self.tally.replies_lost > 0);
-        }
-        if calls().any(|call| !serializable_keys(&call.request).is_empty()) {
+        self.note_unseen_expiries(&mut coverage);
+        if self.served.calls.values().any(|call| !serializable_keys(&call.request).is_empty()) {
             coverage.note("no {} was stale", "serializable read".into(), self.tally.stale_reads > 0);
         }
         coverage

@@ -8,7 +8,7 @@ use detcd_sim::history::{Nanos, Outcome};
 use detcd_sim::scenario::FaultKind::{LeaseExpiry, WithheldKeepalives};
 
 use super::story::{Effect, Harm};
-use super::{Call, Encounters};
+use super::{Call, Coverage, Encounters};
 use crate::check::leases::{Expired, Place, without_id};
 use crate::check::mistakes::REACT_WITHIN;
 use crate::check::names::{self, quoted, seconds};
@@ -48,11 +48,21 @@ impl Encounters {
         self.served.leases.expired.iter().filter_map(|expired| self.effect_on_lease(expired)).collect()
     }
 
+    /// A program that ends before its next keepalive has not handled the expiry.
+    pub(super) fn note_unseen_expiries(&self, coverage: &mut Coverage) {
+        for expired in self.served.leases.expired.iter().filter(|it| it.lease.is_renewed && it.places.is_empty()) {
+            let is_seen = self.served.calls.values().any(|call| ended_at(call) >= expired.at && reveals(call, expired));
+            coverage.note("no reply showed the expiry of {}", quoted(&expired.lease.directory), is_seen);
+        }
+    }
+
     fn effect_on_lease(&self, expired: &Expired) -> Option<Effect> {
         let Expired { at, ref lease, .. } = *expired;
         let early_s = expired.early_by() / SECOND;
         // A lease that is never renewed is meant to expire.
-        let is_kept = lease.is_renewed || !expired.places.is_empty();
+        let is_kept = lease.is_renewed
+            || !expired.places.is_empty()
+            || self.served.calls.values().any(|call| is_refused_keepalive(call, expired.id));
         if early_s == 0 && !is_kept {
             return None;
         }
@@ -132,7 +142,7 @@ impl Encounters {
         let grant = grants.find(|call| is_own(call) || call.at >= reported_at);
         let mut harm = match (grant, report) {
             (Some(_), _) => Harm::Survived,
-            (None, Some(_)) => Harm::Possible,
+            (None, Some(_)) => Harm::Likely,
             (None, None) if self.now < expired.at + 2 * SECOND => Harm::Possible,
             (None, None) => Harm::Unrecovered,
         };

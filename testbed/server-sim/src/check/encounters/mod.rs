@@ -176,8 +176,10 @@ impl Encounters {
     pub fn end_lease(&mut self, now: Nanos, id: i64) {
         let revision = self.served.revision();
         let mut active = self.faults.values().filter(|it| it.to.is_none());
-        let is_by_fault =
-            active.any(|it| matches!(it.episode.kind, LeaseExpiry | WithheldKeepalives | FaultKind::FastForward));
+        let is_by_fault = active.any(|it| match it.episode.kind {
+            WithheldKeepalives => self.served.leases.is_renewed(id),
+            kind => matches!(kind, LeaseExpiry | FaultKind::FastForward),
+        });
         if self.served.leases.end(now, revision, id, is_by_fault).is_some() {
             self.tally.leases_expired += 1;
             self.strike_with(&[LeaseExpiry]);
