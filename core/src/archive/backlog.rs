@@ -240,6 +240,12 @@ impl Backlog {
         (digest != 0).then_some(digest)
     }
 
+    /// Returns whether it has another entry at that index.
+    pub(super) fn contradicts(&self, entry: &Entry) -> bool {
+        let found = self.entries.binary_search_by_key(&entry.index, |(own, _)| own.index);
+        found.is_ok_and(|at| self.entries[at].0 != *entry)
+    }
+
     pub(super) fn discard_through(&mut self, index: LogIndex) {
         while let Some((entry, digest)) = self.entries.pop_front_if(|(entry, _)| entry.index <= index) {
             self.bytes -= size_of_entry(&entry);

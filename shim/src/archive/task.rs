@@ -114,6 +114,8 @@ impl Task {
                 let request = self.archiver.request();
                 let reply = self.execute(executor, request).await;
                 self.archiver.complete(self.calls.host().now(), reply);
+            } else if is_flushing && self.archiver.is_retrying() {
+                self.calls.host().sleep(self.poll_interval).await;
             } else if is_flushing {
                 return;
             } else {

@@ -148,6 +148,7 @@ enum Job {
     Delete,
     Get,
     Probe,
+    Compare(Segment),
 }
 
 /// The archiver of one member. A driver calls [`Archiver::plan`], [`Archiver::request`] and [`Archiver::complete`] in
@@ -163,6 +164,8 @@ pub struct Archiver {
     lists_histories: bool,
     lists_keys: bool,
     listed_keys: ListedKeys,
+    /// The key that this member lacked in the previous branch.
+    former_key: Option<KeyId>,
     /// The listing that all other requests wait for.
     listing: Option<Listing>,
     job: Option<Job>,
@@ -191,6 +194,7 @@ impl Archiver {
             lists_histories: true,
             lists_keys: true,
             listed_keys: ListedKeys::default(),
+            former_key: None,
             listing: None,
             job: None,
             log: Log::default(),
@@ -214,6 +218,7 @@ impl Archiver {
                 self.log.cancel_uploads();
             }
             self.own_keys.set(keyring);
+            self.former_key = None;
             self.lists_histories = true;
             self.lists_keys = true;
             self.upkeep.distrust();
@@ -254,6 +259,11 @@ impl Archiver {
     /// Returns the state of the archive as of the last [`Archiver::plan`].
     pub fn health(&self) -> Health {
         self.health
+    }
+
+    /// Returns whether a request has failed, and will be repeated after a pause.
+    pub fn is_retrying(&self) -> bool {
+        self.failures.is_some()
     }
 
     /// Returns the events since the last call.
@@ -353,7 +363,9 @@ impl Archiver {
 
     /// Returns the key for lack of which this member must store nothing.
     fn missing_key(&self) -> Option<KeyId> {
-        self.listed_keys.forbids_plaintext(self.log.run.map(|run| run.since), &self.own_keys.keyring)
+        self.listed_keys
+            .forbids_plaintext(self.log.run.map(|run| run.since), &self.own_keys.keyring)
+            .or(self.former_key)
     }
 
     fn own_history(&self) -> History {
@@ -362,6 +374,7 @@ impl Archiver {
 
     /// Continues in another branch, of which nothing is known.
     fn branch_to(&mut self, history: History) {
+        self.former_key = self.missing_key();
         self.history = Some(history);
         self.lists_keys = true;
         self.log = Log::default();
@@ -398,7 +411,8 @@ impl Archiver {
             Job::ReadPeerClock => Request::ReadPeerClock,
             Job::Delete => self.upkeep.deletion.as_mut().expect(PLANNED).request(history),
             Job::Probe => Request::Get { name: history.join(&self.upkeep.probe.as_ref().expect(PLANNED).names[0]) },
-            Job::Get => Request::Get { name: history.join(&self.upkeep.reading.as_ref().expect(PLANNED).names[0]) },
+            Job::Get => Request::Get { name: history.join(self.upkeep.reading.as_ref().expect(PLANNED).next()) },
+            Job::Compare(segment) => Request::Get { name: history.join(&segment.name()) },
         }
     }
 
@@ -416,6 +430,7 @@ impl Archiver {
             (Job::Delete, reply) => self.continue_deletion(reply),
             (Job::Get, reply) => self.object_read(now, reply),
             (Job::Probe, reply) => self.probed(reply),
+            (Job::Compare(segment), reply) => self.segment_read(segment, reply),
             (_, None) => {
                 let (_, mut backoff) = self.failures.unwrap_or((kind, Backoff::default()));
                 backoff.count(now);

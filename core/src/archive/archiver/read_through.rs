@@ -11,12 +11,21 @@ use crate::archive::reader::Problem;
 use crate::archive::requests::Contents;
 use crate::encryption::{Keyring, MasterKey};
 
+/// An object is unusable once it has failed this often, each time right after another one was read.
+const STRIKES_MAX: u32 = 3;
+
 /// One pass over a chain.
 #[derive(Debug)]
 pub(super) struct ReadThrough {
     /// The objects that remain.
     pub names: VecDeque<String>,
     keyring: Keyring,
+    /// The object that was checked last.
+    previous: Option<String>,
+    /// The object that is read after a failure, to see whether the store serves any. MinIO reports bit rot as a 503.
+    control: Option<String>,
+    has_control_passed: bool,
+    strikes: u32,
 }
 
 impl ReadThrough {
@@ -25,6 +34,10 @@ impl ReadThrough {
         ReadThrough {
             names: names.chain(chain.segments.iter().map(Segment::name)).collect(),
             keyring: Keyring { rejects_plaintext: false, ..archive_keys(keyring) },
+            previous: None,
+            control: None,
+            has_control_passed: false,
+            strikes: 0,
         }
     }
 
@@ -34,6 +47,25 @@ impl ReadThrough {
         self.names.retain(|name| KeyLink::parse(name).is_some());
         self.names.extend(last);
         self
+    }
+
+    /// Returns the object whose get [`ReadThrough::judge`] expects.
+    pub fn next(&self) -> &str {
+        self.control.as_ref().unwrap_or(&self.names[0])
+    }
+
+    /// Takes the result of a get, or `None` for a failure. Returns what to check, unless that takes further gets.
+    pub fn judge(&mut self, result: Option<Contents>) -> Option<Contents> {
+        if self.control.take().is_some() {
+            self.has_control_passed = matches!(result, Some(Ok(_)));
+            return None;
+        }
+        let is_strike = std::mem::take(&mut self.has_control_passed) && result.is_none();
+        self.strikes = if is_strike { self.strikes + 1 } else { 0 };
+        if result.is_none() {
+            self.control = self.previous.clone().or(self.names.get(1).cloned());
+        }
+        result.or((self.strikes == STRIKES_MAX).then_some(Err("the store serves other objects, but not this one")))
     }
 
     /// Checks the first of the names, and removes it if it is usable.
@@ -49,7 +81,7 @@ impl ReadThrough {
         } else if let Some(segment) = Segment::parse(name) {
             Entries::decode(plain, &segment)?;
         }
-        self.names.pop_front();
+        self.previous = self.names.pop_front();
         Ok(())
     }
 }

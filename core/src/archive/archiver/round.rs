@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::{Archiver, Event, Job, PAUSE_PERCENT};
 use crate::archive::backlog::{Backlog, Cut, MemberState, is_in_contact};
 use crate::archive::names::{BASES, Base, CLOSED, DIVERGED, LOG, Point, Segment};
-use crate::archive::requests::Listing;
+use crate::archive::object::{self, Entries, archive_keys};
+use crate::archive::requests::{Listing, Reply};
 use crate::time::Instant;
 use crate::types::LogIndex;
 
@@ -42,6 +43,7 @@ enum Outcome {
     Listed(Tail),
     Stored(Segment),
     CaughtUp,
+    Read(Segment, Entries),
 }
 
 /// What a member knows of the log's end, and the state of its round.
@@ -68,6 +70,8 @@ pub(super) struct Log {
     yields_since: Option<Instant>,
     /// Whether the last listing did not reach the backlog.
     has_gap: bool,
+    /// Whether it has tried to compare the entries that came from its WAL, and so have no digests.
+    has_compared_entries: bool,
 }
 
 impl Log {
@@ -106,6 +110,15 @@ impl Log {
     /// Returns whether the archive ends in a state that this member has not reached, or not compared.
     pub fn is_behind(&self, backlog: &Backlog) -> bool {
         self.ahead.is_some_and(|segment| self.compare(&segment, backlog) != Some(true))
+    }
+
+    /// Returns the last segment that ends within the backlog, if only its entries can show whose it is.
+    fn without_digest(&self, tail: &Tail, backlog: &Backlog) -> Option<Segment> {
+        let within = tail.segments.iter().filter(|it| backlog.start() < it.end.index && it.end.index <= backlog.last());
+        within
+            .copied()
+            .max_by_key(|it| it.end)
+            .filter(|it| !self.has_compared_entries && self.compare(it, backlog).is_none())
     }
 
     /// Returns whether `segment` ends in this member's state, or `None` if that is unknown.
@@ -193,10 +206,16 @@ impl Archiver {
             Some(Outcome::Listed(tail)) => {
                 let differs = |segment: &&Segment| self.log.compare(segment, backlog) == Some(false);
                 self.log.foreign = self.log.foreign.or(tail.segments.iter().find(differs).copied());
-                match self.log.foreign.is_some() || tail.is_diverged {
-                    true => self.stop(&tail, member, backlog),
-                    false => self.follow(&tail.segments, member, backlog),
+                if self.log.foreign.is_some() || tail.is_diverged {
+                    self.stop(&tail, member, backlog);
+                } else if let Some(segment) = self.log.without_digest(&tail, backlog) {
+                    self.log.jobs.push_back(Job::Compare(segment));
+                } else {
+                    self.follow(&tail.segments, member, backlog);
                 }
+            }
+            Some(Outcome::Read(segment, archived)) => {
+                self.log.foreign = archived.entries.iter().any(|entry| backlog.contradicts(entry)).then_some(segment);
             }
             Some(Outcome::Stored(Segment { after, end, since, .. })) => {
                 let had_base = self.log.oldest_base > Some(LogIndex(0)) || self.upkeep.has_seen_base();
@@ -213,6 +232,15 @@ impl Archiver {
             }
             None => {}
         }
+    }
+
+    /// A segment that cannot be read proves nothing.
+    pub(super) fn segment_read(&mut self, segment: Segment, reply: Option<Reply>) {
+        self.log.has_compared_entries = true;
+        let Some(Reply::Object(Ok(body))) = reply else { return };
+        let name = self.own_history().join(&segment.name());
+        let plain = object::open(&name, &body, &archive_keys(&self.own_keys.keyring)).ok();
+        self.log.outcome = plain.and_then(|it| Entries::decode(it, &segment).ok()).map(|it| Outcome::Read(segment, it));
     }
 
     /// Stops archiving until the operator has deleted the marker, and tells the other cluster to do so.
@@ -303,6 +331,7 @@ impl Archiver {
             self.lists_keys = true;
             self.upkeep.distrust();
         }
+        self.former_key.take_if(|_| run.is_some());
         self.log.run = run;
     }
 }

@@ -407,8 +407,12 @@ impl Archiver {
     pub(super) fn object_read(&mut self, now: Instant, reply: Option<Reply>) {
         let history = self.own_history();
         let upkeep = &mut self.upkeep;
-        let Some(Reply::Object(object)) = reply else { return upkeep.failed_gets.count(now) };
-        upkeep.failed_gets = Backoff::default();
+        let result = if let Some(Reply::Object(object)) = reply { Some(object) } else { None };
+        match result {
+            Some(_) => upkeep.failed_gets = Backoff::default(),
+            None => upkeep.failed_gets.count(now),
+        }
+        let Some(object) = upkeep.reading.as_mut().and_then(|reading| reading.judge(result)) else { return };
         let mut reading = upkeep.reading.take().expect("it has requested this object");
         match (reading.check(history, object), reading.names.front()) {
             (Err(problem), Some(name)) => self.note_unreadable(name, problem),

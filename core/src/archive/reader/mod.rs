@@ -265,10 +265,21 @@ impl<'a> Archive<'a> {
         Ok(None)
     }
 
+    /// Returns whether an error is that of one object, and not the store's.
+    fn serves_other_than(&self, failed: &str) -> bool {
+        let names = self.catalog.segments.iter().map(Segment::name).chain(self.catalog.bases.iter().map(Base::name));
+        let other = names.map(|name| self.history.join(&name)).find(|name| name != failed);
+        self.objects.fetch(Vec::from_iter(other)).any(|fetched| matches!(fetched, Ok(Ok(_))))
+    }
+
     /// Passes the contents of objects to `take`. At the first unusable one, it notes the problem and returns false.
     fn read(&mut self, names: Vec<String>, take: &mut dyn FnMut(Bytes) -> Result<(), String>) -> Result<bool, String> {
         for (name, fetched) in names.iter().zip(self.objects.fetch(names.clone())) {
-            let plain = fetched?.map_err(String::from).and_then(|it| object::open(name, &it, &self.keyring));
+            let body = match fetched {
+                Err(error) if !self.serves_other_than(name) => return Err(error),
+                fetched => fetched.and_then(|contents| Ok(contents?)),
+            };
+            let plain = body.and_then(|it| object::open(name, &it, &self.keyring));
             if let Err(what) = plain.and_then(&mut *take) {
                 self.problems.push(Problem { object: name.clone(), what });
                 return Ok(false);

@@ -40,12 +40,18 @@ fn a_rolled_back_cluster_adds_nothing_until_the_marker_is_deleted_and_then_has_a
 }
 
 #[test]
-fn a_log_whose_digest_cannot_be_compared_gets_a_new_base() {
-    let (mut store, _) = archived(30);
-    let mut copy = forked(100);
-    copy.restart(true);
-    copy.idle_for(1, &mut store);
-    copy.assert_archived(&store, &Keyring::default());
+fn a_log_without_digests_is_compared_by_its_entries_or_else_gets_a_new_base() {
+    for (may_get, health) in [(true, Health::Diverged), (false, Health::Ok)] {
+        let (mut store, _) = archived(30);
+        let mut copy = forked(100);
+        copy.restart(true);
+        copy.tick_if(&mut store, |request| may_get || !matches!(request, Request::Get { .. }));
+        copy.idle_for(2, &mut store);
+        assert_eq!(copy.archiver.health(), health);
+        if !may_get {
+            copy.assert_archived(&store, &Keyring::default());
+        }
+    }
 }
 
 #[test]

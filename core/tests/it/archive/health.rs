@@ -146,3 +146,38 @@ fn denied_deletions_delay_nothing_and_have_no_base_read_twice() {
     leader.requests.retain(|request| matches!(request, Request::Get { name } if name.contains("/bases/")));
     assert!(leader.requests.len() > 1 && leader.requests.windows(2).all(|pair| pair[0] != pair[1]));
 }
+
+/// A store that fails the gets of one object.
+struct Rotten<'a>(&'a Store, &'a str);
+
+impl Objects for Rotten<'_> {
+    fn histories(&self) -> Vec<History> {
+        self.0.histories()
+    }
+
+    fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+        self.0.list(dir)
+    }
+
+    fn fetch(&self, names: Vec<String>) -> detcd_core::archive::Fetched<'_> {
+        Box::new(
+            names
+                .into_iter()
+                .map(|name| if name == self.1 { Err("503".into()) } else { Ok(Ok(self.0[&name].clone())) }),
+        )
+    }
+}
+
+#[test]
+fn an_object_that_alone_keeps_failing_is_bypassed_by_a_restore_and_replaced_by_its_member() {
+    let (mut store, mut leader) = running(120);
+    leader.flush(&mut store);
+    let rotten = names(&store, "bases").pop().unwrap();
+    let objects = Rotten(&store, &rotten);
+    assert_restores(&mut Archive::open(&objects, HISTORY, &Keyring::default()).unwrap(), leader.revision());
+    leader.restart(false);
+    (0..300).for_each(|_| leader.tick_if(&mut store, |it| !matches!(it, Request::Get { name } if *name == rotten)));
+    assert_eq!(breaks(&mut leader), 1);
+    assert_ne!(names(&store, "bases").pop().unwrap(), rotten);
+    leader.assert_archived(&store, &Keyring::default());
+}

@@ -120,3 +120,12 @@ fn a_member_with_a_key_does_not_call_a_log_ok_that_declares_none() {
     follower.idle_for(1, &mut store);
     assert_eq!(follower.archiver.health(), Health::Unverified);
 }
+
+#[test]
+fn a_member_without_a_key_begins_no_branch() {
+    let (mut store, _, mut keyless) = with_follower(&[]);
+    store.insert(format!("{HISTORY}/log/closed"), Bytes::new());
+    keyless.status.role = Role::Leader;
+    keyless.write_for(30, &mut store, true);
+    assert_eq!((store.histories(), keyless.archiver.health()), (vec![HISTORY], Health::WrongKey));
+}

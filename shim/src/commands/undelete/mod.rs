@@ -231,6 +231,11 @@ impl Sources<'_> {
         let mut seconds = 0..CATCH_UP_SECONDS;
         loop {
             let mut archive = Archive::open(&reader, history, keyring)?;
+            if archive.is_shared() {
+                return Err(format!(
+                    "two clusters have written to the archive; name its subdirectory {history}, and give --revision"
+                ));
+            }
             let newest = archive.spans().last().map(|span| span.last).unwrap_or_default();
             if is_current(newest) {
                 return work(&mut archive);

@@ -227,6 +227,11 @@ fn undelete_takes_a_time_that_is_archived_although_later_writes_are_not() {
     let (is_done, said) =
         detcd(&["undelete", "k", "--endpoints", endpoint, "--archive-url", text(&archive), "--time", time]);
     assert!(is_done && said.contains("wrote 1 ") && said.contains("the archive is behind"), "{said}");
+
+    std::fs::write(Path::new(listed["history"].as_str().expect("a path")).join("log/diverged"), "").expect("a marker");
+    lose_everything(&cluster);
+    let (is_done, said) = detcd(&["undelete", "k", "--endpoints", endpoint, "--archive-url", text(&archive)]);
+    assert!(!is_done && said.contains("two clusters"), "{said}");
 }
 
 /// Writes the keys, or deletes those without a value, and compacts.
