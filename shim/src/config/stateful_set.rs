@@ -64,6 +64,13 @@ impl StatefulSetConfig {
         Url::of_host(self.own_url.is_tls(), &host, self.own_url.port()).ok()
     }
 
+    /// Returns the URL of this StatefulSet's pod, if `urls` are those of its namesake in another domain.
+    pub(crate) fn relocated(&self, urls: &[Url]) -> Option<Url> {
+        let host = urls.first()?.host();
+        let (ordinal, _) = host.strip_prefix(&self.stem)?.split_once('.')?;
+        self.url_of(ordinal.parse().ok()?).filter(|own| own.host() != host)
+    }
+
     /// Returns the ordinal of the member with these peer URLs, if it is a pod of this StatefulSet.
     pub(crate) fn ordinal_of(&self, urls: &[Url]) -> Option<u32> {
         let ordinal = urls.first()?.host().strip_prefix(&self.stem)?.strip_suffix(&self.domain)?.parse().ok()?;
@@ -118,6 +125,9 @@ mod tests {
         let set = config.stateful_set.expect("it has the flag");
         let ordinal = |url| set.ordinal_of(&Url::parse_list(url).expect("valid URLs"));
         assert_eq!(ordinal("http://db-12.ns:1"), Some(12));
+        let relocated = |url| set.relocated(&Url::parse_list(url).expect("valid URLs"));
+        let urls = ["http://db-3.other:1", "http://db-3.ns:2", "http://etcd-3.other:1"];
+        assert_eq!(urls.map(relocated), [set.url_of(3), None, None]);
         for url in ["http://db-03.ns:1", "http://db-3.other:1", "http://db-3.ns:2", "http://db-3-0.ns:1"] {
             assert_eq!(ordinal(url), None, "{url}");
         }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::round_trip::probe;
 use super::{Dialer, Identity, Inbound, Outboxes, Starting, dial};
 use crate::config::Config;
+use crate::config::stateful_set::StatefulSetConfig;
 use crate::driver::Published;
 use crate::driver::inbox::Inbox;
 use crate::net::port::Port;
@@ -27,6 +28,7 @@ pub struct Links {
     inbound: Arc<Inbound>,
     /// This member's peer URLs according to its flags. They may be newer than those in the member list.
     listens: Vec<Url>,
+    stateful_set: Option<StatefulSetConfig>,
     /// The peer URLs in `--initial-cluster`, by name. They are all that a member has after the whole cluster has moved.
     configured: BTreeMap<String, Vec<Url>>,
 }
@@ -49,7 +51,17 @@ impl Links {
     ) -> Links {
         let inbound = Inbound::new(dialer.host.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone());
         let configured = config.initial_cluster.iter().cloned().collect();
-        Links { dialer, published, inbox, outboxes, inbound, listens: config.peer_urls_in_use(), configured }
+        let stateful_set = config.stateful_set.clone();
+        Links {
+            dialer,
+            published,
+            inbox,
+            outboxes,
+            inbound,
+            listens: config.peer_urls_in_use(),
+            stateful_set,
+            configured,
+        }
     }
 
     /// Lets whoever may connect as a peer add a member, through `calls`.
@@ -122,6 +134,12 @@ impl Links {
         wanted.retain(|peer, _| !view.has_removed(*peer));
         for member in view.members() {
             let mut urls = parse(member.id, &member.peer_ur_ls);
+            // The volumes may be copies, whose originals have the same IDs and still run at the recorded URLs.
+            if let Some(own) = self.stateful_set.as_ref().and_then(|set| set.relocated(&urls))
+                && view.members().all(|other| other.id == member.id || other.name != member.name)
+            {
+                urls = vec![own];
+            }
             let announced = wanted.remove(&NodeId(member.id)).unwrap_or_default();
             let configured = self.configured.get(&member.name).filter(|_| member.id != local.0);
             for url in announced.iter().chain(configured.into_iter().flatten()) {
