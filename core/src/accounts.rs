@@ -87,7 +87,9 @@ impl Account {
         let mut requests = Vec::new();
         for ((key, range_end), access) in wanted.clone() {
             let permission = Permission { perm_type: access.into(), key, range_end };
-            if !found.contains(&permission) {
+            // etcd may have left several for one range, which a grant merges.
+            let of_range = found.iter().filter(|it| it.key == permission.key && it.range_end == permission.range_end);
+            if of_range.ne([&permission]) {
                 let request = pb::AuthRoleGrantPermissionRequest { name: self.name.clone(), perm: Some(permission) };
                 requests.push(Request::RoleGrantPermission(request));
             }
@@ -123,11 +125,13 @@ mod tests {
             let permission = Permission { perm_type: access.into(), key, range_end };
             Found { roles: Some(vec!["app".into()]), permissions: Some(vec![permission]) }
         };
+        let both = [Readwrite, Read].into_iter().flat_map(|access| with(access, "a").permissions).flatten().collect();
         for (found, has_password, expected) in [
             (Found::default(), false, "role_add role_grant_permission user_add user_grant_role"),
             (Found::default(), true, "role_add role_grant_permission"),
             (with(Readwrite, "a"), true, ""),
             (with(Readwrite, "a"), false, "user_change_password"),
+            (Found { permissions: Some(both), ..with(Read, "a") }, true, "role_grant_permission"),
             (with(Read, "a"), true, "role_grant_permission"),
             (with(Readwrite, ""), true, "role_grant_permission role_revoke_permission"),
         ] {

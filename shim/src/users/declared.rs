@@ -63,12 +63,13 @@ impl DeclaredUsers {
         let mut errors = Vec::new();
         let config = self.config.clone();
         let users = self.calls.host().spawn_blocking(move || config.read_users()).await;
+        let has_users = users.is_ok();
         let users = users.map_err(|error| errors.push(error)).unwrap_or_default();
         for account in users.into_iter().chain([Account::root()]) {
             let path = self.config.passwords.join(&account.name);
             let password = self.calls.host().spawn_blocking(move || read_password(&path)).await;
             let password = password.map_err(|error| errors.push(error)).ok();
-            let may_enable = account == Account::root() && password.is_some();
+            let may_enable = account == Account::root() && password.is_some() && has_users;
             if let Err(status) = self.apply(&account, password).await {
                 errors.push(format!("{}: {}", account.name, status.message()));
                 // The first clients must find their users, so a passing failure delays them.

@@ -36,7 +36,11 @@ pub(super) async fn declared_users(drill: &Drill) -> DrillResult {
     members.spawn(first, FLAGS);
     check_closed(&members, first).await?;
     ensure!(!members.world.lock().machines[first].is_ready, "a member without root's password is ready");
+    provision("users", "usres: []");
     provision("root", "root");
+    check_closed(&members, first).await?;
+    ensure!(!members.world.lock().machines[first].is_ready, "a member that cannot read its users is ready");
+    provision("users", "users: [{name: late}, {name: app, readwrite: [a]}]");
     check_closed(&members, first).await?;
     members.ready(first).await?;
     let app = members.session_of(first, "app").await?;
