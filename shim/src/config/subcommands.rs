@@ -302,6 +302,7 @@ fn migrate(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Resu
 fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError> {
     let mut args = Gateway::default();
     let non_empty = |value: String| Some(value).filter(|value| !value.is_empty());
+    let mut endpoints = Vec::new();
     while let Some(argument) = arguments.next() {
         let (name, value) = flag(&argument)?;
         let mut value_of =
@@ -309,7 +310,8 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
         match name {
             "endpoints" => {
                 let about = "Comma-separated list of member endpoints (host:port)";
-                args.endpoints = addresses("endpoints", &value_of("endpoints", about)?)?;
+                endpoints.extend(addresses("endpoints", &value_of("endpoints", about)?)?);
+                args.endpoints.clone_from(&endpoints);
             }
             "listen-addr" => {
                 let value = value_of("listen-addr", "Address to listen on (host:port)")?;
@@ -333,7 +335,7 @@ fn gateway(mut arguments: impl Iterator<Item = String>) -> Result<Command, Flags
 
 /// Parses the value of the flag `name`: a non-empty, comma-separated list of addresses, with or without a scheme.
 fn addresses(name: &'static str, text: &str) -> Result<Vec<Url>, FlagsError> {
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+    let parts = text.split(',').map(|part| part.trim().trim_end_matches('/')).filter(|part| !part.is_empty());
     let urls: Result<Vec<Url>, UrlError> = parts
         .map(|part| {
             Url::parse(&format!("http://{}", part.trim_start_matches("http://").trim_start_matches("https://")))

@@ -114,6 +114,10 @@ fn verify_takes_a_directory_and_its_own_flags() {
 #[test]
 fn a_gateway_takes_addresses_as_etcds_does() {
     let given = |line: &str| parse(line.split(' ').map(String::from), []);
+    assert_eq!(
+        given("gateway start --endpoints a:1 --endpoints http://b:1/"),
+        given("gateway start --endpoints a:1,b:1")
+    );
     assert_eq!(given("gateway start"), Ok(Command::Gateway(Gateway::default())));
     assert_eq!(given("gateway --retry-delay=9s start"), given("gateway start --retry-delay=9s"));
     let line = "gateway start --endpoints=10.0.0.1:2379,http://b:1 --listen-addr 0.0.0.0:80 --retry-delay 10s";
