@@ -48,6 +48,8 @@ pub enum Directory {
     Data,
     /// Data with which the member has halted.
     Unusable(Remains),
+    /// The same, because a peer has shown that it lacks what it had acknowledged. Recovery cannot see that.
+    RolledBack(Remains),
     /// A data directory and a `--wal-dir` that do not belong together. One may be empty.
     Unpaired(Remains),
     /// The data of a cluster that was founded beside the member's real one.

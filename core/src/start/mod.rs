@@ -60,7 +60,13 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         Directory::Unusable(remains) if flags.replaces_itself && !flags.forces => {
             evidence.in_place_of(*remains, Rule::NotReplaceable)
         }
-        Directory::Data | Directory::Displaced | Directory::Unusable(_) => Rule::HasData.into(),
+        // Its vote could elect a leader without the writes that it has lost.
+        Directory::RolledBack(remains) if flags.replaces_itself && !flags.forces => {
+            Evidence { is_overdue: false, ..*evidence }.in_place_of(*remains, Rule::NoLeader)
+        }
+        Directory::Data | Directory::Displaced | Directory::Unusable(_) | Directory::RolledBack(_) => {
+            Rule::HasData.into()
+        }
         // Recovery reports the damage.
         Directory::WithoutWal if answers.is_empty() => Rule::HasData.into(),
         Directory::Joining(_) if flags.forces => Rule::Joining.into(),
@@ -73,9 +79,11 @@ impl Evidence<'_> {
     /// the flags ask for another cluster than one that was founded from flags, as in a reinstallation.
     pub fn proves_loss(&self, decision: Decision) -> bool {
         let is_reinstalled = |it: &Report| self.may_found() && it.cluster != self.flags.cluster && it.is_from_flags();
-        matches!(decision.rule, Rule::Bootstrapped | Rule::OldVersion)
+        let report = decision.peer.and_then(|peer| self.answers[peer].report());
+        let is_own = report.is_some_and(|it| self.may_found() && it.cluster == self.flags.cluster && it.has_history());
+        (matches!(decision.rule, Rule::Bootstrapped | Rule::OldVersion) || decision.rule == Rule::NotAdded && is_own)
             && *self.directory == Directory::Empty
-            && !decision.peer.and_then(|peer| self.answers[peer].report()).is_some_and(is_reinstalled)
+            && !report.is_some_and(is_reinstalled)
     }
 
     fn without_data(&self) -> Decision {
@@ -200,11 +208,14 @@ impl Evidence<'_> {
                 && others.all(|other| Some(other.directory) != remains.directory)
                 && self.leaders_of(report).any(|leader| Some(leader) != decision.member)
         };
-        let is_proven = decision.peer.and_then(|peer| self.answers[peer].report()).is_some_and(is_proof);
+        let report = decision.peer.and_then(|peer| self.answers[peer].report());
+        let is_proven = report.is_some_and(is_proof);
+        let is_electing = report.is_some_and(|report| self.leaders_of(report).next().is_none()) && !self.is_overdue;
         match decision.rule.action() {
             Action::Join | Action::Replace if is_proven => decision,
             Action::Wait if decision.rule == Rule::AddsItself && is_proven => decision,
             Action::Wait if decision.rule != Rule::AddsItself && !self.is_overdue => decision,
+            Action::Join | Action::Replace if is_electing && otherwise == Rule::Unpaired => Rule::NoLeader.into(),
             _ => otherwise.into(),
         }
     }
@@ -228,7 +239,9 @@ impl Evidence<'_> {
             let own = report.find(self.flags);
             let is_saved = matches!(self.directory, Directory::Joining(saved) if !saved.is_apart_from(report));
             let has_leader = self.leaders_of(report).next().is_some();
-            let is_added = own.is_some_and(|own| own.name.is_empty());
+            let is_former =
+                !has_leader && self.reports().any(|(_, it)| it.cluster == report.cluster && it.leader != NodeId(0));
+            let is_added = own.is_some_and(|own| own.name.is_empty()) && !is_former;
             let history = (has_leader, report.incarnation != 0, !report.is_from_flags(), report.has_history());
             // Between equals, which only older releases send, the one that lists less decides less.
             let caution = own.map_or(2, |own| u8::from(own.has_started));

@@ -98,6 +98,7 @@ fn directories() -> Vec<Directory> {
     let mut all = vec![Directory::Empty, Directory::Lost, Directory::WithoutWal, Directory::Data, Directory::Displaced];
     all.extend(saved.map(|(report, from)| Directory::Joining(Report { from, ..leaderless(report) })));
     all.extend(remains.into_iter().flat_map(|it| [Directory::Unusable(it), Directory::Unpaired(it)]));
+    all.push(Directory::RolledBack(own));
     all
 }
 
@@ -128,7 +129,7 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
         && if flags.requires_all { agreeing == flags.founders } else { 2 * agreeing > flags.founders };
     let may_give_up = match directory {
         Directory::Data | Directory::Displaced => false,
-        Directory::Unusable(remains) | Directory::Unpaired(remains) => {
+        Directory::Unusable(remains) | Directory::Unpaired(remains) | Directory::RolledBack(remains) => {
             (flags.replaces_itself && !flags.forces)
                 && remains.directory != Some(103)
                 && remains.incarnation.is_none_or(|id| report.is_some_and(|it| it.incarnation == id))
@@ -151,6 +152,13 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
         (
             "an empty directory does not resume",
             action != Action::Resume || !matches!(directory, Directory::Empty | Directory::Lost),
+        ),
+        (
+            "rolled-back data waits for its replacement",
+            action != Action::Resume
+                || !matches!(directory, Directory::RolledBack(_))
+                || !flags.replaces_itself
+                || flags.forces,
         ),
         ("it joins under an unused ID", action != Action::Join || own.is_some_and(|own| !own.has_started)),
         (
@@ -218,6 +226,7 @@ fn lagging_former_and_unrelated_peers_do_not_mislead_a_member() {
         ([restored.clone(), recovered(OURS, started())], (Rule::LostData, Some(OWN))),
         ([Report { cluster: OTHER, ..restored }, leaderless(started())], (Rule::LostData, Some(OWN))),
         ([genesis(OURS), leaderless(Report { cluster: OTHER, ..started() })], (Rule::OtherCluster, Some(OWN))),
+        ([leaderless(added()), recovered(OURS, running(30, None))], (Rule::NotListed, None)),
         ([started(), recovered(OURS, running(30, None))], (Rule::NotListed, None)),
         ([leaderless(started()), recovered(OTHER, running(30, None))], (Rule::LostData, Some(OWN))),
     ] {
@@ -312,4 +321,16 @@ fn the_first_answer_decides_only_if_it_has_a_leader() {
             assert_eq!(decide(&Evidence { flags: &flags(3), directory, answers, is_overdue: false }).rule, rule);
         }
     }
+}
+
+#[test]
+fn a_founder_remembers_that_its_cluster_was_forced_without_it() {
+    let answers = &[Answer::Report(recovered(OURS, running(30, None)))];
+    let evidence = Evidence { flags: &flags(3), directory: &Directory::Empty, answers, is_overdue: true };
+    assert!(evidence.proves_loss(decide(&evidence)));
+}
+
+#[test]
+fn a_member_that_lacks_a_volume_waits_for_the_election() {
+    assert_eq!(decision(&Directory::Unpaired(Remains::default()), &[leaderless(started())]).0, Rule::NoLeader);
 }

@@ -46,6 +46,9 @@ pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), S
         }
         _ if has_state && !has_wal => Directory::WithoutWal,
         _ if Marker::Unusable.is_set(dir) && (!has_wal || !has_state && is_at_bootstrap) => Directory::Lost,
+        _ if Marker::Unusable.is_set(dir) && Marker::RolledBack.is_set(dir) => {
+            Directory::RolledBack(Remains { incarnation, directory: None })
+        }
         _ if Marker::Unusable.is_set(dir) => Directory::Unusable(Remains { incarnation, directory: None }),
         Some(saved) if !has_state && (has_wal || !saved.report().has_history()) => Directory::Joining(saved.report()),
         _ if has_wal => Directory::Data,
@@ -87,6 +90,9 @@ pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView
             if config.replaces_itself =>
         {
             tracing::warn!("this member's data cannot be used; --auto-replace will replace it at the next start");
+            if matches!(reason, HaltReason::LostAcknowledged { .. }) {
+                record(config, Marker::RolledBack);
+            }
             Marker::Unusable
         }
         HaltReason::Bootstrapped { .. } if is_empty => Marker::Unusable,
@@ -108,5 +114,7 @@ pub(super) fn is_replacement_pending(data_dir: &Path) -> bool {
 
 /// Removes the markers, once the member has joined, has been forced, or continues with its data.
 pub(super) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
-    [Marker::Displaced, Marker::Unusable, Marker::Replacing].into_iter().try_for_each(|it| it.set(data_dir, false))
+    [Marker::Displaced, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
+        .into_iter()
+        .try_for_each(|it| it.set(data_dir, false))
 }

@@ -24,6 +24,8 @@ pub(crate) enum Marker {
     Displaced,
     /// The member's data is lost or of no use, and `--auto-replace` may move it aside.
     Unusable,
+    /// Beside that one: the data lacks writes that the member has acknowledged.
+    RolledBack,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
     /// `detcd restore` is running, or was interrupted.
@@ -37,6 +39,7 @@ impl Marker {
             Marker::Forced => "member/forced",
             Marker::Displaced => "member/displaced",
             Marker::Unusable => "member/unusable",
+            Marker::RolledBack => "member/rolled-back",
             Marker::Replacing => "member/replacing",
             Marker::Restoring => "member/restoring",
         })

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use detcd_core::start::{Meeting, Report, meet, yields_service};
+use detcd_core::start::{Listed, Meeting, Report, meet, yields_service};
 use detcd_core::{HaltReason, Instant};
 use tokio::sync::watch;
 
@@ -13,6 +13,7 @@ use crate::os::urls::Url;
 
 /// How long a meeting is reported. Probes repeat it every 4 seconds.
 const REPORTED_FOR: Duration = Duration::from_secs(15);
+const PROBED_MEMBERS_MAX: usize = 16;
 
 /// What follows from the meetings so far.
 #[derive(Debug, Default)]
@@ -25,6 +26,8 @@ pub struct Meetings {
 #[derive(Debug, Default)]
 struct State {
     met_at: Option<Instant>,
+    /// The peer URLs of the members of the cluster that was met last.
+    others: Vec<Vec<Url>>,
     yielded_at: Option<Instant>,
     halt: Option<HaltReason>,
 }
@@ -46,16 +49,22 @@ impl Meetings {
             "next-step" = "stop the members on the wrong side, and keep their data directories",
             "met a member of another cluster"
         );
-        let urls: Vec<Url> =
-            other.member(other.from).iter().flat_map(|it| &it.peer_urls).flat_map(|it| Url::parse(it)).collect();
+        let urls_of = |member: &Listed| Vec::from_iter(member.peer_urls.iter().flat_map(|it| Url::parse(it)));
+        let urls = other.member(other.from).map(urls_of).unwrap_or_default();
         let shares_service = self.stateful_set.get().is_some_and(|set| set.ordinal_of(&urls).is_some());
         self.state.send_modify(|state| {
             state.met_at = Some(now);
+            state.others = other.members.iter().take(PROBED_MEMBERS_MAX).map(urls_of).collect();
             state.halt = state.halt.take().or(halt);
             if shares_service && yields_service(own, other) {
                 state.yielded_at = Some(now);
             }
         });
+    }
+
+    /// Returns the peer URLs of each member of a cluster that was met recently.
+    pub(crate) fn others(&self, now: Instant) -> Vec<Vec<Url>> {
+        if self.is_recent(now) { self.state.borrow().others.clone() } else { Vec::new() }
     }
 
     pub fn is_recent(&self, now: Instant) -> bool {

@@ -46,7 +46,7 @@ use crate::observe::{http, startup};
 use crate::os::environment::Limit;
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
-use crate::peers::{Dialer, Links, Outboxes};
+use crate::peers::{Dialer, Links, Outboxes, probe_other_cluster};
 use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
 
@@ -118,11 +118,12 @@ impl Member {
         let outboxes = Outboxes::new(metrics.peers.clone());
         let links = Links::new(dialer.clone(), Arc::clone(&published), Arc::clone(&inbox), outboxes.clone(), &config);
         let timeout = node_config.request_timeout();
-        let mut calls = Calls::new(host.clone(), inbox, published, timeout, node_config.calls_waiting_max);
+        let mut calls = Calls::new(host.clone(), inbox, Arc::clone(&published), timeout, node_config.calls_waiting_max);
         calls.requires_auth = config.accounts.is_some();
         let calls = Arc::new(calls.with_budgets(budgets));
         let start = Start::new(config.clone(), dialer.clone(), links.starting())?;
         let mut tasks = start_peer_tasks(&config, &calls, links, peer_ports, &metrics);
+        tasks.push(host.spawn(probe_other_cluster(dialer.clone(), Arc::clone(&published))));
         let scaling = start.stateful_set.clone();
         let scaling = scaling.map(|set| Arc::new(Scaling { set, calls: Arc::clone(&calls), dialer: dialer.clone() }));
         tasks.extend(start_upkeep(&config, &calls, scaling.clone()));

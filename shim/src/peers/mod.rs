@@ -35,7 +35,7 @@ pub use introduction::{Occupant, ask_for_members, occupant};
 pub use links::Links;
 pub use member_list::{MemberList, peer_urls};
 pub use outbound::dial;
-pub use round_trip::{ANSWERED_SINCE, measure};
+pub use round_trip::{ANSWERED_SINCE, measure, probe_other_cluster};
 pub use starting::Starting;
 pub use wire::FRAME_BYTES_MAX;
 

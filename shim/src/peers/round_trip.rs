@@ -72,6 +72,17 @@ pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Recei
     }
 }
 
+/// Probes all members of another cluster for as long as any answers. The one that was met may be the only link between
+/// the two, and may exit for that reason.
+pub async fn probe_other_cluster(dialer: Dialer, published: Arc<Published>) {
+    loop {
+        dialer.host.sleep(EVERY).await;
+        let others = published.meetings.others(dialer.host.now());
+        let probes: Vec<_> = others.iter().map(|urls| measure_as(&dialer, urls, Some(&published))).collect();
+        futures_util::future::join_all(probes).await;
+    }
+}
+
 /// Probes the URLs in turn until one answers.
 pub async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
     measure_as(dialer, urls, None).await

@@ -146,3 +146,17 @@ fn a_member_that_waits_for_a_restore_agrees_to_no_empty_cluster() {
     (0..2).for_each(|place| cluster.launch(place).expect("it starts"));
     wait_for_log(&cluster, 0, "is empty, but has other flags");
 }
+
+#[test]
+fn all_members_of_a_second_cluster_learn_of_the_first() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "former");
+    (0..3).for_each(|place| cluster.kill(place));
+    empty(&cluster, 0);
+    list_only_itself(&mut cluster, 0);
+    cluster.restart(0).expect("it founds a cluster alone");
+    let (unknown, _) = crate::members::added(&mut cluster, &[0]);
+    cluster.restart(unknown).expect("it joins");
+    cluster.launch(1).expect("it starts");
+    wait_for("the metric", || metric(&cluster, unknown, "detcd_server_has_two_histories", &[]) == 1.0);
+}
