@@ -121,7 +121,7 @@ pub struct Report {
     pub leader: NodeId,
     /// Its applied index.
     pub applied: u64,
-    /// Whether a key was ever written.
+    /// Whether a key was ever written, or it has users or leases.
     pub has_writes: bool,
     /// The member list.
     pub members: Vec<Listed>,

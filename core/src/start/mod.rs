@@ -69,6 +69,10 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         }
         // Recovery reports the damage.
         Directory::WithoutWal if answers.is_empty() => Rule::HasData.into(),
+        // The WAL's volume may be mounted late.
+        Directory::WithoutWal if evidence.without_data().rule == Rule::LostData => {
+            evidence.in_place_of(Remains::default(), Rule::NoLeader)
+        }
         Directory::Joining(_) if flags.forces => Rule::Joining.into(),
         Directory::Empty | Directory::Lost | Directory::WithoutWal | Directory::Joining(_) => evidence.without_data(),
     }
@@ -198,8 +202,8 @@ impl Evidence<'_> {
         self.answers.iter().enumerate().find_map(objection).unwrap_or(rule.into())
     }
 
-    /// Gives up data only for its own cluster, and only if that has a leader without it. It may be the best that is
-    /// left, or another member's.
+    /// Gives up data only for its own cluster, and only if that has a leader and a quorum without it. It may be the
+    /// best that is left, or another member's.
     fn in_place_of(&self, remains: Remains, otherwise: Rule) -> Decision {
         let decision = self.without_data();
         let is_proof = |report: &Report| {
@@ -209,15 +213,32 @@ impl Evidence<'_> {
                 && self.leaders_of(report).any(|leader| Some(leader) != decision.member)
         };
         let report = decision.peer.and_then(|peer| self.answers[peer].report());
-        let is_proven = report.is_some_and(is_proof);
-        let is_electing = report.is_some_and(|report| self.leaders_of(report).next().is_none()) && !self.is_overdue;
+        let has_leader = report.is_some_and(is_proof);
+        let is_proven = has_leader && report.is_some_and(|report| self.has_quorum(report));
+        let is_electing = report.is_some_and(|report| self.leaders_of(report).next().is_none());
+        let has_hope = !self.is_overdue && (has_leader || is_electing && otherwise == Rule::Unpaired);
         match decision.rule.action() {
             Action::Join | Action::Replace if is_proven => decision,
             Action::Wait if decision.rule == Rule::AddsItself && is_proven => decision,
             Action::Wait if decision.rule != Rule::AddsItself && !self.is_overdue => decision,
-            Action::Join | Action::Replace if is_electing && otherwise == Rule::Unpaired => Rule::NoLeader.into(),
+            Action::Join | Action::Replace | Action::Wait if has_hope => Decision { rule: Rule::NoLeader, ..decision },
+            _ if otherwise == Rule::NoLeader => Decision { rule: otherwise, ..decision },
             _ => otherwise.into(),
         }
+    }
+
+    /// Returns whether a quorum of the voters answers with its data. A leader outlasts its quorum for a while.
+    fn has_quorum(&self, report: &Report) -> bool {
+        // Older releases report no bindings.
+        let has_bindings = report.members.iter().any(|it| it.directory != 0);
+        let is_voter = |it: &&Listed| !it.is_learner && if has_bindings { it.directory != 0 } else { it.has_started };
+        let voters = || report.members.iter().filter(is_voter);
+        let answers = |voter: &&Listed| {
+            self.reports().any(|(_, it)| {
+                it.from == voter.id && it.cluster == report.cluster && it.incarnation == report.incarnation
+            })
+        };
+        voters().filter(answers).count() >= quorum(voters().count())
     }
 
     fn reports(&self) -> impl Iterator<Item = (usize, &Report)> {

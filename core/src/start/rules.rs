@@ -73,7 +73,7 @@ rules! {
     AddsItself "adds-itself" Wait "the cluster does not list this member, which has `--auto-join` and asks to be added";
     NotListed "not-listed" Wait "the cluster does not list this member yet";
     NoList "no-list" Wait "the member may only join, and no peer has sent a member list yet";
-    NoLeader "no-leader" Wait "the data is rolled back or lacks a volume, and the others have no leader to replace it";
+    NoLeader "no-leader" Wait "the data is to be replaced, but no quorum of its own cluster answers with a leader";
     NotAdded "not-added" Refuse "`not-listed` has lasted 10 s";
     NoAnswer "no-answer" Refuse "`no-list` has lasted 10 s, without `--auto-join` or a peer that is about to start";
     NoPeers "no-peers" Refuse "the member may not found a cluster, and has no peer to ask";

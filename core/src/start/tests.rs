@@ -334,3 +334,12 @@ fn a_founder_remembers_that_its_cluster_was_forced_without_it() {
 fn a_member_that_lacks_a_volume_waits_for_the_election() {
     assert_eq!(decision(&Directory::Unpaired(Remains::default()), &[leaderless(started())]).0, Rule::NoLeader);
 }
+
+#[test]
+fn data_is_given_up_only_beside_a_quorum() {
+    let remains = Remains::default();
+    let both = [started(), Report { from: NodeId(3), ..started() }];
+    for directory in [Directory::WithoutWal, Directory::Unpaired(remains), Directory::Unusable(remains)] {
+        assert_eq!([1, 2].map(|count| decision(&directory, &both[..count]).0), [Rule::NoLeader, Rule::LostData]);
+    }
+}

@@ -136,6 +136,13 @@ impl Start {
                 {
                     self.waits_to_found.notify_one();
                 }
+                // The flags may list too few members to show a quorum.
+                Action::Wait if rule == Rule::NoLeader => {
+                    let report = decision.peer.and_then(|peer| survey.answers[peer].report());
+                    let others = report.iter().flat_map(|it| &it.members).filter(|it| Some(it.id) != decision.member);
+                    let urls = Vec::from_iter(others.flat_map(|it| &it.peer_urls).flat_map(|url| Url::parse(url)));
+                    survey.add(urls.into_iter());
+                }
                 Action::Wait => {}
             }
             survey.next().await;
@@ -222,7 +229,7 @@ fn flags(config: &Config, survey: &Survey<'_>) -> Flags {
         requires_all: config.requires_all_founders,
         replaces_itself: config.replaces_itself,
         adds_itself: config.adds_itself,
-        forces: config.forces_new_cluster,
+        forces: config.forces_new_cluster && !Marker::Forced.is_set(&config.data_dir),
         pods: config
             .stateful_set
             .as_ref()
@@ -246,6 +253,8 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         "start or add the members of that cluster, or update their peer URLs; to found a new one instead, stop all \
          members, and empty their data directories, including member/unusable",
     );
+    let hint =
+        hint.or((rule == Rule::NoLeader).then_some("if the cluster was forced or restored, move this data away"));
     match is_usual {
         true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),
         false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),

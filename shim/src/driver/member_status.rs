@@ -33,6 +33,8 @@ pub struct MemberStatus {
     pub leader: u64,
     pub cluster_version: u64,
     pub incarnation: u64,
+    /// A backup may have these without any key.
+    pub has_users_or_leases: bool,
     /// The ID of each member's bound directory, or 0.
     pub directories: BTreeMap<u64, u64>,
 }
@@ -103,6 +105,7 @@ impl MemberStatus {
             leader: status.leader.0,
             cluster_version: view.version(),
             incarnation: view.founding(),
+            has_users_or_leases: view.auth().revision() > 1 || view.leases().next().is_some(),
             directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,

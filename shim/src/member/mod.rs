@@ -318,8 +318,8 @@ fn start_upkeep(config: &Config, calls: &Arc<Calls>, scaling: Option<Arc<Scaling
 }
 
 /// Deletes all but the newest of the directories that were moved aside, once a linearizable read has shown that this
-/// directory has all committed data and is bound. No key change rewrites them, so with encryption the newest goes too,
-/// if it has nothing that this cluster lacks.
+/// directory has all committed data and is bound. No key change rewrites them, so with encryption the newest goes too.
+/// Data of another history stays, because it may have writes that a force or a restore has lost.
 async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf, has_keys: bool) {
     let mut names = lost::names(&data_dir);
     let newest = names.pop().filter(|_| has_keys);
@@ -328,8 +328,10 @@ async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf, has_keys: bool) {
         while read().await.is_err() || calls.status().standing != Standing::Counts {
             calls.host().sleep(READY_RETRY_INTERVAL).await;
         }
-        if Some(&name) == newest.as_ref() && lost::incarnation(&data_dir, &name) != Some(calls.view().founding()) {
-            return tracing::warn!(name, "data that was moved aside may be plaintext or under an old key; delete it");
+        let incarnation = lost::incarnation(&data_dir, &name);
+        if incarnation.map_or(Some(&name) == newest.as_ref(), |it| it != calls.view().founding()) {
+            tracing::warn!(name, "keeping data that may be of another history, and that no key change rewrites");
+            continue;
         }
         let host = calls.host().clone();
         let data_dir = data_dir.clone();

@@ -77,7 +77,7 @@ impl MemberList {
             from: NodeId(header.member_id),
             leader: NodeId(status.leader),
             applied: status.applied,
-            has_writes: header.revision > 1,
+            has_writes: header.revision > 1 || status.has_users_or_leases,
             members: self.list.members.iter().map(listed).collect(),
         }
     }
