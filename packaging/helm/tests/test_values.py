@@ -34,6 +34,7 @@ def test_all_objects_have_the_name_and_the_common_labels_but_no_selector_has(val
         assert one["metadata"]["name"].startswith(name) and one["metadata"]["labels"]["team"] == "a"
         assert "team" not in str(one.get("spec", {}).get("selector"))
     assert stateful_set(values)["spec"]["template"]["metadata"]["labels"]["team"] == "a"
+    assert stateful_set(values)["spec"]["selector"]["matchLabels"]["app.kubernetes.io/part-of"] == "detcd"
 
 
 @pytest.mark.parametrize(

@@ -69,7 +69,8 @@ impl<'a> Survey<'a> {
     }
 
     pub fn add(&mut self, urls: impl Iterator<Item = Url>) {
-        for url in urls {
+        let set = self.start.config.stateful_set.as_ref();
+        for url in urls.map(|url| set.and_then(|set| set.relocated(std::slice::from_ref(&url))).unwrap_or(url)) {
             if !self.urls.contains(&url) {
                 self.urls.push(url);
                 self.answers.push(Answer::Pending);
@@ -135,7 +136,9 @@ async fn ask(Start { config, dialer, starting, .. }: &Start, url: &Url) -> Reply
         && list.members.iter().all(|member| peer_urls(member) != own)
     {
         for (listed, member) in report.members.iter_mut().zip(&list.members) {
-            listed.resolves_to_own = same_urls(&dialer.host, &peer_urls(member), own).await.unwrap_or(false);
+            let relocated = config.stateful_set.as_ref().and_then(|set| set.relocated(&peer_urls(member)));
+            listed.resolves_to_own = relocated.is_some_and(|url| own.contains(&url))
+                || same_urls(&dialer.host, &peer_urls(member), own).await.unwrap_or(false);
         }
     }
     Ok((answer, list))

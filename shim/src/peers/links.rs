@@ -135,9 +135,7 @@ impl Links {
         for member in view.members() {
             let mut urls = parse(member.id, &member.peer_ur_ls);
             // The volumes may be copies, whose originals have the same IDs and still run at the recorded URLs.
-            if let Some(own) = self.stateful_set.as_ref().and_then(|set| set.relocated(&urls))
-                && view.members().all(|other| other.id == member.id || other.name != member.name)
-            {
+            if let Some(own) = self.stateful_set.as_ref().and_then(|set| set.relocated(&urls)) {
                 urls = vec![own];
             }
             let announced = wanted.remove(&NodeId(member.id)).unwrap_or_default();

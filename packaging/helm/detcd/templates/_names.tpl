@@ -8,12 +8,14 @@ that 0.3.0 lacked.
 {{ .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name)) }}
 {{- end }}
 
+{{/* An overridden name, such as etcd, may be the label of another chart's pods, too. */}}
 {{- define "detcd.selector" -}}
-{app.kubernetes.io/name: {{ include "detcd.name" . }}}
+{{- $name := include "detcd.name" . -}}
+{app.kubernetes.io/name: {{ $name }}{{ if not (contains "detcd" $name) }}, app.kubernetes.io/part-of: detcd{{ end }}}
 {{- end }}
 
 {{- define "detcd.labels" -}}
-{{ merge (dict "app.kubernetes.io/name" (include "detcd.name" .)) (.Values.commonLabels | default dict) | toJson }}
+{{ merge (include "detcd.selector" . | fromYaml) (.Values.commonLabels | default dict) | toJson }}
 {{- end }}
 
 {{- define "detcd.image" -}}
