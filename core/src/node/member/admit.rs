@@ -103,13 +103,13 @@ impl Member {
         wait_if(self.clients.deferred.must_defer(request, self.store.applied()), Reason::Readiness)
     }
 
-    /// A learner serves only Status, serializable Range requests, and the AuthStatus by which the server itself makes a
+    /// A learner serves only Status, serializable Range requests, and the reads by which the server itself makes a
     /// round trip through the leader.
     fn check_learner(&self, call: CallId, request: &Request) -> Result<(), Blocked> {
         let is_for_all = match request {
             Request::Status(_) => true,
-            Request::Range(range) => range.serializable,
-            Request::AuthStatus(_) => self.clients.calls.caller(call) == Caller::Member,
+            Request::Range(range) if range.serializable => true,
+            Request::Range(_) | Request::AuthStatus(_) => self.clients.calls.caller(call) == Caller::Member,
             _ => false,
         };
         fail_if(self.is_learner() && !is_for_all, Status::NotForLearner)

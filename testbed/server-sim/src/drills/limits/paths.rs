@@ -104,6 +104,7 @@ pub(super) async fn learner_readiness(drill: &Drill) -> DrillResult {
     for (path, status, text) in [
         ("/readyz/non_learner", 503, "[-]non_learner failed"),
         ("/readyz", 503, "[-]non_learner failed"),
+        ("/readyz/linearizable_read", 200, "ok"),
         ("/livez", 200, "ok"),
     ] {
         let found = or_retry(probes::get(&drill.clients, learner, path).await, path)?;
