@@ -343,7 +343,7 @@ impl Archiver {
             }
             _ if self.failures.is_some_and(|(_, backoff)| backoff.attempts >= FAILURES_MAX) => Health::Unreachable,
             // Without a run there is no audit that would say so.
-            _ if let Some(key) = self.missing_key().filter(|_| self.log.is_at_gap()) => {
+            _ if let Some(key) = self.missing_key().filter(|_| self.log.lacks_run()) => {
                 self.events.extend((self.health != Health::WrongKey).then_some(Event::WrongKey(key)));
                 Health::WrongKey
             }

@@ -92,8 +92,9 @@ impl Log {
         self.outcome = Some(Outcome::Stored(segment));
     }
 
-    pub fn is_at_gap(&self) -> bool {
-        self.has_gap && self.run.is_none()
+    /// Returns whether the log has been listed, and has no run that this member could continue.
+    pub fn lacks_run(&self) -> bool {
+        self.pages > 0 && self.run.is_none()
     }
 
     pub fn caught_up(&mut self) {

@@ -122,8 +122,12 @@ fn a_member_with_a_key_does_not_call_a_log_ok_that_declares_none() {
 }
 
 #[test]
-fn a_member_without_a_key_begins_no_branch() {
+fn a_member_without_a_key_says_so_after_a_restart_and_begins_no_branch() {
     let (mut store, _, mut keyless) = with_follower(&[]);
+    keyless.put("value");
+    keyless.restart(true);
+    keyless.idle_for(5, &mut store);
+    assert_eq!(keyless.archiver.health(), Health::WrongKey);
     store.insert(format!("{HISTORY}/log/closed"), Bytes::new());
     keyless.status.role = Role::Leader;
     keyless.write_for(30, &mut store, true);
