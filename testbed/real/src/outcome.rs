@@ -86,13 +86,12 @@ impl Outcome {
         let has_faults = source.scenario.settled(setup.seed).faults.is_some_and(|faults| !faults.is_empty());
         let is_idle = has_faults && run.faults.is_empty();
         let has_passed = ending.is_none() && !is_interrupted;
-        let mut outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive: None, directory: None };
         // The minima are for the whole scenario.
-        let is_short = !outcome.run.shortfalls.is_empty() && outcome.left_out().is_none();
+        let is_short = !run.shortfalls.is_empty() && setup.has_all_faults;
         let inconclusive = is_idle.then_some("inconclusive: none of the scenario's faults took place");
         let inconclusive =
             inconclusive.or(is_short.then_some("inconclusive: [expect] is not met")).filter(|_| has_passed);
-        outcome.inconclusive = inconclusive;
+        let outcome = Outcome { setup, run, checked, ending, is_interrupted, inconclusive, directory: None };
         if !keep && matches!(outcome.exit_status(), 0 | EXIT_INTERRUPTED) {
             let removed = std::fs::remove_dir_all(&directory);
             return removed.map(|()| outcome).map_err(|error| UsageError(format!("{}: {error}", directory.display())));

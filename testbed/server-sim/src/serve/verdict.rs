@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use detcd_scenarios::campaign::runner::describe;
+use detcd_sim::scenario::FaultKind::{ClientCut, Crash, Pause, PowerLoss, Restart};
 
 use super::run::{End, Run};
 use crate::check::seconds;
@@ -92,7 +93,11 @@ impl Run<'_> {
             (Some(ending), _) => Verdict::Failed(describe(ending)),
             (None, End::Interrupted(_)) => Verdict::Stopped,
             (None, End::Skipped) => Verdict::Inconclusive(self.end.to_string()),
-            (None, _) => self.why_inconclusive().or(self.shortfall()).map_or(Verdict::Ok, Verdict::Inconclusive),
+            (None, _) => self
+                .why_inconclusive()
+                .or(self.shortfall())
+                .or(self.unmeasured())
+                .map_or(Verdict::Ok, Verdict::Inconclusive),
         }
     }
 
@@ -121,6 +126,15 @@ impl Run<'_> {
     fn shortfall(&self) -> Option<String> {
         let is_short = self.trial.only.is_none() && !self.shortfalls.is_empty();
         is_short.then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
+    }
+
+    /// Only calls that reach a member are measured, so these faults can hide an outage.
+    fn unmeasured(&self) -> Option<String> {
+        let expect = &self.trial.source.scenario.expect;
+        expect.write_outage_ms_max.or(expect.read_outage_ms_max)?;
+        let mut kinds = self.account.faults.iter().map(|fault| fault.kind);
+        let kind = kinds.find(|kind| matches!(kind, ClientCut | Crash | Pause | PowerLoss | Restart))?;
+        Some(format!("the outage of calls that `{}` kept from the members was not measured", kind.name()))
     }
 
     pub fn status(&self) -> u8 {

@@ -344,3 +344,19 @@ async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() ->
     assert_eq!(result["untested"], json!(expected));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outcome {
+    let file = scenario("{ kind = 'power-loss', at_ms = 0, duration_ms = 500 }")?;
+    std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect.write_outage_ms_max = 600_000")?;
+    let program = async |mut client: Client| {
+        let mut watch = client.watch("k", None).await?;
+        client.get("k", None).await?;
+        while client.put("other", "v", None).await.is_ok() {}
+        while watch.message().await.is_ok() {}
+        Ok(true)
+    };
+    let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
+    assert!(result["detail"].to_string().contains("was not measured"), "{result:#}");
+    Ok(())
+}
