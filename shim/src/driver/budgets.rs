@@ -28,7 +28,7 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    /// Divides the limit. Each budget holds a few messages of the largest size, however small the limit is.
+    /// Divides the limit. Each budget for requests holds a few of the largest size, however small the limit is.
     pub fn of(host: &Host, limit_bytes: Option<u64>, message_bytes_max: usize) -> Budgets {
         let limit_bytes = limit_bytes.unwrap_or(UNLIMITED_BYTES);
         let share = |parts: usize| usize::try_from(limit_bytes / parts as u64).unwrap_or(usize::MAX);
@@ -37,7 +37,7 @@ impl Budgets {
             log_bytes: share(16).max(1 << 20) as u64,
             connection_bytes: host.limit(Limit::ConnectionMemory, bounded(8, CONNECTION_BYTES_MAX)),
             queue_bytes: bounded(16, QUEUE_BYTES_MAX),
-            watch_credit_bytes: bounded(32, QUEUE_BYTES_MAX) as u64,
+            watch_credit_bytes: share(32).clamp(1 << 20, QUEUE_BYTES_MAX) as u64,
             watch_streams: host.limit(Limit::WatchStreams, share(BYTES_PER_WATCH_STREAM).clamp(1 << 10, 1 << 28)),
         }
     }
