@@ -125,10 +125,10 @@ fn bisection_finds_that_the_canary_fails_with_any_timing() {
 
 #[test]
 fn a_short_name_selects_what_its_long_id_does() {
-    let first = said(&["trace", "calm:1", "--to-ms", "4000", "--op", "o1", "--json"], 0);
+    let first = said(&["trace", "calm:1", "--op", "o1", "--json"], 0);
     let first: Value = serde_json::from_str(first.lines().next().expect("its request")).expect("JSON");
     let long = first["about"][0]["op"].to_string();
-    let text = said(&["trace", "calm:1", "--to-ms", "4000", "--op", &long], 0);
+    let text = said(&["trace", "calm:1", "--op", &long], 0);
     assert!(text.contains("begins op o1:") && !text.contains(&long), "{text}");
     said(&["trace", RUN, "--op", "o999"], 64);
 }

@@ -37,13 +37,10 @@ fn a_server_level_failure_is_found_resumed_and_replayed() {
     assert_eq!(run("detcd-replay trace server-swarm:1 --to-ms 50").0, Some(0));
 
     // A resumed campaign names its scenarios only in its results.
-    let passing =
-        FAILING.replace("failing", "passing").replace("network.loss_permille = 1000", "").replace("2000", "60000");
-    fs::write(directory.path().join("passing.toml"), passing).expect("written");
-    let (status, text) = run("detcd-sim run passing.toml --seed 1 --campaign results");
+    let (status, text) = run("detcd-sim run server-drills --seed 1 --campaign results");
     assert_eq!(status, Some(0), "{text}");
     let (status, text) = run("detcd-sim run --campaign results");
-    assert!(status == Some(0) && text.contains("passing"), "{text}");
+    assert!(status == Some(0) && text.contains("server-drills"), "{text}");
 }
 
 #[test]
