@@ -150,8 +150,10 @@ impl<'a> Checkers<'a> {
     }
 
     /// Returns the warnings about the user's program, and what it has met.
-    pub fn findings(&self) -> (Vec<String>, Account) {
-        (self.warnings.clone(), self.encounters().borrow().account())
+    pub fn findings(&self, world: &World) -> (Vec<String>, Account) {
+        let mut account = self.encounters().borrow().account();
+        account.coverage.add_calls(world);
+        (self.warnings.clone(), account)
     }
 
     /// Returns the record of the user's program, from which the nemesis learns what the program uses.

@@ -80,9 +80,17 @@ pub(super) enum Output {
     Inherited,
 }
 
-pub(super) enum Exit {
-    Status(u8),
+/// How the program ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Exited(u8),
+    /// A driver's test has skipped itself.
     Skipped,
+    TimedOut(Duration),
+    /// By a signal, or because the driver has gone. It has the exit status that this calls for.
+    Interrupted(u8),
+    /// A checker has failed, and the program was stopped or never started.
+    Aborted,
 }
 
 type Tail = Arc<Mutex<VecDeque<u8>>>;
@@ -158,18 +166,18 @@ impl Program {
     }
 
     /// Waits for the exit status, as a shell reports it. Returns `None` if the driver has gone.
-    pub async fn wait(&mut self) -> Option<Exit> {
+    pub async fn wait(&mut self) -> Option<End> {
         match &mut self.runner {
             Runner::Process(child, ..) => {
                 let status = child.wait().await.expect("a child can be waited for");
                 let code = status.code().or(status.signal().map(|signal| 128 + signal));
-                Some(Exit::Status(code.map_or(1, |code| code as u8)))
+                Some(End::Exited(code.map_or(1, |code| code as u8)))
             }
             Runner::Driver(line) => {
                 let result: Value = serde_json::from_str(&line.await.ok()?).ok()?;
                 append(&self.tail, result["output"].as_str().unwrap_or_default().as_bytes());
                 let status = result["status"].as_u64()?.min(255) as u8;
-                Some(if status == 0 && result["skipped"] == true { Exit::Skipped } else { Exit::Status(status) })
+                Some(if status == 0 && result["skipped"] == true { End::Skipped } else { End::Exited(status) })
             }
         }
     }

@@ -6,7 +6,8 @@ use detcd_history::check::EXIT_NOT_JUDGED;
 use serde_json::{Map, Value, json};
 
 use super::args::ServeArgs;
-use super::run::{End, Run};
+use super::command::End;
+use super::run::Run;
 use super::verdict::Verdict;
 use crate::check::Coverage;
 

@@ -19,7 +19,7 @@ use detcd_sim::{RunOptions, TraceLine};
 use tokio::runtime::{Builder, Runtime};
 
 use super::args::{ServeArgs, Tls};
-use super::command::{Exit, Interrupt, Output, Program, Stopwatch};
+use super::command::{End, Interrupt, Output, Program, Stopwatch};
 use super::environment::Environment;
 use super::ports::Ports;
 use super::ready::Readiness;
@@ -57,19 +57,6 @@ pub(super) struct Trial<'a> {
     /// Whether the program has run before, so that its output is hidden.
     pub is_rerun: bool,
     pub timeout: Option<Duration>,
-}
-
-/// How the program ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    Exited(u8),
-    /// A driver's test has skipped itself.
-    Skipped,
-    TimedOut(Duration),
-    /// By a signal, or because the driver has gone. It has the exit status that this calls for.
-    Interrupted(u8),
-    /// A checker has failed, and the program was stopped or never started.
-    Aborted,
 }
 
 pub(super) struct Run<'a> {
@@ -174,8 +161,7 @@ impl<'a> Trial<'a> {
             unready = readiness.obstacle.take();
             outlasted = if world.plan.faults.is_empty() { 0 } else { readiness.nemesis.outlasted() };
         }
-        let (warnings, mut account) = simulation.checkers.findings();
-        account.coverage.add_calls(&world);
+        let (warnings, account) = simulation.checkers.findings(&world);
         let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
         let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
@@ -247,15 +233,11 @@ impl<'a> Trial<'a> {
         };
         let end = async {
             tokio::select! {
-                           biased;
-                           status = exit => match status {
-            Some(Exit::Status(status)) => End::Exited(status),
-            Some(Exit::Skipped) => End::Skipped,
-            None => End::Interrupted(1),
-            },
-                           () = interrupt.wait() => End::Aborted,
-                           () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
-                       }
+                biased;
+                end = exit => end.unwrap_or(End::Interrupted(1)),
+                () = interrupt.wait() => End::Aborted,
+                () = stopwatch.wait_for(*timeout) => End::TimedOut(timeout.unwrap_or_default()),
+            }
         };
         let end = simulation.run_until(runtime, end).unwrap_or(End::Aborted);
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());

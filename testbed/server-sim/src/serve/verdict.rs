@@ -6,7 +6,8 @@ use std::fmt;
 use detcd_scenarios::campaign::runner::describe;
 use detcd_sim::scenario::FaultKind::{ClientCut, Crash, Pause, PowerLoss, Restart};
 
-use super::run::{End, Run};
+use super::command::End;
+use super::run::Run;
 use crate::check::seconds;
 use crate::host::world::SECOND;
 

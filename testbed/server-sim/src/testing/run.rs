@@ -89,8 +89,7 @@ pub(super) fn run(
         }
         guests.stop();
     }
-    let (warnings, mut account) = simulation.checkers.findings();
-    account.coverage.add_calls(&world);
+    let (warnings, account) = simulation.checkers.findings(&world);
     (simulation.checkers.report(scenario, seed, &world), warnings, account)
 }
 
