@@ -183,6 +183,11 @@ impl Node {
         matches!(&self.lifecycle, Lifecycle::Serving(member) if member.maintenance.memory.is_scarce)
     }
 
+    /// Returns whether writes wait for the NOSPACE alarm, or for a sweep that may free enough of the quota.
+    pub fn has_writes_at_quota(&self) -> bool {
+        matches!(&self.lifecycle, Lifecycle::Serving(member) if !member.clients.waiting.quota_alarm.is_empty())
+    }
+
     /// Returns the number of watchers that the member currently serves.
     pub fn watcher_count(&self) -> usize {
         match &self.lifecycle {

@@ -248,6 +248,11 @@ impl<T> FairQueue<T> {
         self.spare_bytes = (free / 2).min(QUEUE_BYTES_MAX as u64) as usize;
     }
 
+    /// Opens the window fully while puts wait in the node for the quota. They take no CPU, and deletions must pass.
+    pub fn set_at_quota(&mut self, is_at_quota: bool) {
+        self.window.is_at_quota = is_at_quota;
+    }
+
     /// Returns the number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.calls.len()

@@ -365,6 +365,7 @@ impl<B: IoBackend> Driver<B> {
         self.backend.observe(&Step { began, outputs: &self.outputs, node: &self.node, status: &status, view: &view });
         self.backend.stepped(&self.outputs.notes, &status, &view);
         self.calls.add_applied(&self.outputs.activity);
+        self.calls.set_at_quota(self.node.has_writes_at_quota());
         for effect in self.outputs.effects.drain(..) {
             match effect {
                 Effect::Send { to, kind: _, frame } => self.backend.send(to, frame),

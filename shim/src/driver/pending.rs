@@ -10,7 +10,7 @@ use detcd_core::types::CallId;
 use detcd_core::{Input, Instant, MemoryUse};
 
 use super::Published;
-use super::fair_queue::{Client, FairQueue, Outcome, QueueLimits, Queued, Ticket};
+use super::fair_queue::{Class, Client, FairQueue, Outcome, QueueLimits, Queued, Ticket};
 use super::inbox::{Answer, Waiting};
 
 /// Waiting requests leave one of this many parts of the pending requests to others.
@@ -45,6 +45,10 @@ impl Pending {
 
     pub fn set_memory(&mut self, memory: MemoryUse) {
         self.queues.iter_mut().for_each(|queue| queue.set_memory(memory));
+    }
+
+    pub fn set_at_quota(&mut self, is_at_quota: bool) {
+        self.queues[Class::Write as usize].set_at_quota(is_at_quota);
     }
 
     /// Returns the most requests that may be pending.

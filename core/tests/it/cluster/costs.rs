@@ -65,8 +65,12 @@ fn a_write_waits_for_the_sweep_instead_of_raising_nospace() {
     cluster.ask(leader, Request::DeleteRange(deletion)).expect("its tombstones exceed the quota");
     let revision = cluster.node(leader).view().revision();
     cluster.ask(leader, Request::Compact(pb::CompactionRequest { revision, physical: false })).expect("compacted");
-    cluster.ask(leader, put("k", "v")).expect("it fits after a part of the sweep");
+    let call = cluster.call(leader, put("k", &"v".repeat(50_000)));
+    cluster.run_ms(1);
+    assert!(cluster.node(leader).has_writes_at_quota());
     cluster.run_ms(2_000);
+    assert!(cluster.answers[&call].is_ok(), "it fits after a part of the sweep");
+    assert!(!cluster.node(leader).has_writes_at_quota());
     assert_eq!(cluster.node(leader).view().alarms(), []);
 }
 

@@ -244,3 +244,17 @@ fn a_burst_waits_beyond_the_budget_only_while_memory_is_free() {
         assert_eq!(model.refused[&1], refused);
     }
 }
+
+#[test]
+fn puts_that_wait_for_the_quota_do_not_hold_up_later_requests() {
+    let mut model = Model::new(1, 60_000);
+    (0..500).for_each(|_| model.send(1, 3));
+    model.run(1, |_, _| ());
+    assert!(!model.queue.is_open());
+    model.queue.set_at_quota(true);
+    model.run(1, |_, _| ());
+    assert!(model.queue.is_open());
+    (0..20).for_each(|_| model.send(1, 1_024));
+    model.run(1, |_, _| ());
+    assert_eq!(model.queue.waiting(), 9, "their memory stays bounded");
+}

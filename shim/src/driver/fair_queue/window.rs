@@ -28,6 +28,7 @@ pub(super) struct Window {
     size: u64,
     used: u64,
     requests: usize,
+    pub is_at_quota: bool,
     /// The latency without queueing.
     base: Duration,
     /// The latency for which the last round shrank the window, if it did.
@@ -56,7 +57,8 @@ impl Window {
 
     /// Returns whether another request may be admitted, whatever its cost.
     pub fn has_space(&self) -> bool {
-        self.used < self.size || self.requests < REQUESTS_MIN
+        let size = if self.is_at_quota { self.limits.window_min * GROWTH_MAX } else { self.size };
+        self.used < size || self.requests < REQUESTS_MIN
     }
 
     pub fn take(&mut self, cost: u64) {
