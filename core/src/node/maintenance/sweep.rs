@@ -24,12 +24,14 @@ use crate::time::Instant;
 const SLICE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Each entry other than a slice keeps the cluster busy for this much longer, so it is idle at times if it applies
-/// fewer than 500 a second. It is not idle while an entry is in flight. A transaction counts once for each
-/// operation.
+/// fewer than 500 a second. A transaction counts once for each operation.
 const BUSY_PER_ENTRY: Duration = Duration::from_millis(2);
 
 /// A busy cluster is idle after a pause of this length.
 const BUSY_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// On a slow disk, a busy cluster pauses between its batches, but has more entries than this in flight.
+const IDLE_IN_FLIGHT_MAX: u64 = 50;
 
 /// Each entry between two slices delays the next one by a millisecond, up to this limit.
 const BACKOFF_MS_MAX: u64 = 50;
@@ -115,7 +117,8 @@ impl Sweep {
         }
         let overdue_at = self.next_at.max(began_at + OVERDUE_AFTER);
         let idle_at = self.next_at.max(self.idle_at);
-        let is_idle_first = store.applied() == log.consensus.last() && idle_at <= overdue_at.max(ctx.now);
+        let in_flight = log.consensus.last().0.saturating_sub(store.applied().0);
+        let is_idle_first = in_flight <= IDLE_IN_FLIGHT_MAX && idle_at <= overdue_at.max(ctx.now);
         is_leader.then_some(if is_idle_first { (idle_at, Need::Idle) } else { (overdue_at, Need::Overdue) })
     }
 

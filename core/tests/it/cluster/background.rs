@@ -58,6 +58,22 @@ fn a_trickle_of_writes_does_not_hold_up_the_sweep() {
 }
 
 #[test]
+fn slow_commits_hold_up_the_sweep_only_under_a_heavy_load() {
+    for (puts, slices) in [(5, 1), (100, 0)] {
+        let (mut cluster, follower) = with_history(50, |_| {});
+        let leader = cluster.leader();
+        compact(&mut cluster, follower, false);
+        cluster.filter(|_| 0);
+        let before = cluster.node(leader).status().last;
+        for _ in 0..puts {
+            cluster.call(leader, put("k", ""));
+        }
+        cluster.run_ms(150);
+        assert_eq!(cluster.node(leader).status().last.0 - before.0, puts + slices);
+    }
+}
+
+#[test]
 fn a_follower_of_a_busy_cluster_gets_the_slices_that_it_needs() {
     for need in ["client", "defragmentation", "memory", "quota"] {
         let (mut cluster, follower) = with_history(50, |_| {});
