@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::upkeep::GET_FAILURES_MAX;
 use super::{Archiver, Event, Job, PAUSE_PERCENT};
 use crate::archive::backlog::{Backlog, Cut, MemberState, is_in_contact};
 use crate::archive::names::{BASES, Base, CLOSED, DIVERGED, LOG, Point, Segment};
@@ -70,8 +71,9 @@ pub(super) struct Log {
     yields_since: Option<Instant>,
     /// Whether the last listing did not reach the backlog.
     has_gap: bool,
-    /// Whether it has tried to compare the entries that came from its WAL, and so have no digests.
-    has_compared_entries: bool,
+    /// How often it has tried to compare the entries that came from its WAL, and so have no digests. A reply counts
+    /// for all attempts.
+    compare_attempts: u32,
 }
 
 impl Log {
@@ -119,7 +121,7 @@ impl Log {
         within
             .copied()
             .max_by_key(|it| it.end)
-            .filter(|it| !self.has_compared_entries && self.compare(it, backlog).is_none())
+            .filter(|it| self.compare_attempts < GET_FAILURES_MAX && self.compare(it, backlog).is_none())
     }
 
     /// Returns whether `segment` ends in this member's state, or `None` if that is unknown.
@@ -237,7 +239,7 @@ impl Archiver {
 
     /// A segment that cannot be read proves nothing.
     pub(super) fn segment_read(&mut self, segment: Segment, reply: Option<Reply>) {
-        self.log.has_compared_entries = true;
+        self.log.compare_attempts += if reply.is_some() { GET_FAILURES_MAX } else { 1 };
         let Some(Reply::Object(Ok(body))) = reply else { return };
         let name = self.own_history().join(&segment.name());
         let plain = object::open(&name, &body, &archive_keys(&self.own_keys.keyring)).ok();

@@ -37,7 +37,7 @@ const AUDIT_SPACING: u32 = 2;
 const REPAIR_INTERVALS_MAX: u32 = 60;
 
 /// After this many failed gets in a row, the archive is unverified, and each retry waits this many idle intervals.
-const GET_FAILURES_MAX: u32 = 3;
+pub(super) const GET_FAILURES_MAX: u32 = 3;
 const GET_RETRY_INTERVALS: u32 = 10;
 
 /// The result of the last audit, while it holds.
@@ -81,7 +81,7 @@ pub(super) struct Upkeep {
     /// The last such base that has passed. A store that denies deletions must not have it read again and again.
     cleared_before: LogIndex,
     pub reading: Option<ReadThrough>,
-    /// The read of the newest segment of another member, and the end of the last one that was tried. Release 0.3.0
+    /// The read of the newest segment of another member, and the end of the last one that was read. Release 0.3.0
     /// continues a run with its own key, and declares none.
     pub probe: Option<ReadThrough>,
     probed: LogIndex,
@@ -425,7 +425,11 @@ impl Archiver {
     }
 
     pub(super) fn probed(&mut self, reply: Option<Reply>) {
-        let Some((mut probe, Reply::Object(object))) = self.upkeep.probe.take().zip(reply) else { return };
+        let Some((mut probe, Reply::Object(object))) = self.upkeep.probe.take().zip(reply) else {
+            // The next audit tries again.
+            self.upkeep.probed = LogIndex(0);
+            return;
+        };
         match probe.check(self.own_history(), object) {
             Ok(()) => self.upkeep.probe = Some(probe).filter(|probe| !probe.names.is_empty()),
             Err(problem) => self.note_unreadable(&probe.names[0], problem),

@@ -275,10 +275,13 @@ impl<'a> Archive<'a> {
     /// Passes the contents of objects to `take`. At the first unusable one, it notes the problem and returns false.
     fn read(&mut self, names: Vec<String>, take: &mut dyn FnMut(Bytes) -> Result<(), String>) -> Result<bool, String> {
         for (name, fetched) in names.iter().zip(self.objects.fetch(names.clone())) {
-            let body = match fetched {
+            let fetched = match fetched {
                 Err(error) if !self.serves_other_than(name) => return Err(error),
-                fetched => fetched.and_then(|contents| Ok(contents?)),
+                // The store may have recovered just now.
+                Err(error) => self.objects.fetch(vec![name.clone()]).next().unwrap_or(Err(error)),
+                fetched => fetched,
             };
+            let body = fetched.and_then(|contents| Ok(contents?));
             let plain = body.and_then(|it| object::open(name, &it, &self.keyring));
             if let Err(what) = plain.and_then(&mut *take) {
                 self.problems.push(Problem { object: name.clone(), what });

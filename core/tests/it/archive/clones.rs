@@ -1,5 +1,7 @@
 //! Two clusters with one identity never pass for one.
 
+use std::cell::Cell;
+
 use super::*;
 
 /// Returns a member that shares 250 writes with [`archived`], and then has `own` others.
@@ -41,14 +43,15 @@ fn a_rolled_back_cluster_adds_nothing_until_the_marker_is_deleted_and_then_has_a
 
 #[test]
 fn a_log_without_digests_is_compared_by_its_entries_or_else_gets_a_new_base() {
-    for (may_get, health) in [(true, Health::Diverged), (false, Health::Ok)] {
+    for (failures, health) in [(0, Health::Diverged), (2, Health::Diverged), (u32::MAX, Health::Ok)] {
         let (mut store, _) = archived(30);
         let mut copy = forked(100);
         copy.restart(true);
-        copy.tick_if(&mut store, |request| may_get || !matches!(request, Request::Get { .. }));
+        let gets = Cell::new(0);
+        copy.tick_if(&mut store, |it| !matches!(it, Request::Get { .. }) || gets.replace(gets.get() + 1) >= failures);
         copy.idle_for(2, &mut store);
         assert_eq!(copy.archiver.health(), health);
-        if !may_get {
+        if health == Health::Ok {
             copy.assert_archived(&store, &Keyring::default());
         }
     }

@@ -1,5 +1,7 @@
 //! A member vouches only for what can be restored, repairs what cannot, and makes few requests for that.
 
+use std::cell::Cell;
+
 use super::*;
 
 fn breaks(member: &mut Member) -> usize {
@@ -147,8 +149,8 @@ fn denied_deletions_delay_nothing_and_have_no_base_read_twice() {
     assert!(leader.requests.len() > 1 && leader.requests.windows(2).all(|pair| pair[0] != pair[1]));
 }
 
-/// A store that fails the gets of one object.
-struct Rotten<'a>(&'a Store, &'a str);
+/// A store that fails so many gets of one object.
+struct Rotten<'a>(&'a Store, &'a str, Cell<u32>);
 
 impl Objects for Rotten<'_> {
     fn histories(&self) -> Vec<History> {
@@ -160,12 +162,21 @@ impl Objects for Rotten<'_> {
     }
 
     fn fetch(&self, names: Vec<String>) -> detcd_core::archive::Fetched<'_> {
-        Box::new(
-            names
-                .into_iter()
-                .map(|name| if name == self.1 { Err("503".into()) } else { Ok(Ok(self.0[&name].clone())) }),
-        )
+        Box::new(names.into_iter().map(|name| {
+            let fails = name == self.1 && self.2.replace(self.2.get().saturating_sub(1)) > 0;
+            if fails { Err("503".into()) } else { Ok(Ok(self.0[&name].clone())) }
+        }))
     }
+}
+
+#[test]
+fn a_restore_does_not_take_one_failed_get_for_damage() {
+    let (store, revision) = archived(30);
+    let newest = names(&store, "bases").pop().unwrap();
+    let objects = Rotten(&store, &newest, Cell::new(1));
+    let mut archive = Archive::open(&objects, HISTORY, &Keyring::default()).unwrap();
+    assert_restores(&mut archive, revision);
+    assert_eq!((objects.2.get(), archive.problems().len()), (0, 0));
 }
 
 #[test]
@@ -173,7 +184,7 @@ fn an_object_that_alone_keeps_failing_is_bypassed_by_a_restore_and_replaced_by_i
     let (mut store, mut leader) = running(120);
     leader.flush(&mut store);
     let rotten = names(&store, "bases").pop().unwrap();
-    let objects = Rotten(&store, &rotten);
+    let objects = Rotten(&store, &rotten, Cell::new(u32::MAX));
     assert_restores(&mut Archive::open(&objects, HISTORY, &Keyring::default()).unwrap(), leader.revision());
     leader.restart(false);
     (0..300).for_each(|_| leader.tick_if(&mut store, |it| !matches!(it, Request::Get { name } if *name == rotten)));

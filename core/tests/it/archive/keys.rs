@@ -87,11 +87,14 @@ fn a_follower_with_a_key_does_not_vouch_for_segments_that_it_cannot_open() {
     // As if release 0.3.0 had continued a run of key 2.
     let [actual, declared] = [1, 2].map(|key| keyring(&[key]).active.unwrap().id().to_string());
     let mut store = store.into_iter().map(|(name, body)| (name.replace(&actual, &declared), body)).collect();
-    let mut follower = Member::new(false);
-    follower.archiver.set_keyring(&keyring(&[2]));
-    (0..100).for_each(|_| follower.put("value"));
-    follower.idle_for(5, &mut store);
-    assert_eq!(follower.archiver.health(), Health::Broken);
+    for (ticks_without_gets, seconds) in [(0, 5), (50, 900)] {
+        let mut follower = Member::new(false);
+        follower.archiver.set_keyring(&keyring(&[2]));
+        (0..100).for_each(|_| follower.put("value"));
+        (0..ticks_without_gets).for_each(|_| follower.tick_if(&mut store, |it| !matches!(it, Request::Get { .. })));
+        follower.idle_for(seconds, &mut store);
+        assert_eq!(follower.archiver.health(), Health::Broken);
+    }
 }
 
 #[test]
