@@ -192,13 +192,14 @@ fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring:
     Ok(Loaded { restored, members: view.members().cloned().collect(), remark, warnings })
 }
 
-/// Restores a source that has one state with `restore`, and goes back in its history if `point` asks for that.
+/// Restores a source that has one state with `restore`, and goes back in its history if `point` asks for that. Also
+/// returns the revision from which it went back, or 0.
 fn rewound(
     point: PointInTime,
     node: &NodeConfig,
     restore: impl FnOnce(Revisions) -> Result<Restored, String>,
-) -> Result<Restored, String> {
-    let Some(revision) = point.revision()? else { return restore(point.revisions()) };
+) -> Result<(Restored, Revision), String> {
+    let Some(revision) = point.revision()? else { return Ok((restore(point.revisions())?, 0)) };
     let Restored { state, warnings } = restore(Revisions::default())?;
     let (view, oldest) = (state.view(), state.view().compacted().max(1));
     if !(oldest..=view.revision()).contains(&revision) {
@@ -206,7 +207,7 @@ fn rewound(
     }
     let rewound =
         backup::restore_revision(&view, revision, node, point.revisions()).map_err(|error| error.to_string())?;
-    Ok(Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound })
+    Ok((Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound }, view.revision()))
 }
 
 /// Returns a warning if clients may have seen revisions that the new cluster will use again.
@@ -226,14 +227,15 @@ fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
     }
     let read = etcd_files::reader(&file);
     let restore = |revisions| backup::restore_with_warnings(&read, node, revisions).map_err(|error| error.to_string());
-    let restored = rewound(args.point, node, restore)?;
+    let (restored, newest) = rewound(args.point, node, restore)?;
     let members = backup::members_of_backup(&read).map_err(|error| error.to_string())?;
     let is_etcds = |dir: &&Path| wal_dir::holds_wal(&dir.join(WAL_DIR)) && !fs().exists(&dir.join(MARKS_FILE));
     let data_dir = args.file.ancestors().nth(3).filter(|dir| dir.join(DATABASE) == args.file).filter(is_etcds);
     let warning = data_dir.map(|dir| {
         format!("etcd's WAL may have writes that this database lacks; restore the directory {} instead", dir.display())
     });
-    Ok(Loaded { restored, members, remark: String::new(), warnings: warning.into_iter().collect() })
+    let warnings = warning.into_iter().chain(reuse_warning(&restored, newest)).collect();
+    Ok(Loaded { restored, members, remark: String::new(), warnings })
 }
 
 /// Reads all data directories, and loads the one whose log is the newest.
@@ -268,21 +270,20 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
     let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
     let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
-    let newest = match &contents {
-        Contents::Detcd(examined) => examined.found.newest.as_ref().map_or(0, |newest| newest.view.revision()),
-        Contents::Etcd(_) => 0,
-    };
-    let restored = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
+    let (restored, newest) = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
     warnings.extend(reuse_warning(&restored, newest));
     Ok(Loaded { restored, members: source.members, remark, warnings })
 }
 
 impl Contents {
-    fn restore(self, source: &Source, node: &NodeConfig, point: PointInTime) -> Result<Restored, String> {
+    /// Returns the same as [`rewound`].
+    fn restore(self, source: &Source, node: &NodeConfig, point: PointInTime) -> Result<(Restored, Revision), String> {
         match self {
             Contents::Detcd(examined) if let Some(revision) = point.revision()? => {
                 let view = wanted(&examined.found, revision)?;
-                backup::restore_revision(&view, revision, node, point.revisions()).map_err(|error| error.to_string())
+                let newest = examined.found.newest.as_ref().map_or(0, |newest| newest.view.revision());
+                let restored = backup::restore_revision(&view, revision, node, point.revisions());
+                Ok((restored.map_err(|error| error.to_string())?, newest))
             }
             Contents::Detcd(examined) => {
                 let newest = examined.found.newest.ok_or("no state can be recovered from this directory")?;
@@ -291,7 +292,7 @@ impl Contents {
                 }
                 let state =
                     backup::restore_view(&newest.view, node, point.revisions()).map_err(|error| error.to_string())?;
-                Ok(Restored { state, warnings: Vec::new() })
+                Ok((Restored { state, warnings: Vec::new() }, 0))
             }
             Contents::Etcd(dir) => rewound(point, node, |revisions| {
                 let (_, cluster_id) = source.owner.unwrap_or_default();

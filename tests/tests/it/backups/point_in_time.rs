@@ -84,6 +84,10 @@ fn a_data_directory_restores_a_compacted_revision_and_says_which_it_has() {
     let dir = from_backup.members()[0].data_dir();
     assert!(detcd(&["verify", text(&dir), "--save", text(&backup)]).0);
     assert_eq!(keys(&restored(&backup, &["--revision", "404"])), before);
+    let target = file.with_extension("rewound");
+    let (is_done, said) =
+        detcd(&["restore", text(&backup), "--revision=300", "--bump-revision=1", "--data-dir", text(&target)]);
+    assert!(is_done && said.contains("clients may have seen revisions"), "{said}");
     assert_eq!(keys(&restored(&dir, &["--revision", "300"])).0.len(), 299);
     let unused = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     for (source, revision) in [(&dir, "149"), (&dir, "406"), (&backup, "149")] {
