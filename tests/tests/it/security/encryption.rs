@@ -227,3 +227,22 @@ fn a_member_that_rejoins_with_a_key_keeps_no_plaintext_aside() {
     assert!(cluster.members()[0].log().contains("moved this member's data aside"));
     wait_for("the plaintext to go", || !leaks(&cluster));
 }
+
+#[test]
+fn a_member_with_a_key_keeps_data_of_another_or_an_unknown_history() {
+    let [mut cluster, other] = [(); 2].map(|()| start(1, &[]));
+    for it in [&cluster, &other] {
+        write(it);
+    }
+    cluster.terminate(0).unwrap();
+    let aside = [1, 2, 3].map(|time| cluster.members()[0].data_dir().join(format!("member/wal/lost-{time}")));
+    aside.iter().for_each(|dir| fs::create_dir(dir).unwrap());
+    for (source, dir) in [&cluster, &other].into_iter().zip(&aside) {
+        let marks = source.members()[0].data_dir().join(detcd_core::wal::MARKS_FILE);
+        fs::copy(&marks, dir.join(marks.file_name().unwrap())).unwrap();
+    }
+    set_keys(&mut cluster, &[1]);
+    cluster.restart(0).unwrap();
+    wait_for("both warnings", || cluster.members()[0].log().matches("may be of another history").count() == 2);
+    assert_eq!(aside.map(|dir| dir.exists()), [false, true, true]);
+}
