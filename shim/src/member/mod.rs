@@ -319,17 +319,16 @@ fn start_upkeep(config: &Config, calls: &Arc<Calls>, scaling: Option<Arc<Scaling
 
 /// Deletes all but the newest of the directories that were moved aside, once a linearizable read has shown that this
 /// directory has all committed data and is bound. No key change rewrites them, so with encryption the newest goes too.
-/// Data of another history stays, because it may have writes that a force or a restore has lost.
+/// Data of another or an unknown history stays: it may have writes that a force or a restore has lost.
 async fn prune_lost(calls: Arc<Calls>, data_dir: PathBuf, has_keys: bool) {
     let mut names = lost::names(&data_dir);
-    let newest = names.pop().filter(|_| has_keys);
-    for name in names.into_iter().chain(newest.clone()) {
+    names.pop_if(|_| !has_keys);
+    for name in names {
         let read = || calls.call(Caller::Member, Request::AuthStatus(Default::default()));
         while read().await.is_err() || calls.status().standing != Standing::Counts {
             calls.host().sleep(READY_RETRY_INTERVAL).await;
         }
-        let incarnation = lost::incarnation(&data_dir, &name);
-        if incarnation.map_or(Some(&name) == newest.as_ref(), |it| it != calls.view().founding()) {
+        if lost::incarnation(&data_dir, &name) != Some(calls.view().founding()) {
             tracing::warn!(name, "keeping data that may be of another history, and that no key change rewrites");
             continue;
         }

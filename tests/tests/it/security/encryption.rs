@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use detcd_core::encryption::MasterKey;
 use detcd_tests::cluster::image;
@@ -230,16 +230,21 @@ fn a_member_that_rejoins_with_a_key_keeps_no_plaintext_aside() {
 
 #[test]
 fn a_member_with_a_key_keeps_data_of_another_or_an_unknown_history() {
-    let [mut cluster, other] = [(); 2].map(|()| start(1, &[]));
-    for it in [&cluster, &other] {
-        write(it);
-    }
-    cluster.terminate(0).unwrap();
+    let mut cluster = start(1, &[]);
+    let marks = Path::new(detcd_core::wal::MARKS_FILE);
+    let [own, foreign] = [&mut cluster, &mut start(1, &[])].map(|it| {
+        let path = it.members()[0].data_dir().join(marks);
+        wait_for("the incarnation ID", || {
+            write(it);
+            detcd_core::wal::recorded_incarnation_id(&fs::read(&path).unwrap()).is_some()
+        });
+        it.terminate(0).unwrap();
+        fs::read(&path).unwrap()
+    });
     let aside = [1, 2, 3].map(|time| cluster.members()[0].data_dir().join(format!("member/wal/lost-{time}")));
-    aside.iter().for_each(|dir| fs::create_dir(dir).unwrap());
-    for (source, dir) in [&cluster, &other].into_iter().zip(&aside) {
-        let marks = source.members()[0].data_dir().join(detcd_core::wal::MARKS_FILE);
-        fs::copy(&marks, dir.join(marks.file_name().unwrap())).unwrap();
+    for (dir, bytes) in aside.iter().zip([own, Vec::new(), foreign]) {
+        fs::create_dir(dir).unwrap();
+        fs::write(dir.join(marks.file_name().unwrap()), bytes).unwrap();
     }
     set_keys(&mut cluster, &[1]);
     cluster.restart(0).unwrap();
