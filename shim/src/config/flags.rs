@@ -75,8 +75,8 @@ flags! {
     "advertise-client-urls", "http://localhost:2379",
         "Comma-separated list of this member's client URLs to advertise to clients";
     "initial-cluster", "",
-        "Initial cluster configuration, as comma-separated name=url pairs. Used only when the data directory is \
-         empty. Defaults to this member alone";
+        "Initial cluster configuration, as comma-separated name=url pairs. A member with data uses it only to \
+         find its peers. Defaults to this member alone";
     "initial-cluster-state", "new",
         "'new' to bootstrap a cluster, or 'existing' to join the running cluster listed in --initial-cluster";
     "initial-cluster-require-all", "false",

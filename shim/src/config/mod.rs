@@ -77,7 +77,7 @@ pub struct Config {
     pub listen_client_http_urls: Vec<Url>,
     /// The client URLs that this member advertises.
     pub advertise_client_urls: Vec<Url>,
-    /// The initial members, each with its name and peer URLs. Used only when the data directory is empty.
+    /// The initial members, each with its name and peer URLs. A member with data uses them only to find its peers.
     pub initial_cluster: Vec<(String, Vec<Url>)>,
     /// Whether `--initial-cluster` is consistent with this member's name and peer URLs. If it is not, the data
     /// directory must already hold the membership.

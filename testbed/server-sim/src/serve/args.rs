@@ -79,7 +79,7 @@ pub(super) struct ServeArgs {
     /// Turn off this warning
     #[arg(long, value_name = "WARNING", value_parser = WARNINGS, value_delimiter = ',', ignore_case = true)]
     pub allow: Vec<String>,
-    /// Exit with 4 if the program met a fault in none of the runs
+    /// Exit with 4 if every run is inconclusive, for example because the program met none of the planned faults
     #[arg(long, requires = "command")]
     pub deny_inconclusive: bool,
     #[command(flatten)]
