@@ -71,3 +71,7 @@ pub const NOT_NEEDED: &[&str] = &[
     // This orders the key before the certificate, which matters after a second interruption.
     "peer after renaming to key.pem",
 ];
+
+/// The fsyncs of moving data aside, by a part of their names. Only some kills of a joining member lead to them. The
+/// states around them are checked then, but no activity leaves them out.
+pub const NOT_LEFT_OUT: &[&str] = &["lost-* after", "replacing"];

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use detcd_tests::etcd;
 
 use activities::Activity;
-use fsyncs::{NEEDED, NOT_NEEDED};
+use fsyncs::{NEEDED, NOT_LEFT_OUT, NOT_NEEDED};
 use playback::Playback;
 use session::{Acknowledged, Event, Session};
 use strace::Call;
@@ -156,10 +156,9 @@ fn check(activity: &Activity) {
     if count.is_none() {
         return;
     }
-    for site in sites {
-        let is_listed = NEEDED.iter().any(|(_, needed)| *needed == site);
-        assert!(is_listed || NOT_NEEDED.iter().any(|part| site.contains(part)), "add {site:?} to fsyncs.rs");
-    }
+    sites.retain(|site| NEEDED.iter().all(|(_, needed)| needed != site));
+    sites.retain(|site| !NOT_NEEDED.iter().chain(NOT_LEFT_OUT).any(|part| site.contains(part)));
+    assert!(sites.is_empty(), "add {sites:?} to fsyncs.rs");
     for site in needed {
         let without = states(&histories, Some(site));
         let failure = first_failure(&mut session, activity, sample(without.difference(&possible), usize::MAX));
