@@ -127,7 +127,8 @@ def values(release: Release, client: Client) -> None:
         release.scale(replicas)
         client.check("scaled")
     volume = release.kubelet.volumes / release.kubectl("get pvc data-detcd-1 --output=jsonpath={.spec.volumeName}")
-    eventually("pruning", lambda: len(list(volume.glob("default/member/wal/lost-*"))) == 1)
+    # With encryption at rest, the newest directory goes too.
+    eventually("pruning", lambda: not any(it.match("lost-*") for it in (volume / "default/member/wal").iterdir()))
     release.apply(tls={"clientCertAuth": False}, podSecurityContext={"runAsGroup": 1000})
     client.tls = client.tls_without_certificate()
     client.check("without client certificates")

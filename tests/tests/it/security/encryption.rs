@@ -241,13 +241,17 @@ fn a_member_with_a_key_keeps_data_of_another_or_an_unknown_history() {
         it.terminate(0).unwrap();
         fs::read(&path).unwrap()
     });
-    let aside = [1, 2, 3].map(|time| cluster.members()[0].data_dir().join(format!("member/wal/lost-{time}")));
-    for (dir, bytes) in aside.iter().zip([own, Vec::new(), foreign]) {
+    let aside = [1, 2, 3, 4].map(|time| cluster.members()[0].data_dir().join(format!("member/wal/lost-{time}")));
+    for (dir, bytes) in aside.iter().zip([own.clone(), Vec::new(), foreign, own]) {
         fs::create_dir(dir).unwrap();
         fs::write(dir.join(marks.file_name().unwrap()), bytes).unwrap();
     }
-    set_keys(&mut cluster, &[1]);
     cluster.restart(0).unwrap();
     wait_for("both warnings", || cluster.members()[0].log().matches("may be of another history").count() == 2);
-    assert_eq!(aside.map(|dir| dir.exists()), [false, true, true]);
+    cluster.terminate(0).unwrap();
+    assert_eq!(aside.each_ref().map(|dir| dir.exists()), [false, true, true, true]);
+    set_keys(&mut cluster, &[1]);
+    cluster.restart(0).unwrap();
+    wait_for("the newest to go", || !aside[3].exists());
+    assert!(aside[1].exists() && aside[2].exists());
 }
