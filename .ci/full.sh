@@ -328,7 +328,7 @@ section_packaging() {
     programs
     # 0.3.0, whose chart has hooks.
     local commit
-    commit=$(git rev-parse 6dbba0c4)
+    commit=$(git rev-parse 1cb0534b)
     build_released $commit
     packaging/check target/debug/detcd target/released/$commit
 }
