@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
-use tokio::sync::watch;
+use futures_util::future::{FutureExt as _, Shared};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 pub(crate) use self::system::System;
@@ -111,11 +112,15 @@ impl Resolver {
 
 type Answer<T> = Result<Vec<T>, String>;
 
+/// A lookup that several callers wait for. tokio's `watch` would wake them in a random order, which the simulator
+/// cannot undo for the futures of one `FuturesUnordered`.
+type Running<T> = Shared<oneshot::Receiver<Answer<T>>>;
+
 /// The running and recent lookups of one kind, by name.
 struct Lookups<T>(Arc<Mutex<BTreeMap<String, Lookup<T>>>>);
 
 struct Lookup<T> {
-    running: Option<watch::Receiver<Option<Answer<T>>>>,
+    running: Option<Running<T>>,
     /// When the last lookup ended, and its records if it succeeded.
     ended_at: Instant,
     records: Option<Vec<T>>,
@@ -137,11 +142,8 @@ impl<T: Clone + Send + Sync + 'static> Lookups<T> {
         name: &str,
         ask: impl FnOnce() -> io::Result<Vec<T>> + Send + 'static,
     ) -> io::Result<Vec<T>> {
-        let (mut running, previous) = self.start_or_join(host, name, ask);
-        let fresh = async move {
-            let answer = running.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
-            answer.unwrap_or_else(|| Err("the lookup was aborted".into()))
-        };
+        let (running, previous) = self.start_or_join(host, name, ask);
+        let fresh = running.map(|answer| answer.unwrap_or_else(|_| Err("the lookup was aborted".into())));
         let answer = match previous {
             Some(previous) => host.within(FRESH_ANSWER_WAIT, fresh).await.unwrap_or(Ok(previous)),
             None => fresh.await,
@@ -155,22 +157,22 @@ impl<T: Clone + Send + Sync + 'static> Lookups<T> {
         host: &Host,
         name: &str,
         ask: impl FnOnce() -> io::Result<Vec<T>> + Send + 'static,
-    ) -> (watch::Receiver<Option<Answer<T>>>, Option<Vec<T>>) {
+    ) -> (Running<T>, Option<Vec<T>>) {
         let mut lookups = self.lock();
         lookups.retain(|_, lookup| lookup.running.is_some() || lookup.ended_at.elapsed() < ANSWER_AGE_MAX);
         let new = || Lookup { running: None, ended_at: Instant::now(), records: None, logged_at: None };
         let lookup = lookups.entry(name.to_string()).or_insert_with(new);
         let previous = lookup.records.clone().filter(|_| lookup.ended_at.elapsed() < ANSWER_AGE_MAX);
         let running = lookup.running.get_or_insert_with(|| {
-            let (done, running) = watch::channel(None);
+            let (done, running) = oneshot::channel();
             let (lookups, name, own) = (Lookups(Arc::clone(&self.0)), name.to_string(), host.clone());
             host.spawn_detached(async move {
                 let begun = Instant::now();
                 let answer = own.spawn_blocking(ask).await.map_err(|error| error.to_string());
                 lookups.record(&name, &answer, begun.elapsed());
-                done.send_replace(Some(answer));
+                done.send(answer).ok();
             });
-            running
+            running.shared()
         });
         (running.clone(), previous)
     }

@@ -262,3 +262,13 @@ fn the_timeout_covers_a_whole_reply_over_tcp() {
     });
     assert!(client.services("a.").expect_err("too slow").to_string().ends_with("does not respond"));
 }
+
+#[tokio::test]
+async fn the_callers_of_one_lookup_are_woken_in_their_order() {
+    use futures_util::stream::{FuturesUnordered, StreamExt as _};
+    let host = Host::start();
+    let lookups = Lookups::new();
+    let call = |caller| lookups.get(&host, "name", || Ok(vec![()])).map(move |_| caller);
+    let callers: FuturesUnordered<_> = (0..20).map(call).collect();
+    assert_eq!(callers.collect::<Vec<_>>().await, Vec::from_iter(0..20));
+}
