@@ -26,11 +26,23 @@ pub(crate) fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut
     let mut outputs = previous::Outputs::default();
     let node = previous::Node::open(config, previous::Listing { files: listing.files }, now.convert(), &mut outputs);
     let mut node = PreviousNode { node, outputs, mirror: Mirror::default(), hashes: BTreeMap::new() };
+    node.finish_jobs(now);
     node.take_outputs(out);
     Box::new(node)
 }
 
 impl PreviousNode {
+    /// Runs the background jobs at once, because the simulator can schedule only those of today's release.
+    fn finish_jobs(&mut self, now: Instant) {
+        while let Some(job) = self.outputs.jobs.pop() {
+            let completion = job.completion();
+            job.run();
+            if let Some(input) = completion {
+                self.node.step(now.convert(), input, &mut self.outputs);
+            }
+        }
+    }
+
     fn take_outputs(&mut self, out: &mut Outputs) {
         let previous::Outputs { effects, notes, .. } = std::mem::take(&mut self.outputs);
         notes.into_iter().for_each(|note| self.mirror.follow(note.convert(), &mut out.notes));
@@ -73,6 +85,7 @@ impl Core for PreviousNode {
             other => other.convert(),
         };
         self.node.step(now.convert(), input, &mut self.outputs);
+        self.finish_jobs(now);
         self.take_outputs(out);
     }
 
