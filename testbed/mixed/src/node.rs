@@ -1,6 +1,6 @@
 //! The previous release's node, behind the interface that the simulator drives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use detcd_core::effect::HashWork;
 use detcd_core::types::HashId;
@@ -16,6 +16,9 @@ struct PreviousNode {
     mirror: Mirror,
     /// The results of hash requests, until the simulator delivers them.
     hashes: BTreeMap<HashId, previous::Input>,
+    /// The completions of background jobs, and when they ran. The simulator can schedule only today's jobs, so each
+    /// completion takes the place of a wakeup. The checkers need it to be a step of its own.
+    completions: VecDeque<(Instant, previous::Input)>,
 }
 
 /// Opens a node of the previous release.
@@ -25,26 +28,24 @@ pub(crate) fn open(config: NodeConfig, listing: Listing, now: Instant, out: &mut
     let config = serde_json::from_value(json).expect("today's configuration has all fields of the previous one");
     let mut outputs = previous::Outputs::default();
     let node = previous::Node::open(config, previous::Listing { files: listing.files }, now.convert(), &mut outputs);
-    let mut node = PreviousNode { node, outputs, mirror: Mirror::default(), hashes: BTreeMap::new() };
-    node.finish_jobs(now);
-    node.take_outputs(out);
+    let mut node = PreviousNode {
+        node,
+        outputs,
+        mirror: Mirror::default(),
+        hashes: BTreeMap::new(),
+        completions: VecDeque::new(),
+    };
+    node.take_outputs(now, out);
     Box::new(node)
 }
 
 impl PreviousNode {
-    /// Runs the background jobs at once, because the simulator can schedule only those of today's release.
-    fn finish_jobs(&mut self, now: Instant) {
-        while let Some(job) = self.outputs.jobs.pop() {
-            let completion = job.completion();
+    fn take_outputs(&mut self, now: Instant, out: &mut Outputs) {
+        let previous::Outputs { effects, jobs, notes, .. } = std::mem::take(&mut self.outputs);
+        for job in jobs {
+            self.completions.extend(job.completion().map(|input| (now, input)));
             job.run();
-            if let Some(input) = completion {
-                self.node.step(now.convert(), input, &mut self.outputs);
-            }
         }
-    }
-
-    fn take_outputs(&mut self, out: &mut Outputs) {
-        let previous::Outputs { effects, notes, .. } = std::mem::take(&mut self.outputs);
         notes.into_iter().for_each(|note| self.mirror.follow(note.convert(), &mut out.notes));
         self.mirror.catch_up(self.node.view());
         out.effects.extend(effects.into_iter().filter_map(|effect| self.effect(effect)));
@@ -82,14 +83,17 @@ impl Core for PreviousNode {
     fn step(&mut self, now: Instant, input: Input, out: &mut Outputs) {
         let input = match input {
             Input::Hashed { id, .. } => self.hashes.remove(&id).expect("the node has requested this hash"),
+            Input::Wakeup if let Some((_, completion)) = self.completions.pop_front() => completion,
             other => other.convert(),
         };
         self.node.step(now.convert(), input, &mut self.outputs);
-        self.finish_jobs(now);
-        self.take_outputs(out);
+        self.take_outputs(now, out);
     }
 
     fn next_wakeup(&self) -> Wakeup {
+        if let Some(&(at, _)) = self.completions.front() {
+            return Wakeup { at, why: "a background job is done" };
+        }
         let previous::Wakeup { at, why } = self.node.next_wakeup();
         Wakeup { at: at.convert(), why }
     }
