@@ -15,9 +15,9 @@
 
 // `commit-rule` forbids: 1.4 One change at a time; 7 Acknowledged writes are durable
 
-use detcd_core::Role;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
+use detcd_core::{Phase, Role};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
@@ -153,6 +153,17 @@ impl CommitRuleCheck {
     }
 }
 
+/// Returns the commit index after a step. A member that halts shows only what it has applied. To apply that, a leader
+/// must have committed the next entry of its own term.
+fn implied_commit(cluster: &ClusterModel, machine: MachineId) -> LogIndex {
+    let MemberModel { status, log_end, .. } = &cluster[machine];
+    if status.phase != Phase::Halted || status.role != Role::Leader {
+        return status.commit;
+    }
+    let is_own = |index: &LogIndex| cluster.logs.term_at(*log_end, *index) == Some(status.term);
+    (status.commit.0..=status.last.0).map(LogIndex).find(is_own).unwrap_or(status.commit)
+}
+
 impl ModelChecker for CommitRuleCheck {
     fn name(&self) -> &'static str {
         NAME
@@ -168,7 +179,7 @@ impl ModelChecker for CommitRuleCheck {
                 if let MemberModel { has_recovered: true, status, status_before, .. } = &cluster[machine]
                     && status.commit > status_before.commit =>
             {
-                (machine, self.check_commit(cluster, machine, status.commit))
+                (machine, self.check_commit(cluster, machine, implied_commit(cluster, machine)))
             }
             Observation::Io { machine, event } => (machine, self.io(cluster, machine, event)),
             _ => return Ok(()),
@@ -179,6 +190,8 @@ impl ModelChecker for CommitRuleCheck {
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::state_machine::{Asker, Command, StateMachine};
+
     use super::*;
     use crate::check::observations::{Script, appended, entry_record, judge};
     use crate::machine::{M1, M2, M3};
@@ -228,6 +241,20 @@ mod tests {
     #[test]
     fn an_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() {
         assert!(violation(&[M1, M2], |run| commit(run, M1, 1)).contains("that entry is of term 1"));
+    }
+
+    #[test]
+    fn a_leader_that_halts_after_an_entry_of_an_earlier_term_needs_a_majority_for_one_of_its_own() {
+        let mut state = StateMachine::default();
+        state.apply_for(LogIndex(1), &Command::Empty, Asker::IsElsewhere);
+        let halt = |holders| {
+            violation(holders, |run| {
+                run.status(M1).phase = Phase::Halted;
+                run.view(M1, state.view()).notes(M1, &[])
+            })
+        };
+        assert_eq!(halt(&[M1, M2]), "");
+        assert!(halt(&[M1]).contains("only 1 of 3"));
     }
 
     #[test]
