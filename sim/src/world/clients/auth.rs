@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use detcd_core::StoreView;
 use detcd_core::api::{Caller, Request, Status};
-use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
+use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
 use super::ClientSide;
 use super::call_state::Open;
@@ -61,6 +61,22 @@ impl ClientSide<'_, '_> {
                 let is_stale = view.permits(&caller, &read).is_ok() && newest.permits(&caller, &read).is_err();
                 is_stale.then_some((*machine, caller, key))
             })
+        })
+    }
+
+    /// Sometimes returns a user, and a watch of which that user may read the first key but not the whole range.
+    pub(in crate::world) fn partly_permitted_watch(&self, draw: u64) -> Option<(Caller, WatchCreateRequest)> {
+        let users = self.run.plan.users.as_ref().filter(|_| permille(draw, 200))?;
+        let view = self.cluster.machines().find_map(|machine| self.cluster[machine].process.node.as_ref())?.view();
+        (0..30).find_map(|n| {
+            let (caller, key) = users.reader(nth(draw, n), &self.run.plan.workload);
+            let may_read = |range_end| {
+                let read = Request::Range(RangeRequest { key: key.clone(), range_end, ..Default::default() });
+                view.permits(&caller, &read).is_ok()
+            };
+            let range_end = Bytes::from_static(b"\0");
+            let is_partial = may_read(Bytes::new()) && !may_read(range_end.clone());
+            is_partial.then(|| (caller, WatchCreateRequest { key, range_end, ..Default::default() }))
         })
     }
 

@@ -40,6 +40,9 @@ impl ClientSide<'_, '_> {
         if let Some((machine, caller, key)) = self.stale_permission(nth(op.draw, 50)) {
             session.watches = vec![Watch::new(WatchCreateRequest { key, ..Default::default() })];
             (session.machine, session.caller) = (machine, caller);
+        } else if let Some((caller, request)) = self.partly_permitted_watch(nth(op.draw, 51)) {
+            session.watches = vec![Watch::new(request)];
+            session.caller = caller;
         }
         self.clients.sessions.push(session);
         self.open_stream(self.clients.sessions.len() - 1);
