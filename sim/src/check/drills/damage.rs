@@ -116,6 +116,33 @@ pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     if is_whole(&cluster) { Ok(()) } else { Err(format!("{what}, a member starts and does not get all writes back")) }
 }
 
+/// Shrinks a cluster to one member, whose flags still list three, and corrupts an acknowledged write in its WAL.
+pub(super) fn last_copy(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let mut cluster = CheckedCluster::start(falsifier, 3, draw, |config| config.strict_reconfiguration = false)?;
+    let leader = cluster.leader;
+    for follower in (0..3).filter(|place| *place != leader) {
+        cluster.may_halt = Some((follower, |why| matches!(why, HaltReason::Removed)));
+        cluster.succeed(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: id(follower).0 }))?;
+        cluster.kill(follower);
+    }
+    let key = key(0);
+    cluster.succeed(leader, Request::Put(put(&key, "v")))?;
+    cluster.input(leader, Input::Stop)?;
+    cluster.wait(2 * ELECTION_TICKS)?;
+    let mut files = cluster.files(leader);
+    let written = files.values_mut().find_map(|bytes| {
+        let offset = bytes.windows(key.len()).position(|it| it == key.as_bytes())?;
+        bytes.get_mut(offset)
+    });
+    *written.ok_or("an acknowledged write is in no file")? ^= 1;
+    match try_open(&cluster, leader, &files) {
+        RecoveryOutcome::Halts(HaltReason::Damaged { .. }) => Ok(()),
+        RecoveryOutcome::Halts(why) => Err(format!("the last member halts for another reason: {why}")),
+        RecoveryOutcome::BeginsAnew(_) => Err("the last member discards the only copy".into()),
+        RecoveryOutcome::GoesOn => Err("the last member ignores the corruption".into()),
+    }
+}
+
 /// Checks that a refusal names the file with the flipped bit, and the record, slot or chunk that has it.
 fn check_location(refusal: &HaltReason, file: &str, (intact, files): (&Files, &Files)) -> Result<(), String> {
     let flipped_at = intact[file].iter().zip(&files[file]).position(|(old, new)| old != new).expect("a bit differs");

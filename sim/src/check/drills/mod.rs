@@ -66,7 +66,7 @@ fn alarmed(ids: &[u64]) -> String {
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
 type Drill = fn(draw: u64, &Falsifier) -> Result<(), String>;
 
-const DRILLS: [(&str, Drill); 27] = [
+const DRILLS: [(&str, Drill); 28] = [
     ("corruption check", corruption::drill),
     ("quota", limits::quota),
     ("scan limit", limits::scans),
@@ -94,6 +94,7 @@ const DRILLS: [(&str, Drill); 27] = [
     ("WAL format", wal::format),
     ("WAL ordering", wal::ordering),
     ("disk reserve", wal::reserve),
+    ("last copy", damage::last_copy),
 ];
 
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.
