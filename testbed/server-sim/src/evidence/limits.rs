@@ -52,6 +52,7 @@ fn reads() -> Vec<Case> {
         requires("1 Large reads", "large_reads", "A read of one key is refused while large reads hold the memory.")
             .by(alter("/Range", has_one_large_value, |next| *next = Err(too_many())), "too many requests"),
         forbids("1 Large reads", "large_reads", "A large Txn is served beyond its connection's half of the budget.")
+            .with("knobs.calls_waiting_max = 4")
             .by(succeeds("/Txn", is_too_many), "a large transaction without memory: Ok"),
         requires("1 Beyond the limits", "shared_read_memory", "A read that waits for memory fails after a second.")
             .by(preempt("/Range", SECOND, || Next::Err(too_many())), "the wait for shared memory lasts"),

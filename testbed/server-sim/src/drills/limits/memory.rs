@@ -45,6 +45,16 @@ fn all(drill: &Drill) -> pb::RangeRequest {
     pb::RangeRequest { serializable: true, ..drill.keys() }
 }
 
+/// Returns how many reads can always wait for memory.
+fn waiting_places(drill: &Drill) -> usize {
+    drill.world.settings.memory_budget_bytes / BUDGET_BYTES_PER_WAITER
+}
+
+/// Returns how many reads may be sent at once. The limit on pending requests refuses with the same error as memory.
+fn burst_max(drill: &Drill) -> usize {
+    drill.world.plan.nodes[drill.machine].calls_waiting_max / 2
+}
+
 impl<'a> Hoard<'a> {
     async fn new(drill: &'a Drill, count: usize) -> DrillResult<Hoard<'a>> {
         let mut hoard = Hoard { session: drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await?, reads: Vec::new() };
@@ -76,10 +86,14 @@ impl<'a> Hoard<'a> {
     /// Makes reads that wait for memory, until none is left even for a request. Returns them with their starts.
     async fn exhaust(&self, drill: &Drill) -> DrillResult<Vec<(Nanos, Call)>> {
         let mut waiting = Vec::new();
-        let places = drill.world.settings.memory_budget_bytes / BUDGET_BYTES_PER_WAITER;
-        for _ in 0..places {
+        let places = waiting_places(drill);
+        let barrier = pb::RangeRequest { serializable: true, ..drill.one_key("none") };
+        for sent in 1..=places {
             let call = self.session.request(RANGE, &all(drill)).await?;
             waiting.push((drill.world.now(), call));
+            if sent % burst_max(drill) == 0 {
+                self.session.unary::<pb::RangeResponse>(RANGE, &barrier).await?;
+            }
         }
         loop {
             let mut call = self.session.request(RANGE, &all(drill)).await?;
@@ -98,6 +112,9 @@ impl<'a> Hoard<'a> {
 /// at once if there is none for their request. Reads that are not large are served all the same.
 pub(super) async fn large_reads(drill: &Drill) -> DrillResult {
     skip_unless(!drill.world.compacts_itself())?;
+    // The first read must still be waiting after the last burst.
+    let bursts_max = (drill.request_timeout() / 2 / (drill.round_trip() + 10 * MS)) as usize;
+    skip_unless(waiting_places(drill) <= bursts_max * burst_max(drill))?;
     let (mut hoard, ..) = Hoard::half(drill).await?;
     let count = hoard.reads.len();
     let mut call = hoard.session.request(RANGE, &all(drill)).await?;
