@@ -28,6 +28,11 @@ impl ClientSide<'_, '_> {
         users.caller(op, self.run.reference.auth.revision(), &self.clients.tokens)
     }
 
+    /// Returns the store of the first running member.
+    fn any_view(&self) -> Option<StoreView> {
+        self.cluster.machines().find_map(|machine| Some(self.cluster[machine].process.node.as_ref()?.view()))
+    }
+
     /// Often returns, for an operation on a lease, a user who may write one of the keys at which the lease is aimed.
     /// Its other keys then decide whether the operation is permitted.
     pub(in crate::world) fn lease_user(&self, op: &PlannedOp, boundaries: Boundaries<'_>) -> Option<Caller> {
@@ -40,7 +45,7 @@ impl ClientSide<'_, '_> {
         };
         let key = boundaries.permission(lease.cast_unsigned())?.key.clone();
         let put = Request::Put(PutRequest { key, ..Default::default() });
-        let view = self.cluster.machines().find_map(|machine| self.cluster[machine].process.node.as_ref())?.view();
+        let view = self.any_view()?;
         let mut callers = (0..4).map(|n| users.certified(nth(draw, n)));
         callers.find(|caller| view.permits(caller, &put).is_ok())
     }
@@ -67,7 +72,7 @@ impl ClientSide<'_, '_> {
     /// Sometimes returns a user, and a watch of which that user may read the first key but not the whole range.
     pub(in crate::world) fn partly_permitted_watch(&self, draw: u64) -> Option<(Caller, WatchCreateRequest)> {
         let users = self.run.plan.users.as_ref().filter(|_| permille(draw, 200))?;
-        let view = self.cluster.machines().find_map(|machine| self.cluster[machine].process.node.as_ref())?.view();
+        let view = self.any_view()?;
         (0..30).find_map(|n| {
             let (caller, key) = users.reader(nth(draw, n), &self.run.plan.workload);
             let may_read = |range_end| {
