@@ -245,6 +245,11 @@ impl Drill {
         Ok(())
     }
 
+    /// Returns how many calls may be sent at once, so that the limit on pending requests refuses none.
+    fn burst_max(&self) -> usize {
+        self.world.plan.nodes[self.machine].calls_waiting_max / 2
+    }
+
     /// Returns the drill's random choice number `n`, in `0..bound`.
     fn pick(&self, n: u64, bound: usize) -> usize {
         below(nth(self.draw, n), bound as u64) as usize

@@ -141,7 +141,7 @@ pub(super) async fn abandoned_calls(drill: &Drill) -> DrillResult {
     }
     sleep(500 * MS).await;
     let session = session.authorized().await?;
-    let slots = slots.min(drill.world.plan.nodes[drill.machine].calls_waiting_max / 2).max(1);
+    let slots = slots.min(drill.burst_max()).max(1);
     // Values could exceed the memory that one connection may hold.
     let keys = pb::RangeRequest { keys_only: true, ..all_keys(0) };
     let begin = async |_| session.request(method, &keys).await?.next().await;

@@ -50,11 +50,6 @@ fn waiting_places(drill: &Drill) -> usize {
     drill.world.settings.memory_budget_bytes / BUDGET_BYTES_PER_WAITER
 }
 
-/// Returns how many reads may be sent at once. The limit on pending requests refuses with the same error as memory.
-fn burst_max(drill: &Drill) -> usize {
-    drill.world.plan.nodes[drill.machine].calls_waiting_max / 2
-}
-
 impl<'a> Hoard<'a> {
     async fn new(drill: &'a Drill, count: usize) -> DrillResult<Hoard<'a>> {
         let mut hoard = Hoard { session: drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await?, reads: Vec::new() };
@@ -91,7 +86,7 @@ impl<'a> Hoard<'a> {
         for sent in 1..=places {
             let call = self.session.request(RANGE, &all(drill)).await?;
             waiting.push((drill.world.now(), call));
-            if sent % burst_max(drill) == 0 {
+            if sent % drill.burst_max() == 0 {
                 self.session.unary::<pb::RangeResponse>(RANGE, &barrier).await?;
             }
         }
@@ -114,7 +109,7 @@ pub(super) async fn large_reads(drill: &Drill) -> DrillResult {
     skip_unless(!drill.world.compacts_itself())?;
     // The first read must still be waiting after the last burst.
     let bursts_max = (drill.request_timeout() / 2 / (drill.round_trip() + 10 * MS)) as usize;
-    skip_unless(waiting_places(drill) <= bursts_max * burst_max(drill))?;
+    skip_unless(waiting_places(drill) <= bursts_max * drill.burst_max())?;
     let (mut hoard, ..) = Hoard::half(drill).await?;
     let count = hoard.reads.len();
     let mut call = hoard.session.request(RANGE, &all(drill)).await?;
