@@ -1,6 +1,7 @@
 //! White-box tests of a member's internal state, for bugs that the `step` API would expose only by chance.
 
 mod comparison;
+mod internal_proposals;
 
 use std::cell::Cell;
 use std::rc::Rc;

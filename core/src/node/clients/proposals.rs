@@ -116,6 +116,12 @@ impl Proposals {
         self.open.iter().filter_map(|(_, proposal)| Some((proposal.call?, proposal.data.clone())))
     }
 
+    /// Returns the sequence numbers of the internal proposals.
+    #[cfg(test)]
+    pub(crate) fn internal(&self) -> impl Iterator<Item = u64> {
+        self.open.iter().filter(|(_, proposal)| proposal.call.is_none()).map(|(sequence, _)| sequence)
+    }
+
     /// Changes the state of a proposal, and with it that of its call.
     pub(crate) fn set_state(&mut self, sequence: u64, state: ProposalState, calls: &mut Calls) {
         self.transition(sequence, state, calls);
@@ -184,6 +190,15 @@ impl Proposals {
         self.snapshot_barrier = self.last_sequence;
     }
 
+    /// Called when that snapshot has replaced the state. Drops the internal proposals that it may contain, because this
+    /// member would never see them applied. Their tasks propose again if the new state still needs it.
+    pub(crate) fn drop_covered_by_snapshot(&mut self) {
+        let barrier = self.snapshot_barrier;
+        self.remove_if(|sequence, proposal| {
+            sequence <= barrier && proposal.call.is_none() && !matches!(proposal.state, ProposalState::Queued { .. })
+        });
+    }
+
     /// Removes a proposal that was applied, rejected or abandoned.
     pub(crate) fn remove(&mut self, sequence: u64) -> Option<Proposal> {
         let proposal = self.open.remove(sequence)?;
@@ -194,9 +209,12 @@ impl Proposals {
 
     /// Removes the proposals whose calls are no longer pending. One that may have been appended can still take effect.
     pub(crate) fn retain(&mut self, is_pending: impl Fn(CallId) -> bool) {
-        let unwanted = |proposal: &Proposal| proposal.call.is_some_and(|call| !is_pending(call));
-        let over: Vec<u64> = self.open.iter().filter(|(_, p)| unwanted(p)).map(|(sequence, _)| sequence).collect();
-        for sequence in over {
+        self.remove_if(|_, proposal| proposal.call.is_some_and(|call| !is_pending(call)));
+    }
+
+    fn remove_if(&mut self, is_over: impl Fn(u64, &Proposal) -> bool) {
+        let over = self.open.iter().filter(|(sequence, proposal)| is_over(*sequence, proposal));
+        for sequence in Vec::from_iter(over.map(|(sequence, _)| sequence)) {
             self.remove(sequence);
         }
     }

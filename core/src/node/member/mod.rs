@@ -326,6 +326,7 @@ impl Member {
             Some(before) => {
                 // The snapshot may be that of a restored member.
                 self.ctx.is_from_flags = false;
+                self.clients.proposals.drop_covered_by_snapshot();
                 self.maintenance.quota.installed(before.as_view(), self.store.state.as_view());
             }
             None => self.log.consensus.persisted(write),
