@@ -42,6 +42,8 @@ choices! {
         Reinstall = "reinstall",
         /// Install a cluster with `--statefulset`, then scale it, roll back, reinstall it and lose volumes.
         StatefulSet = "stateful-set",
+        /// Roll back one disk or all, to snapshots of different moments. Replace the members that then refuse to run.
+        RollBack = "roll-back",
     }
 }
 
@@ -74,6 +76,8 @@ choices! {
         ScaleWithNew = "scale-with-new",
         /// Before a force, an empty member waits to replace itself. Afterwards it adds itself with that directory.
         WaitingReplacement = "waiting-replacement",
+        /// One of three members restores an older backup than the others.
+        OlderBackup = "older-backup",
     }
 }
 

@@ -71,9 +71,10 @@ pub(crate) enum Event {
 /// The clusters of a run are numbered in the order of their [`Seen::Founded`].
 pub(crate) type ClusterNumber = usize;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// The members bootstrapped from their flags.
+    #[default]
     Flags,
     /// The operator forced or restored it, with the writes that the cluster `from` had acknowledged `before` this time.
     Recovery { from: ClusterNumber, before: Nanos },
@@ -85,7 +86,13 @@ pub(crate) enum Seen {
     /// A cluster is about to start.
     Founded(Origin),
     /// A put of a new key was acknowledged.
-    Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos },
+    Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos, term: u64 },
+    /// A member's disk was replaced by a snapshot from the time `to`.
+    RolledBack { cluster: ClusterNumber, machine: MachineId, to: Nanos },
+    /// A member has exited because it has lost what it had acknowledged.
+    RollbackDetected { cluster: ClusterNumber, machine: MachineId },
+    /// After a rollback, all members have had the time to compare their data.
+    Reunited { cluster: ClusterNumber },
     /// A member has these keys. By its `claim`, they include all that were acknowledged before `asked_at`.
     Read { cluster: ClusterNumber, machine: MachineId, keys: BTreeSet<u64>, asked_at: Nanos, claim: &'static str },
     /// A member that was ready answered `/health?serializable=true`. An error has the body of the response.

@@ -1,7 +1,9 @@
 //! The checkers of runs with an operator. Such runs reuse member IDs and revisions in several clusters, so these judge
 //! only what clients saw, and what the operator did.
 //!
-//! - `promised-data`: a member that is ready, or serves a linearizable read, has all keys that were promised.
+//! - `promised-data`: a member that is ready, or serves a linearizable read, has all keys that were promised. Only an
+//!   undetected rollback excuses a loss, and once the members have met again, they agree on what was lost. A forced or
+//!   restored cluster has no lower term than clients have seen of its source.
 //! - `split-brain`: two clusters do not both take writes [`SPLIT_TIME_MAX`] after they met, unless the operator forced
 //!   or restored one. No link is ever cut, so they have met once the younger one serves.
 //! - `procedures`: a ready member of the cluster that was last forced or restored passes its liveness probe.
@@ -12,6 +14,7 @@
 // `split-brain` forbids: 4 Bootstrap
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use detcd_sim::check::{Finding, Source, Violation};
 use detcd_sim::finding;
@@ -33,10 +36,28 @@ pub(super) struct Promises {
     failed_probes: BTreeMap<MachineId, u32>,
 }
 
+#[derive(Clone, Copy)]
+struct Write {
+    key: u64,
+    sent_at: Nanos,
+    acknowledged_at: Nanos,
+}
+
+#[derive(Default)]
 struct Cluster {
     origin: Origin,
-    /// Each promised key, with the time of its acknowledgement.
-    keys: Vec<(Nanos, u64)>,
+    /// The promised keys, in the order of their acknowledgements.
+    keys: Vec<Write>,
+    /// The keys that a rollback has lost.
+    lost: BTreeSet<u64>,
+    /// The time that each undetected rollback has undone, until it is known which keys were lost.
+    rollbacks: BTreeMap<MachineId, RangeInclusive<Nanos>>,
+    /// From when on ready members must agree on those keys.
+    reunited_at: Option<Nanos>,
+    /// The highest term in a response of this cluster.
+    term: u64,
+    /// The same for its source, at the time of the recovery.
+    source_term: u64,
     /// When the latest acknowledged write was sent, and to which member.
     last_write: Option<(Nanos, MachineId)>,
 }
@@ -46,17 +67,38 @@ impl Promises {
         let violation = |checker| move |finding: Finding| finding.safety(checker, now);
         match seen {
             Seen::Founded(origin) => {
-                let keys = match origin {
-                    Origin::Flags => Vec::new(),
-                    Origin::Recovery { from, before } => self.clusters[from].promised(before).collect(),
-                };
+                let mut cluster = Cluster { origin, ..Cluster::default() };
+                if let Origin::Recovery { from, before } = origin {
+                    cluster.keys = self.clusters[from].promised(before).collect();
+                    cluster.source_term = self.clusters[from].term;
+                }
                 self.failed_probes.clear();
-                self.clusters.push(Cluster { origin, keys, last_write: None });
+                self.clusters.push(cluster);
                 Ok(())
             }
-            Seen::Wrote { cluster, machine, key, sent_at } => {
+            Seen::RolledBack { cluster, machine, to } => {
+                self.clusters[cluster].rollbacks.insert(machine, to..=now);
+                self.clusters[cluster].reunited_at = None;
+                Ok(())
+            }
+            Seen::RollbackDetected { cluster, machine } => {
+                self.clusters[cluster].rollbacks.remove(&machine);
+                Ok(())
+            }
+            Seen::Reunited { cluster } => {
+                self.clusters[cluster].reunited_at = Some(now);
+                Ok(())
+            }
+            Seen::Wrote { cluster, machine, term, .. } if term < self.clusters[cluster].source_term => {
+                let seen = format!("clients have seen term {} before the recovery", self.clusters[cluster].source_term);
+                Err(violation("promised-data")(
+                    finding!("answers in term {term}").but(Source::History, seen).by(machine),
+                ))
+            }
+            Seen::Wrote { cluster, machine, key, sent_at, term } => {
                 let cluster = &mut self.clusters[cluster];
-                cluster.keys.push((now, key));
+                cluster.keys.push(Write { key, sent_at, acknowledged_at: now });
+                cluster.term = cluster.term.max(term);
                 cluster.last_write = cluster.last_write.max(Some((sent_at, machine)));
                 self.check_writers().map_err(violation("split-brain"))
             }
@@ -87,7 +129,8 @@ impl Promises {
 
     fn check_writers(&self) -> Result<(), Finding> {
         let writers = self.clusters.iter().filter(|cluster| cluster.origin == Origin::Flags);
-        let writers: Vec<_> = writers.filter_map(|it| Some((it.keys.first()?.0, it.last_write?))).collect();
+        let writers: Vec<_> =
+            writers.filter_map(|it| Some((it.keys.first()?.acknowledged_at, it.last_write?))).collect();
         for (place, (serves_since, younger)) in writers.iter().enumerate() {
             let met_at = self.disturbed_at.max(*serves_since);
             for (_, older) in &writers[..place] {
@@ -105,14 +148,66 @@ impl Promises {
 }
 
 impl Cluster {
-    fn promised(&self, before: Nanos) -> impl Iterator<Item = (Nanos, u64)> {
-        self.keys.iter().copied().take_while(move |(at, _)| *at < before)
+    fn promised(&self, before: Nanos) -> impl Iterator<Item = Write> {
+        self.keys.iter().copied().take_while(move |write| write.acknowledged_at < before)
     }
 
-    fn check_keys(&self, keys: &BTreeSet<u64>, asked_at: Nanos) -> Result<(), String> {
-        let missing: Vec<_> = self.promised(asked_at).filter(|(_, key)| !keys.contains(key)).collect();
-        let Some((at, key)) = missing.first() else { return Ok(()) };
-        let (count, all, ms) = (missing.len(), self.promised(asked_at).count(), at / MS);
-        Err(format!("lacks {count} of {all} promised keys, such as {key}, which was acknowledged at {ms} ms"))
+    fn may_be_lost(&self, write: &Write) -> bool {
+        self.rollbacks.values().any(|undone| write.acknowledged_at >= *undone.start() && write.sent_at <= *undone.end())
+    }
+
+    fn check_keys(&mut self, keys: &BTreeSet<u64>, asked_at: Nanos) -> Result<(), String> {
+        let absent = self.promised(asked_at).filter(|write| !keys.contains(&write.key));
+        let (excused, missing): (Vec<Write>, Vec<Write>) = absent.partition(|write| self.may_be_lost(write));
+        if let Some(Write { key, acknowledged_at, .. }) = missing.first() {
+            let count = missing.len();
+            let all = self.promised(asked_at).count();
+            let ms = acknowledged_at / MS;
+            return Err(format!(
+                "lacks {count} of {all} promised keys, such as {key}, which was acknowledged at {ms} ms"
+            ));
+        }
+        if self.reunited_at.is_none_or(|at| asked_at < at) {
+            return Ok(());
+        }
+        // The first such read settles what was lost.
+        self.rollbacks.clear();
+        self.lost.extend(excused.iter().map(|write| write.key));
+        self.keys.retain(|write| !self.lost.contains(&write.key));
+        match self.lost.intersection(keys).next() {
+            Some(key) => Err(format!("has the key {key}, which another ready member has lost in a rollback")),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_undetected_rollback_excuses_a_loss_and_reunited_members_agree_on_it() {
+        let machine = MachineId::first(1).next().expect("one machine");
+        let wrote = |key| Seen::Wrote { cluster: 0, machine, key, sent_at: key, term: 2 };
+        let read = |keys: &[u64]| Seen::Read {
+            cluster: 0,
+            machine,
+            keys: keys.iter().copied().collect(),
+            asked_at: 9,
+            claim: "is ready",
+        };
+        let passes = |rest: Vec<Seen>| {
+            let mut promises = Promises::default();
+            let rollback = Seen::RolledBack { cluster: 0, machine, to: 2 };
+            let events = [Seen::Founded(Origin::Flags), wrote(1), wrote(2), rollback, wrote(4)];
+            (0..).zip(events.into_iter().chain(rest)).all(|(now, seen)| promises.observe(now, seen).is_ok())
+        };
+        assert!(passes(vec![read(&[1, 4]), read(&[1, 2, 4])]));
+        assert!(!passes(vec![read(&[2, 4])]), "the snapshot has it");
+        assert!(!passes(vec![read(&[1, 2])]), "it was written after the rollback");
+        assert!(!passes(vec![Seen::RollbackDetected { cluster: 0, machine }, read(&[1, 4])]));
+        assert!(passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 4])]));
+        assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 2, 4])]));
+        assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 2, 4]), read(&[1, 4])]));
     }
 }

@@ -77,7 +77,10 @@ impl Operator {
         let (op, sent_at) = (self.clients.new_op(), self.world.now());
         let put = pb::PutRequest { key: op.0.to_string().into(), ..Default::default() };
         match Box::pin(self.clients.call(connection, op, Request::Put(put))).await {
-            Outcome::Ok(_) => self.report(Seen::Wrote { cluster: *cluster, machine: *machine, key: op.0, sent_at }),
+            Outcome::Ok(response) => {
+                let term = response.header().map_or(0, |header| header.raft_term);
+                self.report(Seen::Wrote { cluster: *cluster, machine: *machine, key: op.0, sent_at, term });
+            }
             other => return Err(format!("{machine} takes no write: {}", describe::outcome(&other))),
         }
         Ok(())

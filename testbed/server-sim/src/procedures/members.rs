@@ -36,7 +36,7 @@ impl Operator {
 
     /// Adds a member, and starts it with an empty volume. It joins even if it starts first. A learner cannot be
     /// promoted before it has started.
-    async fn join(self: &Rc<Self>, machine: MachineId) -> Kept {
+    pub(super) async fn join(self: &Rc<Self>, machine: MachineId) -> Kept {
         let odds = self.world.plan.members.as_ref().map_or(0, |spec| spec.learners_permille);
         let (is_learner, is_out_of_order) = (self.chance(odds.into()), self.makes(Mistake::WrongOrder));
         let starts_first = is_out_of_order && (!is_learner || self.chance(500));
@@ -84,7 +84,7 @@ impl Operator {
     }
 
     /// Stops counting on a member, and returns its ID.
-    fn dismiss(&self, machine: MachineId) -> u64 {
+    pub(super) fn dismiss(&self, machine: MachineId) -> u64 {
         self.world.lock().tended.retain(|member| *member != machine);
         self.forget_founder(machine);
         self.ids.borrow()[&machine]

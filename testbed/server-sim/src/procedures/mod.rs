@@ -9,6 +9,7 @@ mod calls;
 mod load;
 mod members;
 mod recovery;
+mod rollback;
 mod services;
 mod starts;
 mod stateful_set;
@@ -141,6 +142,7 @@ impl Operator {
             Procedure::Move => self.move_cluster().await,
             Procedure::Reinstall => self.reinstall().await,
             Procedure::StatefulSet => self.follow_stateful_set().await,
+            Procedure::RollBack => self.roll_back().await,
         }
     }
 
@@ -166,6 +168,13 @@ impl Operator {
     /// on, none may exit.
     async fn settle(&self) -> Kept {
         self.wait_for_members().await?;
+        self.learn_ids().await?;
+        self.world.members().iter().for_each(|machine| self.edit(*machine, |unit| unit.exits = &[]));
+        Ok(())
+    }
+
+    /// Waits until the members are exactly the voters that the cluster lists, and records their IDs.
+    async fn learn_ids(&self) -> Kept {
         let members = self.world.members();
         let compare = async || {
             let listed = self.list().await?;
@@ -178,7 +187,6 @@ impl Operator {
             ids.ok_or(format!("the cluster lists {urls:?}, instead of the voters {members:?}"))
         };
         self.ids.replace(self.retry(compare).await?);
-        members.iter().for_each(|machine| self.edit(*machine, |unit| unit.exits = &[]));
         Ok(())
     }
 
@@ -191,12 +199,14 @@ impl Operator {
     }
 
     async fn wait_for(&self, machine: MachineId) -> Kept {
-        let serves = async || {
-            let mut session = self.connect(machine).await?;
-            self.inspect(&mut session).await?;
-            self.write(&mut session).await
-        };
+        let serves = async || self.probe_and_write(machine).await;
         self.retry(serves).await.map_err(|error| error + &self.service(machine).describe_last_exit())
+    }
+
+    async fn probe_and_write(&self, machine: MachineId) -> Kept {
+        let mut session = self.connect(machine).await?;
+        self.inspect(&mut session).await?;
+        self.write(&mut session).await
     }
 
     /// Repeats a step until it succeeds, or its time is up.

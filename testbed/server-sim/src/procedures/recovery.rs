@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
-use super::services::{ANY_EXIT, Unit};
+use super::services::{ANY_EXIT, DIVERGED, Unit};
 use super::{Kept, Operator, Tended};
 use crate::clients::streams;
 use crate::cluster::{Exit, run_process};
@@ -33,44 +34,59 @@ impl Operator {
     /// all writes that were acknowledged before the backup.
     pub(super) async fn restore(self: &Rc<Self>, is_on_all: bool) -> Kept {
         let source = self.pick_member();
+        let mut older = None;
+        if is_on_all && self.makes(Mistake::OlderBackup) {
+            older = Some(self.save_backup(source).await?);
+            self.wait_for(source).await?;
+        }
         let origin = self.catch_up(source).await?;
-        let backup =
-            async || streams::backup(&self.clients, source, 0).await.ok_or(format!("{source} saves no backup"));
-        self.retry(backup).await?;
+        let backup = self.save_backup(source).await?;
         self.pause(2 * SECOND).await;
         let mut lost = self.lose_cluster();
         let mut members = self.shuffled(self.world.plan.nodes.machines().collect());
-        members.truncate(if self.chance(600) { 3 } else { 2 - usize::from(is_on_all && self.chance(700)) });
+        let has_three = older.is_some() || self.chance(600);
+        members.truncate(if has_three { 3 } else { 2 - usize::from(is_on_all && self.chance(700)) });
         // With the former token, the member IDs and even the cluster ID may be the former ones.
         self.tend(origin, if self.chance(500) { RESTORED } else { ORIGINAL }, &members);
         lost.units.retain(|machine, _| !members.contains(machine));
         let restored = &members[..if is_on_all { members.len() } else { 1 }];
         let bump = if self.chance(250) { 1_000_000 } else { 0 };
+        let mistaken = older.is_some().then_some(members[0]);
         for machine in members.iter().copied() {
             self.wipe(machine);
             if restored.contains(&machine) {
-                self.restore_on(machine, bump).await?;
+                self.restore_on(machine, older.take().as_ref().unwrap_or(&backup), bump).await?;
             }
         }
         for machine in self.shuffled(members.clone()) {
-            let unit = self.unit(&members);
+            let unit = Unit { exits: if Some(machine) == mistaken { &[DIVERGED] } else { &[] }, ..self.unit(&members) };
             self.maybe_interrupt(machine);
             self.start(machine, if restored.contains(&machine) { unit } else { unit.joining() });
             self.pause(SECOND / 2).await;
+        }
+        if mistaken.is_some() {
+            self.learn_ids().await?;
+            self.replace_marked().await?;
         }
         self.settle().await?;
         self.maybe_bring_back(lost).await
     }
 
+    async fn save_backup(&self, source: MachineId) -> Kept<Arc<[u8]>> {
+        let save = async || streams::backup(&self.clients, source, 0).await.ok_or(format!("{source} saves no backup"));
+        self.retry(save).await?;
+        Ok(self.clients.last_backup.borrow().clone().expect("a backup was saved"))
+    }
+
     /// Runs `detcd restore` until it has succeeded. It refuses to overwrite what it has restored.
-    async fn restore_on(&self, machine: MachineId, bump: u64) -> Kept {
-        let (world, file) = (&self.world, self.clients.last_backup.borrow().clone().expect("a backup was saved"));
+    async fn restore_on(&self, machine: MachineId, file: &[u8], bump: u64) -> Kept {
+        let world = &self.world;
         let mut arguments = vec!["restore".into(), format!("/{BACKUP}")];
         arguments.extend([format!("--bump-revision={bump}"), format!("--mark-compacted={}", bump > 0)]);
         arguments.extend(flags::identity(world, machine, self.cluster.get().token, &world.members()));
         let is_refused = |exit: &Exit| matches!(exit, Exit::Failure(error) if error.contains("is not empty"));
         let mut was_interrupted = false;
-        world.lock().machines[machine].volume.provision(BACKUP, &file);
+        world.lock().machines[machine].volume.provision(BACKUP, file);
         self.maybe_interrupt(machine);
         loop {
             match run_process(world, machine, arguments.clone()).await {
@@ -78,7 +94,7 @@ impl Operator {
                 Exit::Killed => was_interrupted = true,
                 exit if is_refused(&exit) && std::mem::take(&mut was_interrupted) => {
                     self.wipe(machine);
-                    world.lock().machines[machine].volume.provision(BACKUP, &file);
+                    world.lock().machines[machine].volume.provision(BACKUP, file);
                 }
                 exit => return Err(format!("`detcd restore` fails on {machine}: {exit:?}")),
             }

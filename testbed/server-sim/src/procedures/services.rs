@@ -13,7 +13,7 @@ use detcd_sim::scenario::Mistake;
 
 use super::{Kept, Operator, Tended};
 use crate::cluster::{Exit, maybe_interrupt_start, run_process};
-use crate::event::ClusterNumber;
+use crate::event::{ClusterNumber, Seen};
 use crate::flags;
 use crate::host::executor::spawn;
 use crate::host::kubernetes::API_ADDRESS;
@@ -31,6 +31,11 @@ pub(super) const REMOVED: &str = "Success";
 pub(super) const FAILED_JOINS: &[&str] = &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED];
 /// The errors of a member that replaces itself, while its peers are down or its volumes are not its own.
 const FAILED_REPLACEMENTS: &[&str] = &["cannot reach any member", BOOTSTRAPPED, "no longer leads to", "--wal-dir: "];
+/// The error of a member that has lost what it had acknowledged.
+pub(super) const ROLLED_BACK: &str = "lost data that it had acknowledged";
+/// The error of a member whose history conflicts with a quorum's.
+pub(super) const DIVERGED: &str = "differs from that of a quorum";
+pub(super) const MARKED: &[&str] = &[ROLLED_BACK, DIVERGED];
 pub(super) const ANY_EXIT: &[&str] = &[""];
 
 /// How a member is started. A change takes effect at its next start.
@@ -98,6 +103,10 @@ pub(super) struct Service {
 }
 
 impl Service {
+    pub fn count_exits(&self, text: &str) -> usize {
+        self.exits.borrow().iter().filter(|exit| exit.contains(text)).count()
+    }
+
     pub fn describe_last_exit(&self) -> String {
         self.exits.borrow().last().map(|exit| format!("; its last exit was {exit}")).unwrap_or_default()
     }
@@ -143,6 +152,9 @@ impl Operator {
                 let exit = format!("{exit:?}");
                 if !service.unit.borrow().may_exit_with(&exit) {
                     return world.fail(ViolationKind::Crash, "procedures", finding!("exited: {exit}").by(machine));
+                }
+                if exit.contains(ROLLED_BACK) {
+                    self.report(Seen::RollbackDetected { cluster: service.unit.borrow().cluster, machine });
                 }
                 service.exits.borrow_mut().push(exit);
             }
@@ -196,7 +208,7 @@ impl Operator {
     /// Waits until the member on `machine` has exited `count` times with `text`.
     pub(super) async fn wait_for_exits(&self, machine: MachineId, text: &str, count: usize) -> Kept {
         let (service, world) = (self.service(machine), &self.world);
-        let seen = || service.exits.borrow().iter().filter(|exit| exit.contains(text)).count();
+        let seen = || service.count_exits(text);
         if world.wait_until(world.now() + world.plan.converge_within_ns, || seen() >= count).await {
             return Ok(());
         }
