@@ -36,6 +36,14 @@ pub struct Inspected {
     pub directory_ids: Vec<u64>,
 }
 
+impl Inspected {
+    /// Returns the highest term in the intact parts of the directory.
+    pub fn highest_term(&self) -> Term {
+        let of_hard_states = self.log.parts.iter().map(|part| part.hard_state.term);
+        of_hard_states.chain(self.newest.iter().map(|newest| newest.term)).max().unwrap_or_default()
+    }
+}
+
 /// A checkpoint file found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointFile {

@@ -35,9 +35,9 @@ pub use self::from_view::{restore_revision, restore_view};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
-pub use self::source::{Source, is_unused_database, members_of_backup};
+pub use self::source::{Source, is_unused_database, members_of_backup, term_of_backup};
 pub use self::survivor::Survivor;
-pub use self::write::{Perform, write_member};
+pub use self::write::{Perform, write_member, write_member_after};
 
 /// All buckets except `key`: each one's name, and its keys and values in key order.
 type Small = Vec<(&'static str, Vec<(Vec<u8>, Vec<u8>)>)>;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::from_etcd::{StoppedEtcd, StoppedEtcdError};
+use super::from_etcd::{EtcdMeta, StoppedEtcd, StoppedEtcdError};
 use super::inspect::Inspected;
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, auth_scalars, each};
@@ -123,6 +123,13 @@ pub fn members_of_backup(read: ReadAt<'_>) -> Result<Vec<pb::Member>, RestoreErr
         Ok(())
     })?;
     Ok(members)
+}
+
+/// Returns the term that a backup records, if any. etcd 3.4 records none, and `etcdutl` and older releases of detcd
+/// write term 1, which never has a leader.
+pub fn term_of_backup(read: ReadAt<'_>) -> Option<Term> {
+    let (_, term) = EtcdMeta::read(read).ok()?.applied;
+    (term > Term(1)).then_some(term)
 }
 
 /// Returns whether `read` reads an intact etcd database that has never had a key, a lease, a user or a role.

@@ -10,7 +10,7 @@
 //! "Member identity").
 
 use super::inspect::{load, lost};
-use super::write::{Perform, write_state};
+use super::write::{Perform, term_after, write_state};
 use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
 use crate::effect::HaltReason;
 use crate::encryption::{Encryption, Keyring, READABLE_SINCE};
@@ -134,7 +134,7 @@ impl Survivor {
         let view = StateMachine::from_store(store).view();
         // Keep the member and cluster IDs from the WAL, whatever the flags say.
         let config = NodeConfig { node_id: log.node_id, cluster_id: log.cluster_id, ..config.clone() };
-        write_state(&config, encryption, &view, meta, log, perform)?;
+        write_state(&config, encryption, &view, meta, term_after(log.hard_state.term), log, perform)?;
         Ok(view)
     }
 }

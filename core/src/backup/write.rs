@@ -12,13 +12,24 @@ use crate::input::{DiskError, DiskReply, Listing};
 use crate::log::{HardState, SnapshotMeta};
 use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, RESERVE_FILE, SEALED_MAGIC, SnapshotWriter, checkpoint_name};
 use crate::state_machine::StoreView;
-use crate::types::NodeId;
+use crate::types::{NodeId, Term};
 use crate::wal::{Membership, Recovered, Recovery, WalConfig, Writer};
 
 /// A callback that performs a disk action synchronously.
 pub type Perform<'a> = &'a mut dyn FnMut(DiskAction) -> Result<DiskReply, DiskError>;
 
-/// Creates the data directory of a member that starts with the state `view`.
+/// How far the term of a recovered cluster is above the highest that is known of its source, which may have held more
+/// elections since. Clients such as Patroni take a lower term under the same cluster ID for a stale member.
+const TERM_MARGIN: u64 = 1_000_000;
+/// A higher term in a source is corrupt, and peers would reject it.
+const SOURCE_TERM_MAX: u64 = 1 << 60;
+
+/// Returns the term in which a cluster starts that is recovered from one that had reached `source`.
+pub(super) fn term_after(source: Term) -> Term {
+    Term(source.0.min(SOURCE_TERM_MAX) + TERM_MARGIN)
+}
+
+/// Like [`write_member_after`], for a source whose term is not known.
 ///
 /// # Errors
 /// Fails if a disk operation fails.
@@ -28,11 +39,30 @@ pub fn write_member(
     view: &StoreView,
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
+    write_member_after(Term(0), config, encryption, view, perform)
+}
+
+/// Creates the data directory of a member that starts with the state `view`, from a cluster that had reached the term
+/// `source`.
+///
+/// Only the current term is raised. The state keeps its position in term 1, by which a fresh restore is recognized, and
+/// on which members agree even if they know different terms of the source.
+///
+/// # Errors
+/// Fails if a disk operation fails.
+pub fn write_member_after(
+    source: Term,
+    config: &NodeConfig,
+    encryption: Option<Encryption>,
+    view: &StoreView,
+    perform: Perform<'_>,
+) -> Result<(), HaltReason> {
     let nothing = Recovery::new(WalConfig::of(config), &Listing { files: Vec::new() }).finish()?;
-    write_state(config, encryption, view, beginning(config), nothing, perform)
+    write_state(config, encryption, view, beginning(config), term_after(source), nothing, perform)
 }
 
 /// Makes `log` continue from the state `view` at `meta`, which must be beyond its last entry and in a later term.
+/// `term` becomes the current term.
 ///
 /// # Errors
 /// Fails if a disk operation fails.
@@ -41,6 +71,7 @@ pub(super) fn write_state(
     encryption: Option<Encryption>,
     view: &StoreView,
     meta: SnapshotMeta,
+    term: Term,
     log: Recovered,
     perform: Perform<'_>,
 ) -> Result<(), HaltReason> {
@@ -54,7 +85,7 @@ pub(super) fn write_state(
     if view.needs_version_5() {
         writer.fence_older_releases();
     }
-    let hard_state = HardState { term: meta.term, vote: NodeId(0), commit: meta.index };
+    let hard_state = HardState { term, vote: NodeId(0), commit: meta.index };
     let is_repairable = meta.conf_state.elects_without(config.node_id);
     let membership = Membership { index: meta.index, is_repairable, founding: view.founding() };
     let written = writer.append([], Some(hard_state), Some(meta));

@@ -76,6 +76,7 @@ fn log(config: &Config, converted: &Converted) {
         "local-member-id" = %converted.node_id,
         revision = converted.revision,
         members,
+        hint = crate::recovery::source_term::NEW_TOKEN_ADVICE,
         "converted the data directory that etcdutl restored"
     );
     for warning in &converted.warnings {

@@ -192,7 +192,9 @@ async fn fetch_and_save(
     compare_hashes(voters, &view, before.revision, warnings.is_empty()).await?;
     let new = file.with_added_extension("tmp");
     drop(fs().remove_file(&new));
-    save(&new, &view, Term(1)).map_err(cannot_write(&new))?;
+    // The snapshot of etcd 3.4 has no term.
+    let term = voters[0].members().await?.header.unwrap_or_default().raft_term;
+    save(&new, &view, Term(term)).map_err(cannot_write(&new))?;
     let finish = async {
         if fenced_standing(voters).await? != before {
             return Err("keys, users or members changed during the fetch".to_string());

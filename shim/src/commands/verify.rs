@@ -108,7 +108,9 @@ fn save_state(
 ) -> Result<(Revision, Vec<String>), String> {
     let failed = |error| format!("--save: cannot write {}: {error}", file.display());
     if point == PointInTime::default() {
-        return save(file, &newest.view, newest.term).map(|()| (newest.view.revision(), Vec::new())).map_err(failed);
+        return save(file, &newest.view, found.highest_term())
+            .map(|()| (newest.view.revision(), Vec::new()))
+            .map_err(failed);
     }
     let (view, revision) = match point.revision()? {
         Some(revision) => (wanted(found, revision)?, revision),
@@ -116,6 +118,6 @@ fn save_state(
     };
     let Restored { state, warnings } = restore_revision(&view, revision, &same_cluster(&view), point.revisions())
         .map_err(|error| error.to_string())?;
-    save(file, &state.view(), Term(1)).map_err(failed)?;
+    save(file, &state.view(), found.highest_term()).map_err(failed)?;
     Ok((revision, warnings.iter().map(ToString::to_string).collect()))
 }

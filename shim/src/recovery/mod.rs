@@ -4,4 +4,5 @@ pub(crate) mod examined;
 pub(crate) mod newest;
 pub(crate) mod point_in_time;
 pub mod restore;
+pub(crate) mod source_term;
 mod target_dir;

@@ -9,7 +9,7 @@ use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::backup::{self, BroughtIn, Restored, Revisions, Source, StoppedEtcd};
 use detcd_core::encryption::{Encryption, Keyring};
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::types::{LogIndex, Revision};
+use detcd_core::types::{LogIndex, Revision, Term};
 use detcd_core::wal::{MARKS_FILE, WAL_DIR};
 use detcd_core::{DiskAction, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
@@ -17,6 +17,7 @@ use sha2::{Digest as _, Sha256};
 use super::examined::Examined;
 use super::newest::{Selected, Selection, names, position};
 use super::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, unavailable, wanted};
+use super::source_term::{NEW_TOKEN_ADVICE, SourceTerm};
 use super::target_dir::TargetDir;
 use crate::archive::ArchiveReader;
 use crate::config::Config;
@@ -42,6 +43,7 @@ struct Loaded {
     restored: Restored,
     /// The members of the source's cluster.
     members: Vec<pb::Member>,
+    term: SourceTerm,
     /// The text that is appended to the summary line.
     remark: String,
     /// The reasons why the source may lack acknowledged writes.
@@ -79,8 +81,8 @@ impl Restore {
     }
 }
 
-/// Creates the data directory from its source. Returns a one-line summary and a line for each warning, or a one-line
-/// error.
+/// Creates the data directory from its source. Returns a one-line summary and a line for each warning or note, or a
+/// one-line error.
 pub fn restore(args: &Restore) -> Result<String, String> {
     let config = Config::new(&args.given).map_err(|error| error.to_string())?;
     if let Some(flag) = ["discovery-srv", "discovery-token"].into_iter().find(|flag| args.given.get(flag).is_some()) {
@@ -110,7 +112,7 @@ fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, Strin
     let keys = Keys::load(Host::start(), config.encryption.as_ref(), is_encrypted)?;
     let encryption = keys.for_writing().map_err(|error| error.to_string())?;
     let node = config.node_config(0);
-    let Loaded { restored: Restored { state, warnings: changes }, members, remark, mut warnings } = match &archive {
+    let Loaded { restored, members, term, remark, mut warnings } = match &archive {
         Some(location) => load_archive(args, location, &node, &keys.keyring()).map_err(cannot_restore(&args.file))?,
         None if fs().is_dir(&args.file) => load_newest(args, &node, &keys.keyring())?,
         None => load_backup(args, &node).map_err(cannot_restore(&args.file))?,
@@ -125,13 +127,14 @@ fn restore_into_claimed(args: &Restore, config: &Config) -> Result<String, Strin
             names(voters)
         ));
     }
-    warnings.extend(changes.iter().map(ToString::to_string));
-    let view = state.view();
-    write_directory(config, &node, encryption, &view)?;
+    warnings.extend(restored.warnings.iter().map(ToString::to_string));
+    let view = restored.state.view();
+    write_directory(config, &node, encryption, &view, term.highest)?;
     let revision = view.revision();
     let done =
         format!("restored revision {revision} to {dir}; start each member with the same --initial-cluster{remark}");
-    Ok(warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}")))
+    let text = warnings.iter().fold(done, |text, warning| format!("{text}\nwarning: {warning}"));
+    Ok(if term.is_complete { text } else { format!("{text}\nnote: {NEW_TOKEN_ADVICE}") })
 }
 
 fn write_directory(
@@ -139,6 +142,7 @@ fn write_directory(
     node: &NodeConfig,
     encryption: Option<Encryption>,
     view: &StoreView,
+    source: Term,
 ) -> Result<(), String> {
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref()).map_err(|error| error.to_string())?;
     let opened = DataDir::open(&config.data_dir).map_err(|error| error.to_string())?;
@@ -150,7 +154,7 @@ fn write_directory(
         }
         perform(action)
     };
-    backup::write_member(node, encryption, view, &mut perform).map_err(|reason| reason.to_string())
+    backup::write_member_after(source, node, encryption, view, &mut perform).map_err(|reason| reason.to_string())
 }
 
 /// Returns the recovery instructions for the operator of a member that refuses its damaged data directory.
@@ -189,7 +193,8 @@ fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring:
         backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
     let bump = describe_bump(revisions, restored.state.view().revision());
     let remark = format!("; it is the archive's {}{bump}", describe_selected(&selected));
-    Ok(Loaded { restored, members: view.members().cloned().collect(), remark, warnings })
+    let term = SourceTerm::of_archive(&reader, keyring);
+    Ok(Loaded { restored, members: view.members().cloned().collect(), term, remark, warnings })
 }
 
 /// Restores a source that has one state with `restore`, and goes back in its history if `point` asks for that. Also
@@ -235,7 +240,8 @@ fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
         format!("etcd's WAL may have writes that this database lacks; restore the directory {} instead", dir.display())
     });
     let warnings = warning.into_iter().chain(reuse_warning(&restored, newest)).collect();
-    Ok(Loaded { restored, members, remark: String::new(), warnings })
+    let term = SourceTerm::at_least(backup::term_of_backup(&read).unwrap_or_default());
+    Ok(Loaded { restored, members, term, remark: String::new(), warnings })
 }
 
 /// Reads all data directories, and loads the one whose log is the newest.
@@ -270,9 +276,13 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
     let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
     let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
+    let term = SourceTerm::at_least(match &contents {
+        Contents::Detcd(examined) => examined.found.highest_term(),
+        Contents::Etcd(_) => source.last.0,
+    });
     let (restored, newest) = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
     warnings.extend(reuse_warning(&restored, newest));
-    Ok(Loaded { restored, members: source.members, remark, warnings })
+    Ok(Loaded { restored, members: source.members, term, remark, warnings })
 }
 
 impl Contents {

@@ -5,7 +5,6 @@ use crate::archive::names::Base;
 use crate::log::SnapshotMeta;
 use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;
-use crate::types::Term;
 
 /// A part has at least this many chunks, so that it exceeds its intended size by little.
 const CHUNKS_PER_PART: usize = 16;
@@ -25,8 +24,8 @@ pub(super) struct BaseUpload {
 impl BaseUpload {
     pub fn begin(member: &MemberState<'_>, upload: u64) -> BaseUpload {
         let view = member.view;
-        // A restore begins a new log, so it needs no term.
-        let meta = SnapshotMeta { index: view.applied(), term: Term(1), conf_state: view.conf_state() };
+        // A restore begins a new log, so it needs only the current term, to start above it.
+        let meta = SnapshotMeta { index: view.applied(), term: member.status.term, conf_state: view.conf_state() };
         let writer = SnapshotWriter::new(view.clone(), meta, view.cluster_id());
         let base = Base { at: member.point(), upload, parts: 0 };
         BaseUpload { base, progressed_at: member.now, writer, part: None }

@@ -2,6 +2,7 @@
 
 mod replay;
 mod select;
+mod term;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -16,6 +16,7 @@ use crate::config::location::Location;
 use crate::os::blocking::Blocking;
 use crate::os::fs::fs;
 use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
+use crate::recovery::source_term::SourceTerm;
 
 const RETRIES: u32 = 3;
 
@@ -84,7 +85,8 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
     }
     let (Archived { view, selected, warnings }, revisions) = for_new_cluster(reader, keyring, args.point)?;
     let saved = restore_view(&view, &same_cluster(&view), revisions).map_err(|error| error.to_string())?.view();
-    save(file, &saved, Term(1)).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
+    let term = SourceTerm::of_archive(reader, keyring).highest;
+    save(file, &saved, term).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
     let (revision, new) = (view.revision(), saved.revision());
     let text = match args.as_json {
         true => {
