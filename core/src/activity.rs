@@ -113,6 +113,13 @@ pub enum Event {
     },
     /// The data directory was copied while its member wrote to it, and may lack the writes after the copy began.
     LiveCopy,
+    /// This member has tried to compare its data with its peers'.
+    Compared {
+        /// What was compared: `digest` or `hash`.
+        check: &'static str,
+        /// Whether that was possible for all of them.
+        is_complete: bool,
+    },
 }
 
 /// The number of events that are kept for a driver that never clears them.

@@ -245,6 +245,12 @@ pub enum HaltReason {
         /// A description of the evidence.
         what: String,
     },
+    /// A quorum without this member agrees on a history that conflicts with this member's. Its data may have
+    /// acknowledged writes that the cluster lacks. It must not run on that data again, unless an operator forces it to.
+    Diverged {
+        /// The leader of that quorum.
+        by: NodeId,
+    },
 }
 
 impl HaltReason {
@@ -312,6 +318,9 @@ impl fmt::Display for HaltReason {
             }
             HaltReason::LostAcknowledged { what } => {
                 write!(f, "this member lost data that it had acknowledged: {what}; remove it and add it again")
+            }
+            HaltReason::Diverged { by } => {
+                write!(f, "this member's history differs from that of a quorum, which member {by} leads")
             }
         }
     }

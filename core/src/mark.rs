@@ -186,6 +186,8 @@ marks! {
         OtherFounding = "peer: a member of another founding was not listened to" in tests,
         /// A leader that lacks a committed entry was rejected; it was elected after a disk rollback.
         LostHistory = "peer: a leader that lacks what is committed was not listened to" in tests,
+        /// A peer's committed history conflicted with this member's.
+        HistoriesConflict = "peer: two committed histories conflicted" in tests,
         /// After a disk rollback a term was reused, so that only the state digest revealed the diverged history.
         OtherState = "peer: a leader had another state at the same place" in tests,
         /// A peer was rejected because its data directory was wiped and no longer matches the one on record.

@@ -85,8 +85,8 @@ pub enum PeerRejection {
     OtherDirectory,
     /// The peer has a different data directory on record for this member, although this member has data (split brain).
     OtherHistory,
-    /// The peer is a leader that lacks an entry which this member knows to be committed (split brain). A disk was
-    /// rolled back to an earlier state, or several disks were lost.
+    /// The peer's history lacks an entry which this member knows to be committed (split brain). A disk was rolled
+    /// back, several disks were lost, or different backups were restored.
     #[doc(alias = "SplitBrain")]
     LostHistory,
 }
@@ -97,7 +97,9 @@ impl fmt::Display for PeerRejection {
             PeerRejection::OlderVersion => "the peer does not support the cluster version",
             PeerRejection::OtherFounding => "the peer has data from another incarnation of this cluster",
             PeerRejection::OtherHistory => "the peer has a different data directory on record for this member",
-            PeerRejection::LostHistory => "the peer lacks entries that this member knows to be committed",
+            PeerRejection::LostHistory => {
+                "the data differs: the peer lacks entries that this member knows to be committed"
+            }
             PeerRejection::OtherDirectory => "the peer's data directory is not the one on record",
         })
     }

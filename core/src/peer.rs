@@ -27,6 +27,8 @@ const DIRECTORY_TAG: Tag = 12;
 const HOLD_TAG: Tag = 16;
 const TO_DIRECTORY_TAG: Tag = 17;
 const TO_DIRECTORY_KEY: [u8; 2] = [0x88, 0x01];
+const HISTORY_TAG: Tag = 18;
+const HISTORY_KEY: [u8; 2] = [0x92, 0x01];
 
 /// Whether a member lets the leader raise the cluster version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub struct Speaker {
     pub directory: u64,
     /// Whether the sender lets the leader raise the cluster version.
     pub hold: Hold,
+    /// The sender's history, unless it has none yet or runs an older release.
+    pub history: Option<pb::HistoryPoint>,
 }
 
 /// Encodes one frame.
@@ -65,10 +69,19 @@ pub fn encode(speaker: &Speaker, to: NodeId, body: Body) -> Bytes {
         let (head, list) = proposals::encode(request, &asked.proposals);
         return encode_around(speaker, (to, 0), FORWARD_TAG, &[head.bytes(), &list]);
     }
-    let Speaker { cluster, member, version, founding, directory, hold } = *speaker;
-    let (cluster_id, from, to, hold) = (cluster.0, member.0, to.0, hold as u64);
-    let frame =
-        pb::Frame { cluster_id, from, to, body: Some(body), version, founding, directory, hold, to_directory: 0 };
+    let Speaker { cluster, member, version, founding, directory, hold, history } = *speaker;
+    let frame = pb::Frame {
+        cluster_id: cluster.0,
+        from: member.0,
+        to: to.0,
+        body: Some(body),
+        version,
+        founding,
+        directory,
+        hold: hold as u64,
+        to_directory: 0,
+        history,
+    };
     Bytes::from(frame.encode_to_vec())
 }
 
@@ -91,17 +104,23 @@ fn encode_around(speaker: &Speaker, (to, to_directory): (NodeId, u64), tag: Tag,
     head.number(FROM_TAG, speaker.member.0);
     head.number(TO_TAG, to.0);
     head.length(tag, body_len);
-    let mut tail = Head::<{ 5 * 12 }>::new();
+    let mut tail = Head::<{ 6 * 12 }>::new();
     tail.number(VERSION_TAG, speaker.version);
     tail.number(FOUNDING_TAG, speaker.founding);
     tail.number(DIRECTORY_TAG, speaker.directory);
     tail.number(HOLD_TAG, speaker.hold as u64);
     tail.number(TO_DIRECTORY_TAG, to_directory);
-    let (head, tail) = (head.bytes(), tail.bytes());
-    let mut frame = Vec::with_capacity(head.len() + body_len + tail.len());
-    frame.extend_from_slice(head);
+    let history_len = speaker.history.map(|history| history.encoded_len());
+    if let Some(len) = history_len {
+        tail.length(HISTORY_TAG, len);
+    }
+    let mut frame = Vec::with_capacity(head.bytes().len() + body_len + tail.bytes().len() + history_len.unwrap_or(0));
+    frame.extend_from_slice(head.bytes());
     body.iter().for_each(|part| frame.extend_from_slice(part));
-    frame.extend_from_slice(tail);
+    frame.extend_from_slice(tail.bytes());
+    if let Some(history) = &speaker.history {
+        history.encode_raw(&mut frame);
+    }
     Bytes::from(frame)
 }
 
@@ -126,6 +145,10 @@ fn decode_around(frame: &[u8]) -> Option<(pb::Frame, Tag, Range<usize>)> {
     if let Some(value) = rest.strip_prefix(&TO_DIRECTORY_KEY) {
         rest = value;
         head.to_directory = fields::varint(&mut rest).ok()?;
+    }
+    if let Some(value) = rest.strip_prefix(&HISTORY_KEY) {
+        rest = value;
+        head.history = Some(pb::HistoryPoint::decode(fields::delimited(&mut rest).ok()?).ok()?);
     }
     rest.is_empty().then_some((head, tag, end - body.len()..end))
 }
@@ -189,13 +212,13 @@ pub(crate) fn decode_addressed(
     if frame.from != from.0 || frame.to != to.0 {
         return Err("frame has the wrong sender or recipient");
     }
-    let pb::Frame { version, founding, directory, to_directory, .. } = frame;
+    let pb::Frame { version, founding, directory, to_directory, history, .. } = frame;
     let hold = match frame.hold {
         0 => Hold::None,
         2 => Hold::Finalizing,
         _ => Hold::Held,
     };
-    let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory, hold };
+    let speaker = Speaker { cluster, member: from, version: version.max(1), founding, directory, hold, history };
     frame.body.map(|body| (speaker, to_directory, body)).ok_or("frame has no body")
 }
 
@@ -211,7 +234,9 @@ mod tests {
         for (len, hold) in [0, 1, 127, 128, 70_000].into_iter().zip(holds) {
             let message = vec![7; len];
             let (cluster, from, to) = (ClusterId(u64::MAX), NodeId(1), NodeId(300));
-            let speaker = Speaker { cluster, member: from, version: 2, founding: u64::MAX, directory: 1 << 40, hold };
+            let history = (len > 0).then_some(pb::HistoryPoint { commit: 300, commit_term: 2, applied: 9, digest: 5 });
+            let speaker =
+                Speaker { cluster, member: from, version: 2, founding: u64::MAX, directory: 1 << 40, hold, history };
             let body = Body::Raft(Bytes::from(message.clone()));
             let frame = pb::Frame {
                 cluster_id: cluster.0,
@@ -223,6 +248,7 @@ mod tests {
                 directory: 1 << 40,
                 hold: hold as u64,
                 to_directory: len as u64,
+                history,
             };
             let in_place = encode_raft(&speaker, (to, len as u64), &[&message[..len / 2], &message[len / 2..]]);
             assert_eq!(frame.encode_to_vec(), in_place);
@@ -267,6 +293,7 @@ mod tests {
         #[test]
         fn a_forwarded_request_is_written_and_read_as_the_generated_code_does(
             ids in prop::array::uniform6(number()),
+            point in prop::option::of(prop::array::uniform4(number())),
             request in forward(),
             hold in prop::sample::select(&[Hold::None, Hold::Held, Hold::Finalizing][..]),
             spoil in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
@@ -274,10 +301,13 @@ mod tests {
             let [cluster_id, from, to, version, founding, directory] = ids;
             let body = Some(Body::Forward(request.clone()));
             let frame = pb::Frame { cluster_id, from, to, body, version, founding, directory, ..Default::default() };
-            let frame = pb::Frame { hold: hold as u64, ..frame };
+            let history = point.map(|[commit, commit_term, applied, digest]| {
+                pb::HistoryPoint { commit, commit_term, applied, digest }
+            });
+            let frame = pb::Frame { hold: hold as u64, history, ..frame };
             let mut bytes = frame.encode_to_vec();
             let (cluster, member) = (ClusterId(cluster_id), NodeId(from));
-            let speaker = Speaker { cluster, member, version, founding, directory, hold };
+            let speaker = Speaker { cluster, member, version, founding, directory, hold, history };
             prop_assert_eq!(&encode(&speaker, NodeId(to), Body::Forward(request)), &bytes);
             for (place, byte) in spoil {
                 let place = place.index(bytes.len());

@@ -20,8 +20,8 @@
 //!
 //! A disk that is rolled back keeps its directory ID. A leader that knows that the member acknowledged more makes it
 //! halt. But together with others that lack the data, the member can elect a leader that misses committed entries. A
-//! follower then rejects that leader, or the state digests differ. `core/tests/it/old_disks.rs` asserts that every such
-//! loss is reported. Detected corruption is repaired in place (`consensus/repair.rs`).
+//! member that has those then halts, and keeps them (`node/member/histories.rs`). Detected corruption is repaired in
+//! place (`consensus/repair.rs`).
 //!
 //! `tests/model/` checks the rule exhaustively.
 

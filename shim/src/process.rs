@@ -3,13 +3,14 @@
 use detcd_core::HaltReason;
 use futures_util::future::OptionFuture;
 
-use crate::bootstrap::directory;
+use crate::bootstrap::join::JoinError;
 use crate::config::flags::FlagValues;
 use crate::config::{Config, config_file};
 use crate::driver::End;
 use crate::member::Member;
 use crate::os::host::Host;
 use crate::os::systemd;
+use crate::recovery::restore::advice_for_damage;
 
 /// The message of the log line that says that the member is ready.
 pub const READY: &str = "ready to serve client requests";
@@ -62,7 +63,6 @@ pub async fn run(
     mut next_signal: impl AsyncFnMut() -> Signal,
 ) -> Result<Option<Signal>, Failure> {
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
-    let advice = crate::recovery::restore::advice_for_damage(&config);
     // A join can wait long for its peers.
     let member = tokio::select! {
         biased;
@@ -107,12 +107,9 @@ pub async fn run(
     };
     let end = match end {
         Ok(end) => end,
-        Err(signal) => return shut_down(member, signal, next_signal, &advice).await,
+        Err(signal) => return shut_down(member, signal, next_signal, &config).await,
     };
-    if let Err(End::Halted(reason)) = &end {
-        directory::record_halt(&config, reason, &member.published().view());
-    }
-    exit_result(end, &advice)?;
+    exit_result(end, &config)?;
     if received.is_some() || !config.adds_itself || !has_served {
         return Ok(received);
     }
@@ -133,7 +130,7 @@ async fn shut_down(
     member: Member,
     signal: Signal,
     mut next_signal: impl AsyncFnMut() -> Signal,
-    advice: &str,
+    config: &Config,
 ) -> Result<Option<Signal>, Failure> {
     let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
     tracing::info!(signal = name, "received signal; shutting down");
@@ -149,15 +146,14 @@ async fn shut_down(
                 tracing::warn!("next-step" = "check whether the disk hangs", "timed out stopping the server; exiting");
                 Ok(Some(signal))
             }
-            Some(end) => exit_result(Err(end), advice).map(|()| Some(signal)),
+            Some(end) => exit_result(Err(end), config).map(|()| Some(signal)),
         },
         again = next_signal() => Ok(Some(again)),
     }
 }
 
-/// Converts the node's exit reason to an error, unless the member was removed from the cluster. `advice` is for
-/// a damaged data directory.
-fn exit_result(end: Result<std::convert::Infallible, End>, advice: &str) -> Result<(), Failure> {
+/// Converts the node's exit reason to an error, unless the member was removed from the cluster.
+fn exit_result(end: Result<std::convert::Infallible, End>, config: &Config) -> Result<(), Failure> {
     let error = match end {
         Ok(never) => match never {},
         Err(End::Halted(reason @ HaltReason::Removed)) => {
@@ -165,7 +161,8 @@ fn exit_result(end: Result<std::convert::Infallible, End>, advice: &str) -> Resu
             tracing::warn!(%reason, "data-dir used by this member must be removed");
             return Ok(());
         }
-        Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {advice}"),
+        Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {}", advice_for_damage(config)),
+        Err(End::Halted(HaltReason::Diverged { .. })) => JoinError::Diverged(config.data_dir.clone()).to_string(),
         Err(End::Halted(reason)) => reason.to_string(),
         Err(End::NotStarted(error)) => return Err((START_FAILED, error)),
         Err(End::Failed(error)) => error,

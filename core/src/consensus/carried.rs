@@ -2,6 +2,7 @@
 
 use raft::eraftpb::MessageType;
 
+use super::directories::is_response;
 use super::wire;
 use crate::log::Entry;
 
@@ -39,4 +40,9 @@ pub(crate) fn grants_vote(message: &[u8]) -> bool {
     let Ok(received) = wire::decode(message) else { return false };
     let replies = [MessageType::MsgRequestVoteResponse as i32, MessageType::MsgRequestPreVoteResponse as i32];
     replies.contains(&received.message.msg_type) && !received.message.reject
+}
+
+/// Returns whether an encoded Raft message comes from a leader or a candidate, without processing it.
+pub(crate) fn is_request(message: &[u8]) -> bool {
+    wire::decode(message).is_ok_and(|received| !is_response(&received.message))
 }

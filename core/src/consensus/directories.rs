@@ -69,7 +69,7 @@ impl Directories {
     }
 }
 
-fn is_response(message: &eraftpb::Message) -> bool {
+pub(super) fn is_response(message: &eraftpb::Message) -> bool {
     use MessageType::{MsgAppendResponse, MsgHeartbeatResponse, MsgRequestPreVoteResponse, MsgRequestVoteResponse};
     let kinds = [MsgAppendResponse, MsgHeartbeatResponse, MsgRequestVoteResponse, MsgRequestPreVoteResponse];
     kinds.iter().any(|kind| message.msg_type == *kind as i32)

@@ -5,6 +5,7 @@
 //! entries to write and entries to apply, and messages that are safe to send now.
 
 mod carried;
+mod committed;
 mod conf_change;
 mod convert;
 mod directories;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
-pub(crate) use self::carried::{Carried, carried, grants_vote, requests_vote};
+pub(crate) use self::carried::{Carried, carried, grants_vote, is_request, requests_vote};
 pub(crate) use self::convert::entry_digest;
 use self::directories::Directories;
 use self::election::ElectionTimeouts;
@@ -426,24 +427,6 @@ impl Consensus {
         payloads.retain(|payload| self.is_taken(payload));
         self.raw.mut_store().keep(&payloads);
         Ok(())
-    }
-
-    /// Returns whether a leader's message conflicts with an entry that this member knows to be committed. Raft rules
-    /// that out, but it can happen after a disk was rolled back.
-    fn contradicts_committed(&self, message: &eraftpb::Message) -> bool {
-        if message.term < self.raw.raft.term {
-            return false;
-        }
-        let log = &self.raw.raft.raft_log;
-        let snapshot = message.snapshot.iter().filter_map(|snapshot| snapshot.metadata.as_ref());
-        let (before, entries) = ((message.index, message.log_term), message.entries.iter());
-        let begins = message.msg_type == MessageType::MsgAppend as i32;
-        let positions = begins.then_some(before).into_iter().chain(entries.map(|entry| (entry.index, entry.term)));
-        let positions = positions.chain(snapshot.map(|meta| (meta.index, meta.term)));
-        let known = |index| log.term(index).ok().filter(|term| *term != 0);
-        positions
-            .take_while(|(index, _)| *index <= log.committed)
-            .any(|(index, term)| known(index).is_some_and(|own| own != term))
     }
 
     /// Returns whether raft-rs has this payload's entry in its unstable log.

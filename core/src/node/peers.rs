@@ -77,6 +77,13 @@ impl Peers {
         }
     }
 
+    /// Records that the last frame of `member` was rejected after all.
+    pub(crate) fn reject_last_frame(&mut self, member: NodeId, why: PeerRejection) {
+        if let Some(info) = self.known.get_mut(&member) {
+            info.rejection = Some(why);
+        }
+    }
+
     /// Returns the newest cluster version that `member` supports, or `None` if it sent no frame within `lately`.
     pub(crate) fn version_of(&self, member: NodeId, now: Instant, lately: Duration) -> Option<u64> {
         let info = self.known.get(&member)?;

@@ -28,6 +28,41 @@ pub struct Frame {
     /// In a Raft message, the ID of the recipient's data directory, if it is known. Any other directory drops it.
     #[prost(uint64, tag = "17")]
     pub to_directory: u64,
+    /// The sender's history, unless it has none yet. This is a hint, which 0.4.0 ignores.
+    #[prost(message, optional, tag = "18")]
+    pub history: Option<HistoryPoint>,
+}
+
+/// How far a member's committed history reaches, and what it has led to.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct HistoryPoint {
+    #[prost(uint64, tag = "1")]
+    pub commit: u64,
+    /// The term of the entry at the commit index.
+    #[prost(uint64, tag = "2")]
+    pub commit_term: u64,
+    #[prost(uint64, tag = "3")]
+    pub applied: u64,
+    /// The low half of the state digest at the applied index, without the member list.
+    #[prost(fixed64, tag = "4")]
+    pub digest: u64,
+}
+
+/// The recipient's history conflicts with the sender's.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct Conflict {
+    /// The point, from a frame of the recipient, that is not in the sender's history.
+    #[prost(message, required, tag = "1")]
+    pub point: HistoryPoint,
+    /// The size of the quorum that has confirmed the sender's history since, or 0 if none has.
+    #[prost(uint64, tag = "2")]
+    pub confirmed_by: u64,
+    /// The sender conflicts with so many voters that no quorum can have its history.
+    #[prost(bool, tag = "3")]
+    pub is_in_minority: bool,
+    /// This is the reply to a conflict whose point the sender does not find in its history.
+    #[prost(bool, tag = "4")]
+    pub is_denied: bool,
 }
 
 pub mod frame {
@@ -81,6 +116,9 @@ pub struct Hello {
     /// The sender has applied the recipient's removal.
     #[prost(bool, tag = "8")]
     pub is_removed: bool,
+    /// Sent only to peers whose frames have a history.
+    #[prost(message, optional, tag = "9")]
+    pub conflict: Option<Conflict>,
 }
 
 /// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.

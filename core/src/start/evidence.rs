@@ -54,6 +54,8 @@ pub enum Directory {
     Unpaired(Remains),
     /// The data of a cluster that was founded beside the member's real one.
     Displaced,
+    /// Data whose history conflicts with that of a quorum. It may have writes that the cluster lacks.
+    Diverged,
 }
 
 /// The IDs that can be read from data that may have to be moved aside.

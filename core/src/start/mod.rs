@@ -57,6 +57,7 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         Directory::Unpaired(_) if flags.forces || !flags.replaces_itself => Rule::Unpaired.into(),
         Directory::Unpaired(remains) => evidence.in_place_of(*remains, Rule::Unpaired),
         Directory::Displaced if !flags.forces => Rule::Displaced.into(),
+        Directory::Diverged if !flags.forces => Rule::Diverged.into(),
         Directory::Unusable(remains) if flags.replaces_itself && !flags.forces => {
             evidence.in_place_of(*remains, Rule::NotReplaceable)
         }
@@ -64,9 +65,12 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         Directory::RolledBack(remains) if flags.replaces_itself && !flags.forces => {
             Evidence { is_overdue: false, ..*evidence }.in_place_of(*remains, Rule::NoLeader)
         }
-        Directory::Data | Directory::Displaced | Directory::Unusable(_) | Directory::RolledBack(_) => {
-            Rule::HasData.into()
-        }
+        Directory::RolledBack(_) if !flags.forces => Rule::RolledBack.into(),
+        Directory::Data
+        | Directory::Displaced
+        | Directory::Diverged
+        | Directory::Unusable(_)
+        | Directory::RolledBack(_) => Rule::HasData.into(),
         // Recovery reports the damage.
         Directory::WithoutWal if answers.is_empty() => Rule::HasData.into(),
         // The WAL's volume may be mounted late.

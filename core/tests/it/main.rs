@@ -12,6 +12,7 @@ mod membership;
 mod old_disks;
 mod reconfigured;
 mod repair;
+mod restores;
 mod store_model;
 mod transcripts;
 mod upgrades;

@@ -36,7 +36,7 @@ fn promote(cluster: &mut Cluster, at: usize, learner: usize) -> Result<(), Statu
 }
 
 /// A member joins and is up to date.
-fn grow(cluster: &mut Cluster, at: usize) -> usize {
+pub(crate) fn grow(cluster: &mut Cluster, at: usize) -> usize {
     add(cluster, at, false).expect("it may grow");
     let new = cluster.join(at, |_| {});
     cluster.open(new);

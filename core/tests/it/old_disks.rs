@@ -5,16 +5,20 @@
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
-use detcd_core::{HaltReason, Mark, PeerRejection, seed};
+use detcd_core::{HaltReason, Mark, NodeConfig, PeerRejection, seed};
 
 /// After this long, a member's commit index is durable and survives a restart.
 const TICK_MS: u64 = 150;
 
-fn put(key: &str) -> Request {
+pub(crate) fn put(key: &str) -> Request {
     Request::Put(PutRequest { key: key.to_owned().into(), ..PutRequest::default() })
 }
 
-fn has(cluster: &mut Cluster, at: usize, key: &str) -> bool {
+pub(crate) fn has_diverged(cluster: &Cluster, at: usize) -> bool {
+    matches!(cluster.halted[at], Some(HaltReason::Diverged { .. }))
+}
+
+pub(crate) fn has(cluster: &mut Cluster, at: usize, key: &str) -> bool {
     let range = RangeRequest { key: key.to_owned().into(), serializable: true, ..RangeRequest::default() };
     let Ok(Response::Range(found)) = cluster.ask(at, Request::Range(range)) else { panic!("it serves") };
     found.count == 1
@@ -60,11 +64,119 @@ fn who_knows_what_was_lost_over_an_old_disk_keeps_it_and_says_so() {
 
         cluster.open(knows);
         cluster.run_ms(5_000);
-        let rejection = cluster.node(knows).status().unheard;
-        assert!(matches!(rejection, Some((_, PeerRejection::LostHistory))), "{rejection:?}");
+        assert!(has_diverged(&cluster, knows), "{:?}", cluster.halted[knows]);
+        (0..3).filter(|at| *at != knows).for_each(|at| cluster.ask(at, put("on")).map(drop).expect("a write"));
+        (0..3).for_each(|at| cluster.kill(at));
+        cluster.open(knows);
+        cluster.run_ms(TICK_MS);
         assert!(has(&mut cluster, knows, "k") && !has(&mut cluster, knows, "later 1"));
-        cluster.ask(leader, put("on")).expect("the others go on");
     }
+}
+
+fn write(cluster: &mut Cluster, prefix: &str, count: usize) {
+    let leader = cluster.leader();
+    for n in 0..count {
+        cluster.call(leader, put(&format!("{prefix} {n}")));
+        cluster.run_ms(10);
+    }
+    cluster.run_ms(TICK_MS);
+}
+
+/// Rolls back all disks. That of member 2, which stays down, is 60 writes and so many elections newer than the others.
+fn with_a_newer_disk(adjust: fn(&mut NodeConfig), elections: usize) -> Cluster {
+    let mut cluster = Cluster::new(3, adjust);
+    write(&mut cluster, "common", 1);
+    let images = cluster.disks.clone();
+    for _ in 0..elections {
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..3).for_each(|at| cluster.open(at));
+        cluster.leader();
+    }
+    write(&mut cluster, "lost", 60);
+    (0..3).for_each(|at| cluster.kill(at));
+    for (at, image) in images.into_iter().enumerate().take(2) {
+        cluster.disks[at] = image;
+        cluster.open(at);
+    }
+    cluster
+}
+
+/// Its term is lower than the quorum's, the same or higher. Its log is longer or shorter, and may be compacted.
+#[test]
+fn a_newer_disk_halts_without_disturbing_the_quorum() {
+    for adjust in [snapshots_soon, |_: &mut _| {}] {
+        for elections in 0..4 {
+            for writes in [1, 150] {
+                let mut cluster = with_a_newer_disk(adjust, elections);
+                write(&mut cluster, "later", writes);
+                let term = cluster.node(0).status().term;
+                cluster.open(2);
+                cluster.run_ms(10);
+                let read = cluster.call(2, Request::Range(RangeRequest { key: "k".into(), ..Default::default() }));
+                cluster.run_ms(3_000);
+                let case = format!("{elections} elections, {writes} writes");
+                assert!(has_diverged(&cluster, 2), "{case}: {:?}", cluster.halted[2]);
+                assert!(!matches!(cluster.answers.get(&read), Some(Ok(_))), "{case}");
+                assert_eq!(cluster.node(0).status().term, term, "{case}");
+                cluster.ask(0, put("on")).expect(&case);
+            }
+        }
+    }
+}
+
+#[test]
+fn one_peers_conflict_stops_nobody_and_the_third_member_decides() {
+    for adjust in [snapshots_soon, |_: &mut _| {}] {
+        for elections in 0..4 {
+            let mut cluster = with_a_newer_disk(adjust, elections);
+            write(&mut cluster, "later", 3);
+            cluster.kill(1);
+            cluster.run_ms(3_000);
+            cluster.open(2);
+            cluster.run_ms(10_000);
+            assert_eq!(cluster.halted, [None, None, None]);
+            let rejection = cluster.node(2).status().unheard;
+            assert!(matches!(rejection, Some((_, PeerRejection::LostHistory))), "{elections}: {rejection:?}");
+            cluster.open(1);
+            cluster.run_ms(10_000);
+            assert!(has_diverged(&cluster, 2), "{elections}: {:?}", cluster.halted);
+            cluster.ask(0, put("on")).expect("there is no alarm");
+            assert!(has(&mut cluster, 0, "later 1") && has(&mut cluster, 1, "later 1"));
+        }
+    }
+}
+
+#[test]
+fn a_conflict_ends_when_the_member_gets_a_disk_without_it() {
+    let mut cluster = Cluster::new(3, |_| {});
+    write(&mut cluster, "common", 1);
+    let common = cluster.disks[2].clone();
+    let mut cluster = with_a_newer_disk(|_| {}, 0);
+    write(&mut cluster, "later", 1);
+    cluster.open(2);
+    cluster.run_ms(1_000);
+    assert!(has_diverged(&cluster, 2));
+    cluster.kill(2);
+    cluster.disks[2] = common;
+    cluster.open(2);
+    cluster.run_ms(5_000);
+    assert!(has(&mut cluster, 2, "later 0"));
+}
+
+#[test]
+fn a_founder_that_is_rolled_back_to_when_it_was_alone_stops_no_other_member() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.run_ms(3_000);
+    let image = cluster.disks[0].clone();
+    for _ in 0..2 {
+        crate::membership::grow(&mut cluster, 0);
+    }
+    cluster.kill(0);
+    cluster.disks[0] = image;
+    cluster.open(0);
+    cluster.run_ms(10_000);
+    assert!(has_diverged(&cluster, 0), "{:?}", cluster.halted);
+    cluster.ask(1, put("on")).expect("the other two are a quorum");
 }
 
 /// Returns whether any member has reported lost history.
@@ -72,7 +184,7 @@ fn is_reported(cluster: &Cluster) -> bool {
     let halted = cluster.halted.iter().any(|reason| matches!(reason, Some(HaltReason::LostAcknowledged { .. })));
     halted
         || (0..cluster.nodes.len())
-            .any(|at| cluster.marked(at, Mark::LostHistory) || cluster.marked(at, Mark::MembersDiffer))
+            .any(|at| cluster.marked(at, Mark::LostHistory) || cluster.marked(at, Mark::HistoriesConflict))
 }
 
 /// Runs random writes and kills, and rolls one member's disk back. Returns whether an acknowledged write is missing

@@ -37,6 +37,7 @@ pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), S
     };
     let directory = match &saved {
         _ if Marker::Displaced.is_set(dir) => Directory::Displaced,
+        _ if Marker::Diverged.is_set(dir) && (has_wal || has_state) => Directory::Diverged,
         _ if Marker::Replacing.is_set(dir) => Directory::Lost,
         _ if unpaired.is_some() => {
             let directory = directory_ids(&DataDir::listing_with_wal(dir, &wal)?).first().copied();
@@ -84,20 +85,20 @@ pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView
     let is_empty = view.founding() == 0 && view.revision() <= 1;
     let marker = match reason {
         HaltReason::Displaced { .. } => Marker::Displaced,
-        // Its old ID must not keep it from joining once it is added.
-        HaltReason::Removed if is_empty || config.adds_itself => Marker::Replacing,
-        HaltReason::Damaged { .. } | HaltReason::Bootstrapped { .. } | HaltReason::LostAcknowledged { .. }
-            if config.replaces_itself =>
-        {
-            tracing::warn!("this member's data cannot be used; --auto-replace will replace it at the next start");
-            if matches!(reason, HaltReason::LostAcknowledged { .. }) {
-                record(config, Marker::RolledBack);
-            }
+        HaltReason::Diverged { .. } | HaltReason::Inconsistent { is_outvoted: true, .. } => Marker::Diverged,
+        HaltReason::LostAcknowledged { .. } => {
+            record(config, Marker::RolledBack);
             Marker::Unusable
         }
+        // Its old ID must not keep it from joining once it is added.
+        HaltReason::Removed if is_empty || config.adds_itself => Marker::Replacing,
+        HaltReason::Damaged { .. } | HaltReason::Bootstrapped { .. } if config.replaces_itself => Marker::Unusable,
         HaltReason::Bootstrapped { .. } if is_empty => Marker::Unusable,
         _ => return,
     };
+    if config.replaces_itself && matches!(marker, Marker::Unusable) {
+        tracing::warn!("this member's data cannot be used; --auto-replace will replace it at the next start");
+    }
     record(config, marker);
 }
 
@@ -114,7 +115,7 @@ pub(super) fn is_replacement_pending(data_dir: &Path) -> bool {
 
 /// Removes the markers, once the member has joined, has been forced, or continues with its data.
 pub(super) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
-    [Marker::Displaced, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
+    [Marker::Displaced, Marker::Diverged, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
         .into_iter()
         .try_for_each(|it| it.set(data_dir, false))
 }

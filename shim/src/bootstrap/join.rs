@@ -9,7 +9,7 @@ use detcd_core::{Member, NodeConfig};
 use prost::Message;
 
 use crate::config::Config;
-use crate::disk::{DataDir, DataDirError};
+use crate::disk::{DataDir, DataDirError, Marker};
 use crate::os::urls::Url;
 use crate::peers::{MemberList, peer_urls};
 
@@ -57,6 +57,22 @@ pub enum JoinError {
         .0.display()
     )]
     Displaced(PathBuf),
+    /// The member has lost data that it had acknowledged. The value is its data directory.
+    #[error(
+        "this member lost data that it had acknowledged, so it must not vote. Start it with --auto-replace, or remove \
+        it and add it again with an empty directory. If no quorum is left, stop all members, and start the one that \
+        `detcd verify DIR...` names with --force-new-cluster. If you have put its current data back, delete {}",
+        Marker::Unusable.path(.0).display()
+    )]
+    RolledBack(PathBuf),
+    /// A quorum has another history than the member. The value is its data directory.
+    #[error(
+        "this member's history differs from that of a quorum, and may have writes that the cluster lacks. Save it with \
+        `detcd verify {} --save FILE`. Then remove the member and add it again with an empty directory; or, to keep \
+        this history instead, stop the other members and start this one with --force-new-cluster",
+        .0.display()
+    )]
+    Diverged(PathBuf),
     /// The member may replace itself, but its cluster cannot do that.
     #[error("--auto-replace: no member in --initial-cluster {0}; restore this member's data, or replace it by hand")]
     CannotReplace(&'static str),

@@ -130,7 +130,13 @@ impl Start {
                     let (list, own) = list.zip(decision.member).expect("a member list has decided");
                     return Ok((rule, Some(Joining::new(list, own))));
                 }
-                Action::Refuse => return Err(self.refuse(decision, &evidence, survey)),
+                Action::Refuse => {
+                    // A refusal may advise the flag, so this counts as the start without it that re-arms it.
+                    if !config.forces_new_cluster {
+                        Marker::Forced.set(&config.data_dir, false)?;
+                    }
+                    return Err(self.refuse(decision, &evidence, survey));
+                }
                 Action::Wait
                     if matches!(rule, Rule::TooFew | Rule::PodsMissing | Rule::OtherCluster | Rule::ClusterExists) =>
                 {
@@ -180,6 +186,8 @@ impl Start {
             (Rule::OtherName, _) => JoinError::OtherName(member),
             (Rule::OldVersion, _) => JoinError::CannotReplace("has cluster version 6 or later"),
             (Rule::Displaced, _) => JoinError::Displaced(Marker::Displaced.path(&config.data_dir)),
+            (Rule::RolledBack, _) => JoinError::RolledBack(config.data_dir.clone()),
+            (Rule::Diverged, _) => JoinError::Diverged(config.data_dir.clone()),
             (rule, _) => unreachable!("{rule:?} does not refuse"),
         })
     }
@@ -253,8 +261,9 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         "start or add the members of that cluster, or update their peer URLs; to found a new one instead, stop all \
          members, and empty their data directories, including member/unusable",
     );
-    let hint =
-        hint.or((rule == Rule::NoLeader).then_some("if the cluster was forced or restored, move this data away"));
+    let hint = hint.or((rule == Rule::NoLeader).then_some(
+        "start the other members, or use --force-new-cluster; after a force or restore, move this data away",
+    ));
     match is_usual {
         true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),
         false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),

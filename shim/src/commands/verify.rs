@@ -7,7 +7,7 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use detcd_core::backup::{Inspected, Newest, Restored, Source, restore_revision};
-use detcd_core::types::{Revision, Term};
+use detcd_core::types::Revision;
 use report::{Report, line};
 
 use crate::config::backups::PointInTime;

@@ -26,6 +26,8 @@ pub(crate) enum Marker {
     Unusable,
     /// Beside that one: the data lacks writes that the member has acknowledged.
     RolledBack,
+    /// A quorum has another history. The data is never moved aside, because it may have writes that they lack.
+    Diverged,
     /// The data is being moved aside, after which the member joins its cluster.
     Replacing,
     /// `detcd restore` is running, or was interrupted.
@@ -40,6 +42,7 @@ impl Marker {
             Marker::Displaced => "member/displaced",
             Marker::Unusable => "member/unusable",
             Marker::RolledBack => "member/rolled-back",
+            Marker::Diverged => "member/diverged",
             Marker::Replacing => "member/replacing",
             Marker::Restoring => "member/restoring",
         })

@@ -8,6 +8,7 @@ use detcd_core::backup::etcdutl::DATABASE;
 use detcd_core::wal::WAL_DIR;
 use detcd_core::{DiskError, Listing};
 
+use super::Marker;
 use super::data_dir::{DataDirError, files_with_wal};
 use super::etcd_files::has_stray_database;
 use super::wal_dir::{check_id, check_not_copied, holds_checkpoint, path_of};
@@ -60,6 +61,15 @@ impl ReadOnlyDir {
         let is_etcds = listing.has(DATABASE) && !has_stray_database(path, &listing).map_err(without_flag)?;
         let etcds_store = is_etcds.then(|| opened_and_locked(&store)).transpose()?;
         Ok(ReadOnlyDir { path: path.to_path_buf(), wal_dir, listing, etcds_store, _locked: locked })
+    }
+
+    /// Returns what the member has found out about its data, if that keeps it from starting.
+    pub(crate) fn marked_as(&self) -> Option<&'static str> {
+        let is_set = |marker: Marker| marker.is_set(&self.path);
+        if is_set(Marker::Diverged) {
+            return Some("its history differs from that of a quorum");
+        }
+        (is_set(Marker::RolledBack) && is_set(Marker::Unusable)).then_some("it was rolled back")
     }
 
     /// Returns whether the directory contains a WAL segment or a checkpoint.

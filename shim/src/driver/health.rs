@@ -14,5 +14,9 @@ const HEALTH_KEY: &[u8] = b"health";
 pub async fn read(calls: &Calls, serializable: bool) -> Result<(), Status> {
     let key = Bytes::from_static(HEALTH_KEY);
     let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..RangeRequest::default() };
-    calls.call(Caller::Member, Request::Range(request)).await.map(drop)
+    match calls.call(Caller::Member, Request::Range(request)).await {
+        // Liveness probes use this read, and a restart does not help a member whose data differs.
+        Err(Status::Corrupt) if serializable => Ok(()),
+        result => result.map(drop),
+    }
 }

@@ -124,10 +124,12 @@ pub(crate) fn split_brain(
     status: &detcd_core::NodeStatus,
     view: &detcd_core::StoreView,
 ) -> Option<(detcd_core::types::NodeId, PeerRejection)> {
-    status.unheard.filter(|(_, why)| match why {
+    status.unheard.filter(|(peer, why)| match why {
         // A cluster that was restored or forced is meant to differ from its former members.
         PeerRejection::OtherFounding | PeerRejection::OtherHistory => view.is_from_flags(),
-        other => *other == PeerRejection::LostHistory,
+        // With another leader, this member is on the quorum's side, and the peer is about to halt.
+        PeerRejection::LostHistory => status.leader == NodeId(0) || status.leader == *peer,
+        PeerRejection::OlderVersion | PeerRejection::OtherDirectory => false,
     })
 }
 

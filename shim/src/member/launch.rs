@@ -4,7 +4,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use detcd_core::{Input, NodeConfig, NodeStatus, Phase};
+use detcd_core::{HaltReason, Input, NodeConfig, NodeStatus, Phase};
 use detcd_recording::Recorder;
 use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
@@ -14,6 +14,7 @@ use super::jobs::Jobs;
 use super::real_backend::{self, RealBackend};
 use super::turns::Turns;
 use crate::archive::Feed;
+use crate::bootstrap::directory::record_halt;
 use crate::bootstrap::error::StartError;
 use crate::bootstrap::start::Start;
 use crate::disk::database_copy::Copier;
@@ -131,7 +132,10 @@ impl Launch {
             handles.end_with(tokio::select! {
                 biased;
                 path = directories.moved(&start.dialer.host) => End::Failed(format!("{} {MOVED}", path.display())),
-                reason = published.meetings.halt_reason() => End::Halted(reason),
+                reason = published.meetings.halt_reason() => {
+                    record_halt(&start.config, &reason, &published.view());
+                    End::Halted(reason)
+                }
                 () = start.join_outdated(&published) => End::Failed(OUTDATED_JOIN.into()),
             });
             handles.inbox.enqueue(Input::Stop.into());
@@ -180,9 +184,11 @@ impl Launch {
             bytes_max: self.queue_bytes,
         };
         let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
-        host.dedicated("hashes", hashing::run(host.clone(), hash_queue, published, Arc::clone(&inbox)))?;
+        host.dedicated("hashes", hashing::run(host.clone(), hash_queue, Arc::clone(&published), Arc::clone(&inbox)))?;
+        let config = self.start.config.clone();
+        let record = move |reason: &HaltReason| record_halt(&config, reason, &published.view());
         host.clone().dedicated("node", async move {
-            let running = AssertUnwindSafe(real_backend::run(driver, host, shared, &end));
+            let running = AssertUnwindSafe(real_backend::run(driver, host, shared, &end, record));
             if !matches!(running.catch_unwind().await, Ok(Some(()))) {
                 inbox.close();
                 end.send_replace(Some(End::Panicked));

@@ -151,6 +151,7 @@ pub async fn run(
     host: Host,
     shared: Option<Runtime>,
     end: &watch::Sender<Option<End>>,
+    record_halt: impl FnOnce(&detcd_core::HaltReason),
 ) -> Option<()> {
     let running = async move {
         if let Err(error) = crate::logging::log_outputs::queue_on_this_thread(&host) {
@@ -168,6 +169,9 @@ pub async fn run(
         // A member that stops its own node has already said why.
         end.send_modify(|end| _ = end.get_or_insert(how));
     } else {
+        if let End::Halted(reason) = &how {
+            record_halt(reason);
+        }
         end.send_replace(Some(how));
         backend.disk.close(Some(DISK_TIME_MAX)).await;
     }
@@ -226,7 +230,8 @@ mod tests {
                 archive: None,
             },
         );
-        let thread = std::thread::spawn(move || crate::os::tasks::block_on(run(driver, Host::start(), None, &end)));
+        let thread =
+            std::thread::spawn(move || crate::os::tasks::block_on(run(driver, Host::start(), None, &end, |_| {})));
         let begin = std::time::Instant::now();
         while ended.borrow().is_none() && begin.elapsed() < DISK_TIME_MAX * 4 / 5 {
             std::thread::sleep(Duration::from_millis(5));

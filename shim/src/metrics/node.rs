@@ -29,6 +29,7 @@ pub struct NodeMetrics {
     pub(crate) heartbeat_send_failures: IntCounter,
     pub(crate) learner_promote_successes: IntCounter,
     pub(crate) directories_replaced: IntCounter,
+    pub(crate) comparisons: IntCounterVec,
     pub(crate) alarms: IntGaugeVec,
 }
 
@@ -118,9 +119,22 @@ impl NodeMetrics {
                 "detcd_server_directories_replaced_total",
                 "Lost data directories of any member that were unbound, so that new ones can replace them.",
             ),
+            comparisons: comparisons(registry),
             alarms: gauges(registry, "etcd_debugging_server_alarms", "Active alarms.", &["server_id", "alarm_type"]),
         }
     }
+}
+
+/// All series exist from the start, so that `increase` sees a first incomplete comparison.
+fn comparisons(registry: &Registry) -> IntCounterVec {
+    let help = "Comparisons of this member's data with its peers', by whether all could be compared.";
+    let comparisons = counters(registry, "detcd_server_comparisons_total", help, &["check", "result"]);
+    for check in ["digest", "hash"] {
+        for result in ["complete", "incomplete"] {
+            comparisons.with_label_values(&[check, result]);
+        }
+    }
+    comparisons
 }
 
 impl ApplyMetrics {

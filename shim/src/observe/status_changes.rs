@@ -60,6 +60,7 @@ fn log_rejection(published: &Published, peer: NodeId, why: PeerRejection) {
         PeerRejection::OtherDirectory => {
             "restore the peer's data directory, remove the peer and add it again, or start it with --auto-replace"
         }
+        PeerRejection::LostHistory => "start all members; one that differs from a quorum exits, and keeps its data",
         _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",
     };
     let view = published.view();

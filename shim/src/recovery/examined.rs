@@ -78,6 +78,7 @@ impl Examined {
             }
         };
         let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
+        let doubt = dir.marked_as().or(doubt);
         Ok(Examined { found, problem, doubt })
     }
 

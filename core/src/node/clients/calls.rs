@@ -120,6 +120,14 @@ impl Calls {
         }
     }
 
+    /// Makes all pending calls overdue.
+    pub(crate) fn expire_all(&mut self, now: Instant) {
+        for (_, call) in std::mem::take(&mut self.deadlines) {
+            self.pending.get_mut(call).expect("only pending calls have deadlines").deadline = now;
+            self.deadlines.insert((now, call));
+        }
+    }
+
     /// Returns whether the call is still waiting for its response.
     pub(crate) fn is_pending(&self, call: CallId) -> bool {
         self.pending.get(call).is_some()

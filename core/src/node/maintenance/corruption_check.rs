@@ -3,12 +3,13 @@
 //! The leader runs it when a member reports a different state digest (`store/divergence.rs`). It also runs it at the
 //! configured intervals, for the current revision and for the last compaction. A member whose hash differs from a
 //! quorum's gets a CORRUPT alarm. If no quorum agrees on a hash, the alarm is raised for member 0, as in etcd. A member
-//! can also check itself against its peers at startup, before it serves clients. Members that do not reply, or have
-//! compacted in the meantime, are skipped.
+//! can also check itself against its peers at startup, before it serves clients, and always does so when an alarm
+//! names it. Members that do not reply, or have compacted in the meantime, make a check incomplete.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::activity::Event;
 use crate::config::{HASH_EXCHANGE_SINCE, NodeConfig};
 use crate::effect::{HaltReason, Note, Outputs};
 use crate::mark::Mark;
@@ -58,6 +59,20 @@ pub(crate) struct Comparison {
     pub(crate) wanted_by: Option<NodeId>,
     /// The earliest time at which such a report triggers another check.
     wanted_from: Instant,
+    own_alarm: OwnAlarm,
+    /// The proposal of the alarm for histories on which no quorum agrees.
+    cluster_alarm: InternalProposal,
+}
+
+/// What this member knows of a CORRUPT alarm for itself or the whole cluster. Any client can raise one, so it is no
+/// proof by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnAlarm {
+    Inactive,
+    Verifying,
+    Unconfirmed,
+    /// The hashes differ, and no quorum agrees.
+    Confirmed,
 }
 
 /// A corruption check in progress.
@@ -86,7 +101,16 @@ impl Comparison {
     pub(crate) fn new(config: &NodeConfig, now: Instant) -> Comparison {
         let history = Timer::new(config.history_check_interval, now);
         let compaction = Timer::new(config.compaction_check_interval, now);
-        Comparison { history, compaction, round: None, agreed: 0, wanted_by: None, wanted_from: now }
+        Comparison {
+            history,
+            compaction,
+            round: None,
+            agreed: 0,
+            wanted_by: None,
+            wanted_from: now,
+            own_alarm: OwnAlarm::Inactive,
+            cluster_alarm: InternalProposal::default(),
+        }
     }
 
     /// Records a member's hash, if it is for the revision of the current check.
@@ -131,8 +155,7 @@ impl Comparison {
             self.round = Some(round);
         }
         let lately = ctx.config.election_timeout;
-        let is_there =
-            |member: &NodeId| *member == ctx.config.node_id || peers.version_of(*member, ctx.now, lately).is_some();
+        let is_there = |member: &NodeId| *member == ctx.config.node_id || peers.is_active(*member, ctx.now, lately);
         let retry = ctx.config.request_timeout();
         let mut waits = |round: &mut HashRound| round.poll_members(ctx, members(view).filter(is_there), retry, out);
         if let Some(round) = self.round.take_if(|round| !waits(round)) {
@@ -149,7 +172,7 @@ impl Comparison {
         mut round: HashRound,
         out: &mut Outputs,
     ) {
-        let verdict = round.finish(ctx.config.node_id, store.state.as_view());
+        let verdict = round.finish(ctx.config.node_id, store.state.as_view(), out);
         if let Some(member) = round.wanted_by.filter(|_| !matches!(verdict, CheckResult::Corrupt(_))) {
             // The hashes do not explain the report: the member may differ in its revision or its leases.
             out.notes.push(Note::StateDiffers { member });
@@ -164,7 +187,8 @@ impl Comparison {
             CheckResult::Corrupt(corrupt) => {
                 out.mark(Mark::MembersDiffer);
                 for member in &corrupt {
-                    self.propose_corrupt_alarm(ctx, clients, store, *member, out);
+                    // If the alarm is lost, the next check proposes it again.
+                    propose_alarm(ctx, clients, store, *member, InternalProposal::default(), out);
                 }
                 out.notes.push(Note::MembersDiffer { revision: round.revision, corrupt });
             }
@@ -172,22 +196,48 @@ impl Comparison {
         }
     }
 
-    fn propose_corrupt_alarm(
-        &self,
+    /// Raises the alarm for member 0, because the members' frames show that no quorum has the same history.
+    pub(crate) fn raise_for_cluster(
+        &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         store: &Store,
-        member: NodeId,
         out: &mut Outputs,
     ) {
-        let (action, alarm) = (etcd::alarm_request::AlarmAction::Activate, etcd::AlarmType::Corrupt);
-        if !store.state.as_view().has_alarm(alarm, member) {
-            let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
-            let header = Some(store.state.as_view().member_as_caller().header(0));
-            let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
-            // The alarm is not retried. If it is lost, the next check proposes it again.
-            clients.queue_internal(ctx, InternalProposal::default(), entry, out);
+        let view = store.state.as_view();
+        if !view.has_alarm(etcd::AlarmType::Corrupt, NodeId(0)) && !clients.is_under_way(ctx, self.cluster_alarm) {
+            out.notes.push(Note::MembersDiffer { revision: view.revision(), corrupt: vec![NodeId(0)] });
+            self.cluster_alarm = propose_alarm(ctx, clients, store, NodeId(0), self.cluster_alarm, out);
         }
+    }
+
+    /// Returns whether this member has confirmed an active alarm, and found that no quorum agrees.
+    pub(crate) fn own_hash_differs(&self) -> bool {
+        self.own_alarm == OwnAlarm::Confirmed
+    }
+
+    /// Compares this member with its peers once for each alarm that concerns it. Returns `None` while that is running,
+    /// and the reason to halt if it differs from a quorum.
+    pub(crate) fn verify_alarm(
+        &mut self,
+        ctx: &NodeContext,
+        store: &mut Store,
+        out: &mut Outputs,
+    ) -> Option<Result<(), HaltReason>> {
+        let names = |member| store.state.as_view().has_alarm(etcd::AlarmType::Corrupt, member);
+        let is_active = names(ctx.config.node_id) || names(NodeId(0));
+        if is_active != (self.own_alarm != OwnAlarm::Inactive) {
+            self.own_alarm = if is_active { OwnAlarm::Verifying } else { OwnAlarm::Inactive };
+            self.round = None;
+        }
+        if self.own_alarm == OwnAlarm::Verifying {
+            self.own_alarm = match self.compare_itself(ctx, store, out)? {
+                Ok(()) => OwnAlarm::Unconfirmed,
+                Err(HaltReason::Inconsistent { is_outvoted: false, .. }) => OwnAlarm::Confirmed,
+                outvoted => return Some(outvoted),
+            };
+        }
+        Some(Ok(()))
     }
 
     /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns
@@ -211,7 +261,7 @@ impl Comparison {
             return None;
         }
         let revision = round.revision;
-        let verdict = round.finish(ctx.config.node_id, view);
+        let verdict = round.finish(ctx.config.node_id, view, out);
         self.round = None;
         let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
         let is_outvoted = corrupt.contains(&ctx.config.node_id);
@@ -248,9 +298,11 @@ impl HashRound {
     }
 
     /// Drops the replies of members that were removed during the check, and compares the others.
-    fn finish(&mut self, own_id: NodeId, view: &StoreView) -> CheckResult {
+    fn finish(&mut self, own_id: NodeId, view: &StoreView, out: &mut Outputs) -> CheckResult {
         self.replies.retain(|replied, _| members(view).any(|member| member == *replied));
-        self.evaluate(own_id, members(view).count())
+        let result = self.evaluate(own_id, members(view).count());
+        out.activity.events.push(Event::Compared { check: "hash", is_complete: result != CheckResult::Open });
+        result
     }
 
     /// Compares the hashes received so far, in a cluster of `members` members.
@@ -270,6 +322,26 @@ impl HashRound {
         by_hash.remove(&right);
         CheckResult::Corrupt(by_hash.into_values().flatten().collect())
     }
+}
+
+/// Proposes a CORRUPT alarm for `member` in place of the attempt `before`, unless it is active.
+fn propose_alarm(
+    ctx: &NodeContext,
+    clients: &mut Clients,
+    store: &Store,
+    member: NodeId,
+    before: InternalProposal,
+    out: &mut Outputs,
+) -> InternalProposal {
+    let alarm = etcd::AlarmType::Corrupt;
+    if store.state.as_view().has_alarm(alarm, member) {
+        return before;
+    }
+    let action = etcd::alarm_request::AlarmAction::Activate;
+    let request = etcd::AlarmRequest { action: action.into(), member_id: member.0, alarm: alarm.into() };
+    let header = Some(store.state.as_view().member_as_caller().header(0));
+    let entry = etcd::InternalRaftRequest { header, alarm: Some(request), ..Default::default() };
+    clients.queue_internal(ctx, before, entry, out)
 }
 
 fn members(view: &StoreView) -> impl Iterator<Item = NodeId> + '_ {

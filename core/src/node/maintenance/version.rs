@@ -10,6 +10,7 @@ use crate::node::context::{NodeContext, request_id};
 use crate::node::log::Log;
 use crate::node::peers::Peers;
 use crate::node::store::Store;
+use crate::node_status::PeerRejection;
 use crate::peer::{Hold, Speaker};
 use crate::proto::etcdserverpb as etcd;
 use crate::seed;
@@ -49,7 +50,11 @@ impl VersionRaise {
         let lately = ctx.config.election_timeout;
         let others = || view.members().filter(|member| member.id != ctx.config.node_id.0);
         // A former member of a restored cluster has the ID of a present one, but must not be bound in its place.
+        // Nor must a directory that was restored from another backup.
         let identity = |member: &etcd::Member| {
+            if peers.rejection_of(NodeId(member.id)) == Some(PeerRejection::LostHistory) {
+                return None;
+            }
             let peer = peers.last_identity(NodeId(member.id));
             peer.filter(|peer| peer.founding == 0 || peer.founding == view.founding())
         };

@@ -77,6 +77,7 @@ impl Member {
         waited_for: Option<Reason>,
         out: &mut Outputs,
     ) -> Result<(), Blocked> {
+        fail_if(self.is_known_to_differ() && uses_data(request), Status::Corrupt)?;
         // A call that has waited for anything else has passed these. Repeating them could cost it a ReadIndex round.
         if matches!(waited_for, None | Some(Reason::Readiness | Reason::ReadIndex)) {
             self.check_readiness(request)?;
@@ -246,6 +247,15 @@ impl Member {
             self.resume_all(calls, out);
         }
     }
+}
+
+/// Returns whether a request reads or writes keys or leases. The operator needs the others to recover.
+fn uses_data(request: &Request) -> bool {
+    use Request::{
+        Compact, DeleteRange, LeaseGrant, LeaseKeepAlive, LeaseLeases, LeaseRevoke, LeaseTimeToLive, Put, Range, Txn,
+    };
+    matches!(request, Range(_) | Put(_) | DeleteRange(_) | Txn(_) | Compact(_))
+        || matches!(request, LeaseGrant(_) | LeaseRevoke(_) | LeaseKeepAlive(_) | LeaseTimeToLive(_) | LeaseLeases(_))
 }
 
 fn footprint_of(request: &Request) -> Footprint<'_> {

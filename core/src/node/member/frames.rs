@@ -75,6 +75,7 @@ impl Member {
             Ok(()) | Err(Rejected::Busy) => {}
             Err(Rejected::NotCounted) => out.mark(Mark::UnboundResponse),
             Err(Rejected::Malformed(_)) => out.mark(Mark::MalformedRaftMessage),
+            Err(Rejected::NeedsSnapshot(..)) if self.histories.conflicts_with(from) => {}
             Err(Rejected::NeedsSnapshot(leads_in, meta)) => {
                 self.snapshots.snapshot_announced(
                     &self.ctx,
@@ -83,7 +84,7 @@ impl Member {
                     out,
                 );
             }
-            Err(Rejected::LacksCommitted) => self.reject_diverged_leader(from, out),
+            Err(Rejected::LacksCommitted) => self.on_leader_lacks_committed(from, out),
             Err(Rejected::ProvesLoss(what)) => self.halt(HaltReason::LostAcknowledged { what }),
         }
     }

@@ -38,12 +38,16 @@ impl Member {
         store.hashes.begin(store.state.as_view(), out);
     }
 
-    /// Advances the initial corruption check if it is pending, and the periodic one otherwise. Halts the member if the
-    /// initial check fails.
+    /// Advances the initial corruption check if it is pending, and the periodic one otherwise. A CORRUPT alarm for this
+    /// member is verified first. Halts the member if it fails the initial check, or if a quorum confirms the alarm.
     pub(super) fn compare_data(&mut self, out: &mut Outputs) {
         if self.clients.deferred.is_compared() {
             let Member { ctx, clients, log, store, peers, maintenance, .. } = self;
-            return maintenance.comparison.compare_members(ctx, clients, log, store, peers, out);
+            return match maintenance.comparison.verify_alarm(ctx, store, out) {
+                None => {}
+                Some(Ok(())) => maintenance.comparison.compare_members(ctx, clients, log, store, peers, out),
+                Some(Err(reason)) => self.halt(reason),
+            };
         }
         // No periodic check may start before the initial one, which would take over its revision and timeout.
         if !self.clients.deferred.wants_comparison() {

@@ -32,11 +32,16 @@ impl Member {
             checked = Err(PeerRejection::OtherHistory);
         }
         if let Err(rejection) = checked {
+            self.histories.forget(from);
             self.reject_peer(speaker, rejection, body, out);
             return false;
         }
+        // Before the directory: `--auto-replace` would move aside data that a rolled-back cluster has never bound.
+        if !self.check_history(speaker, body, out) {
+            return false;
+        }
         self.log.consensus.record_directory(from, speaker.directory);
-        if view.binding_of(from).excludes(speaker.directory) {
+        if self.store.state.as_view().binding_of(from).excludes(speaker.directory) {
             self.report_other_directory(speaker, body, out);
         }
         if is_for_another {
@@ -124,12 +129,6 @@ impl Member {
         if is_lost {
             self.halt(HaltReason::Bootstrapped { by: peer.member });
         }
-    }
-
-    /// Rejects all further frames from a leader that lacks entries which this member knows to be committed.
-    pub(super) fn reject_diverged_leader(&mut self, leader: NodeId, out: &mut Outputs) {
-        self.peers.record_divergence(leader, PeerRejection::LostHistory);
-        out.mark(Mark::LostHistory);
     }
 
     /// Returns whether an earlier directory of this member may have served data that this one has not applied. The

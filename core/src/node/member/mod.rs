@@ -6,6 +6,7 @@ mod authorization;
 mod dispatch;
 mod frames;
 mod hashes;
+mod histories;
 mod identity;
 mod leadership_transfer;
 pub(super) mod older_versions;
@@ -33,6 +34,7 @@ use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
 use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::maintenance::Maintenance;
+use crate::node::member::histories::Histories;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
 use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::Rekeying;
@@ -92,6 +94,7 @@ pub(super) struct Member {
     pub(super) snapshots: Snapshots,
     pub(super) maintenance: Maintenance,
     peers: Peers,
+    histories: Histories,
     transfers: Vec<LeadershipTransfer>,
     /// The pending requests to finalize an upgrade, with their timeouts.
     finalizing: Vec<(CallId, Instant)>,
@@ -142,6 +145,7 @@ impl Member {
                 is_from_flags: start.is_from_flags,
             },
             peers: Peers::default(),
+            histories: Histories::default(),
             transfers: Vec::new(),
             finalizing: Vec::new(),
             rekeying: start.rekeying,
@@ -150,6 +154,7 @@ impl Member {
         member.resume_abstention(start.is_directory_published, out);
         member.clients.proposals.begin_after(initial_sequence(&member.ctx.config));
         member.log.consensus.set_identity(speaker);
+        member.refresh_history();
         member.store.pass_bindings(&mut member.log);
         member.advance_upgrade(out);
         member.log.consensus.campaign_if_alone();

@@ -78,6 +78,7 @@ impl Member {
         self.drain_consensus(out);
         self.apply_committed(out);
         self.halt_if_too_old(self.store.state.as_view().version());
+        self.refresh_history();
         if let Some(leader) = self.store.divergence.take_diverged() {
             out.mark(Mark::OtherState);
             self.ctx.send_peer(leader, Body::Hello(pb::Hello { differs: true, ..pb::Hello::default() }), out);
@@ -118,9 +119,9 @@ impl Member {
 
     fn drain_consensus(&mut self, out: &mut Outputs) {
         if let Some((from, offered)) = self.snapshots.receiving.loaded()
-            && !self.store.state.as_view().may_lead_to(offered.as_view())
+            && (self.histories.conflicts_with(from) || !self.store.state.as_view().may_lead_to(offered.as_view()))
         {
-            self.reject_diverged_leader(from, out);
+            self.on_conflicting_snapshot(from, out);
             self.snapshots.receiving_abandon(&mut self.log, out);
         }
         let offered = self.snapshots.install_when_quiet(&mut self.log);

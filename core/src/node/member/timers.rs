@@ -196,7 +196,9 @@ impl Member {
         self.poll_removal_status(out);
         if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
             self.store.send_state_digest(&self.ctx, &self.log, None, out);
+            self.count_digest_comparison(out);
         }
+        self.resolve_conflicts(out);
         self.resume_after_cluster_version(out);
         let Member { ctx, clients, log, store, maintenance, peers, .. } = self;
         maintenance.tokens.advance(ctx, clients, log, store, out);

@@ -55,6 +55,11 @@ impl Member {
             {
                 self.store.watches.end(stream, Status::NotForLearner, out);
             }
+            StreamOp::Request(_) | StreamOp::RequestBy(..)
+                if self.is_known_to_differ() && self.store.watches.is_open(stream) =>
+            {
+                self.store.watches.end(stream, Status::Corrupt, out);
+            }
             StreamOp::Request(request) => self.watch(stream, &Caller::Nobody, request, out),
             StreamOp::RequestBy(caller, request) => self.watch(stream, &caller, request, out),
         }

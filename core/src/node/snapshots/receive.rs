@@ -26,6 +26,7 @@ use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
 use crate::node::snapshots::window::CHUNKS_IN_FLIGHT_MAX;
 use crate::node::store::Store;
 use crate::node::store::compression::Compression;
+use crate::node::store::recent_digests::RecentDigests;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, checkpoint_name};
@@ -536,6 +537,7 @@ impl Snapshots {
         let state = store.state.digest();
         out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
         store.divergence.applied(meta.index, state);
+        store.digests = RecentDigests::starting_at(store.state.as_view());
         store.report_configuration(log, out);
         log.consensus.installed(hard_state);
         store.pass_bindings(log);

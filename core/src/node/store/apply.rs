@@ -164,6 +164,7 @@ impl Store {
         let state = self.state.digest();
         out.notes.push(Note::Applied { index: entry.index, term: entry.term, state });
         self.divergence.applied(entry.index, state);
+        self.digests.push(self.state.as_view(), state, log.consensus.log_base());
         let revision = self.state.as_view().compacted();
         if let Some(before) = before.filter(|_| revision > compacted) {
             self.hashes.compacted(revision, before, out);

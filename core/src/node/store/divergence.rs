@@ -1,10 +1,7 @@
-//! Detects diverged histories by comparing state digests.
+//! Compares the whole state digest, which the leader sends periodically with its applied index. A member with a
+//! different digest at that index reports it, and the leader then runs a corruption check.
 //!
-//! Raft identifies an entry by its index and term, which suffices as long as disks keep what they have fsynced. If a
-//! disk is rolled back to an earlier state, a term can be used twice, and two leaders can write different entries with
-//! the same index and term. So the leader periodically sends its state digest and applied index. A member with a
-//! different digest at that index reports it. The leader then runs a corruption check, which raises the CORRUPT alarm.
-//! This costs almost nothing, because every member already has the digest after each entry.
+//! `member/histories.rs` finds most differences first. This covers the member list, and peers up to release 0.4.0.
 
 use crate::config::HASH_EXCHANGE_SINCE;
 use crate::digest::Digest;

@@ -6,6 +6,7 @@ pub(crate) mod apply;
 pub(crate) mod compression;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
+pub(crate) mod recent_digests;
 mod repacking;
 pub(crate) mod watch_auth;
 
@@ -21,6 +22,7 @@ use crate::node::log::Log;
 use crate::node::store::compression::Compression;
 use crate::node::store::divergence::DivergenceCheck;
 use crate::node::store::hashes::Hashes;
+use crate::node::store::recent_digests::RecentDigests;
 use crate::node::store::repacking::Repacking;
 use crate::node::store::watch_auth::UnverifiedWatchers;
 use crate::proto::etcdserverpb as etcd;
@@ -45,6 +47,7 @@ pub(crate) struct Store {
     repacking: Repacking,
     pub(crate) hashes: Hashes,
     pub(crate) divergence: DivergenceCheck,
+    pub(crate) digests: RecentDigests,
     pub(crate) unverified_watchers: UnverifiedWatchers,
 }
 
@@ -52,6 +55,7 @@ impl Store {
     /// Creates a store around the recovered state machine.
     pub(crate) fn new(config: &NodeConfig, state: StateMachine) -> Store {
         Store {
+            digests: RecentDigests::starting_at(state.as_view()),
             state: state.with_index_width(config.index_width),
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,

@@ -5,7 +5,6 @@ use std::path::Path;
 use detcd_core::archive::{Archive, Break, History, Point, Span};
 use detcd_core::backup::restore_view;
 use detcd_core::encryption::Keyring;
-use detcd_core::types::Term;
 use serde_json::{Value, json};
 
 use super::Verified;

@@ -91,7 +91,7 @@ impl ClusterObserver {
             Note::MembersDiffer { revision, corrupt } => {
                 for member in corrupt {
                     let next_step = match member {
-                        NodeId(0) => "no quorum agrees; compare the output of `detcd verify` on each member",
+                        NodeId(0) => "no quorum agrees; stop all members, and restore one directory or backup on all",
                         _ => REPLACE_MEMBER,
                     };
                     limited!(

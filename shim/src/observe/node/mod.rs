@@ -131,6 +131,10 @@ impl NodeObserver {
                 );
             }
             Event::ReadIndexLost => self.metrics.read_indexes_failed.inc(),
+            Event::Compared { check, is_complete } => {
+                let result = if *is_complete { "complete" } else { "incomplete" };
+                self.metrics.comparisons.with_label_values(&[*check, result]).inc();
+            }
             Event::Abstaining => tracing::warn!(
                 reason = "the cluster ran before this data directory had any data",
                 "not voting until caught up with a leader"

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::peer::{self, Body};
+use detcd_core::proto::detcdpeer::Frame;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::{Cluster, id};
 use detcd_core::testing::disk::Files;
@@ -41,8 +42,10 @@ pub(super) struct CheckedCluster {
     pub defers_hashes: bool,
     /// Whether the network loses the state digests that the leader sends.
     pub loses_digests: bool,
-    /// The only halt that does not fail the drill.
-    pub may_halt: Option<ExpectedHalt>,
+    /// Whether frames arrive without their sender's history, as those of release 0.4.0 do.
+    pub strips_histories: bool,
+    /// The only halts that do not fail the drill.
+    pub may_halt: Vec<ExpectedHalt>,
     /// The number of hash requests that members have sent.
     pub hash_requests: usize,
     /// The number of fsyncs of WAL segments that members have issued.
@@ -117,7 +120,8 @@ impl CheckedCluster {
             lagging: None,
             defers_hashes: false,
             loses_digests: false,
-            may_halt: None,
+            strips_histories: false,
+            may_halt: Vec::new(),
             hash_requests: 0,
             wal_fsyncs: 0,
             scanned_keys_max: 0,
@@ -318,7 +322,7 @@ impl CheckedCluster {
                 Ok(())
             }
             Effect::Halt(why)
-                if !self.may_halt.is_some_and(|(member, is_expected)| member == place && is_expected(why)) =>
+                if !self.may_halt.iter().any(|(member, is_expected)| *member == place && is_expected(why)) =>
             {
                 Err(format!("a member halts: {why}"))
             }
@@ -334,6 +338,11 @@ impl CheckedCluster {
             Ok((_, Body::HashRequest(_))) => self.hash_requests += 1,
             Ok((_, Body::Hello(hello))) if hello.applied > 0 && self.loses_digests => return false,
             _ => {}
+        }
+        if self.strips_histories
+            && let Ok(decoded) = <Frame as prost::Message>::decode(frame.clone())
+        {
+            *frame = prost::Message::encode_to_vec(&Frame { history: None, ..decoded }).into();
         }
         if self.damage[place] > 0
             && let Some(offset) = frame.windows(FRAGILE.len()).position(|bytes| bytes == FRAGILE.as_bytes())

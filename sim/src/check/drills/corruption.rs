@@ -1,5 +1,5 @@
 //! The corruption checks run when they are due and not more often, and name exactly the members whose data differs
-//! from a quorum's (contract, section 1.5 CORRUPT).
+//! from a quorum's. Those stop serving (contract, section 1.5 CORRUPT).
 
 // `drills` requires: 1.5 CORRUPT
 // `drills` forbids: 1.5 CORRUPT
@@ -46,15 +46,10 @@ pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
         config.compaction_check_interval = (check == Check::CompactHash).then_some(TICK * interval_ticks);
         config.compares_itself = check == Check::Initial;
     })?;
+    cluster.strips_histories = true;
     cluster.loses_digests = check != Check::StateDigest;
     count_checks(&mut cluster, check, interval_ticks)?;
-    let leader = cluster.leader;
-    for place in (0..size).filter(|place| *place != leader) {
-        cluster.damage[place] = between(nth(draw, 10 + place as u64), 0, 2);
-    }
-    if size > 2 && permille(nth(draw, 4), 300) {
-        cluster.kill((leader + 1) % size);
-    }
+    draw_damage(&mut cluster, draw);
     write(&mut cluster, FRAGILE, check)?;
     let expected = corrupt_members(&cluster);
     if check == Check::Initial {
@@ -62,13 +57,90 @@ pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     }
     // The leader waits for a member's hash until it has not heard from that member for an election timeout.
     let due_ticks = if check == Check::StateDigest { DIGEST_TICKS } else { interval_ticks };
+    allow_halts(&mut cluster, &expected, |why| matches!(why, HaltReason::Inconsistent { is_outvoted: true, .. }));
     cluster.wait(due_ticks + ELECTION_TICKS + 4)?;
-    let alarms = cluster.alarms(cluster.leader, pb::AlarmType::Corrupt);
+    let intact = running(&cluster).find(|place| !expected.contains(&id(*place).0)).expect("not all are outvoted");
+    let alarms = cluster.alarms(intact, pb::AlarmType::Corrupt);
     if alarms != expected {
         let (alarms, expected) = (super::alarmed(&alarms), super::alarmed(&expected));
         return Err(format!("the {check} check raises CORRUPT for {alarms} instead of {expected}"));
     }
-    if alarms.is_empty() { Ok(()) } else { cluster.fail(leader, Request::Put(put("k", "")), Status::Corrupt) }
+    if alarms.is_empty() {
+        return Ok(());
+    }
+    // A member's own check waits for absent peers.
+    if running(&cluster).count() < size {
+        cluster.run_until(cluster.config(intact).request_timeout(), |_| false)?;
+    }
+    cluster.wait(4)?;
+    check_who_serves(&mut cluster, &expected)?;
+    cluster.fail(intact, Request::Put(put("k", "")), Status::Corrupt)
+}
+
+/// Lets some followers apply a different value, with no check configured. A quorum that agrees keeps taking writes.
+pub(super) fn histories(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
+    let size: usize = between(nth(draw, 1), 2, 5);
+    let mut cluster = CheckedCluster::start(falsifier, size, nth(draw, 3), |_| {})?;
+    draw_damage(&mut cluster, draw);
+    let expected = corrupt_members(&cluster);
+    let absent = size - running(&cluster).count();
+    let may_agree = running(&cluster).any(|place| 2 * (sharing(&cluster, place) + absent) > size);
+    allow_halts(&mut cluster, &expected, |why| matches!(why, HaltReason::Diverged { .. }));
+    cluster.succeed(cluster.leader, Request::Put(put("k", FRAGILE)))?;
+    cluster.wait(20 * ELECTION_TICKS)?;
+    let place = running(&cluster).next().expect("not all are outvoted");
+    let alarms = cluster.alarms(place, pb::AlarmType::Corrupt);
+    let due = if may_agree { Vec::new() } else { vec![0] };
+    if alarms != due {
+        return Err(format!("CORRUPT is raised for {} instead of {}", super::alarmed(&alarms), super::alarmed(&due)));
+    }
+    // The absent member decides.
+    if may_agree && expected == [0] {
+        return Ok(());
+    }
+    check_who_serves(&mut cluster, &expected)?;
+    if may_agree { cluster.succeed(place, Request::Put(put("k", ""))).map(drop) } else { Ok(()) }
+}
+
+/// Draws which value each follower applies in place of [`FRAGILE`], and whether one of them is absent.
+fn draw_damage(cluster: &mut CheckedCluster, draw: u64) {
+    let size = cluster.nodes.len();
+    let leader = cluster.leader;
+    for place in (0..size).filter(|place| *place != leader) {
+        cluster.damage[place] = between(nth(draw, 10 + place as u64), 0, 2);
+    }
+    if size > 2 && permille(nth(draw, 4), 300) {
+        cluster.kill((leader + 1) % size);
+    }
+}
+
+fn allow_halts(cluster: &mut CheckedCluster, members: &[u64], is_expected: fn(&HaltReason) -> bool) {
+    let places = running(cluster).filter(|place| members.contains(&id(*place).0));
+    cluster.may_halt = places.map(|place| (place, is_expected)).collect();
+}
+
+/// The `corrupt` members must have halted. If no quorum agrees, none may serve a read.
+fn check_who_serves(cluster: &mut CheckedCluster, corrupt: &[u64]) -> Result<(), String> {
+    for place in Vec::from_iter(running(cluster)) {
+        let read = Request::Range(pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() });
+        if corrupt.contains(&id(place).0) {
+            return Err("a member keeps running although it differs from a quorum".into());
+        } else if corrupt == [0] {
+            cluster.fail(place, read, Status::Corrupt)?;
+        } else {
+            cluster.succeed(place, read)?;
+        }
+    }
+    Ok(())
+}
+
+fn running(cluster: &CheckedCluster) -> impl Iterator<Item = usize> {
+    (0..cluster.nodes.len()).filter(|place| cluster.nodes[*place].is_some())
+}
+
+/// Returns how many running members have the data of the one at `place`.
+fn sharing(cluster: &CheckedCluster, place: usize) -> usize {
+    running(cluster).filter(|other| cluster.damage[*other] == cluster.damage[place]).count()
 }
 
 /// Renews a short lease at a member whose initial check waits for an absent peer.
@@ -118,13 +190,11 @@ fn count_checks(cluster: &mut CheckedCluster, check: Check, interval_ticks: u32)
 
 /// Returns the running members that differ from a quorum, or member 0 if they differ and no quorum agrees.
 fn corrupt_members(cluster: &CheckedCluster) -> Vec<u64> {
-    let size = cluster.nodes.len();
-    let running = || (0..size).filter(|place| cluster.nodes[*place].is_some());
-    let sharing = |place: usize| running().filter(|other| cluster.damage[*other] == cluster.damage[place]).count();
-    if running().all(|place| 2 * sharing(place) <= size) {
+    let is_in_minority = |place: usize| 2 * sharing(cluster, place) <= cluster.nodes.len();
+    if running(cluster).all(is_in_minority) {
         return vec![0];
     }
-    running().filter(|place| 2 * sharing(*place) <= size).map(|place| id(place).0).collect()
+    running(cluster).filter(|place| is_in_minority(*place)).map(|place| id(place).0).collect()
 }
 
 /// Restarts a member, which must exit if it is corrupt or no quorum agrees, and must serve otherwise.
@@ -132,7 +202,9 @@ fn restart(cluster: &mut CheckedCluster, corrupt: &[u64], draw: u64) -> Result<(
     let drawn: usize = between(draw, 0, cluster.nodes.len() as u64 - 1);
     let place = if cluster.nodes[drawn].is_some() { drawn } else { cluster.leader };
     let must_exit = corrupt == [0] || corrupt.contains(&id(place).0);
-    cluster.may_halt = must_exit.then_some((place, |why| matches!(why, HaltReason::Inconsistent { .. })));
+    if must_exit {
+        cluster.may_halt.push((place, |why| matches!(why, HaltReason::Inconsistent { .. })));
+    }
     cluster.wait(2)?;
     cluster.restart(place)?;
     let serves = |cluster: &CheckedCluster| {

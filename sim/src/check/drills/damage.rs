@@ -121,7 +121,7 @@ pub(super) fn last_copy(draw: u64, falsifier: &Falsifier) -> Result<(), String> 
     let mut cluster = CheckedCluster::start(falsifier, 3, draw, |config| config.strict_reconfiguration = false)?;
     let leader = cluster.leader;
     for follower in (0..3).filter(|place| *place != leader) {
-        cluster.may_halt = Some((follower, |why| matches!(why, HaltReason::Removed)));
+        cluster.may_halt.push((follower, |why| matches!(why, HaltReason::Removed)));
         cluster.succeed(leader, Request::MemberRemove(pb::MemberRemoveRequest { id: id(follower).0 }))?;
         cluster.kill(follower);
     }

@@ -66,7 +66,7 @@ fn alarmed(ids: &[u64]) -> String {
 /// Runs a drill with the sizes that `draw` decides, and returns what went wrong.
 type Drill = fn(draw: u64, &Falsifier) -> Result<(), String>;
 
-const DRILLS: [(&str, Drill); 28] = [
+const DRILLS: [(&str, Drill); 29] = [
     ("corruption check", corruption::drill),
     ("quota", limits::quota),
     ("scan limit", limits::scans),
@@ -95,6 +95,7 @@ const DRILLS: [(&str, Drill); 28] = [
     ("WAL ordering", wal::ordering),
     ("disk reserve", wal::reserve),
     ("last copy", damage::last_copy),
+    ("histories", corruption::histories),
 ];
 
 /// Runs `drills` in order, and returns the name and the error of the first that fails or panics.

@@ -17,7 +17,7 @@ use crate::prng::nth;
 pub(super) fn drill(draw: u64, falsifier: &Falsifier) -> Result<(), String> {
     let mut cluster = CheckedCluster::start_some(falsifier, 2, 3, nth(draw, 0), |_| {})?;
     cluster.config_mut(2).version = between(nth(draw, 1), 2, CLUSTER_VERSION - 1);
-    cluster.may_halt = Some((2, |why| matches!(why, HaltReason::TooOld { .. })));
+    cluster.may_halt.push((2, |why| matches!(why, HaltReason::TooOld { .. })));
     cluster.restart(2)?;
     cluster.wait(3 * ELECTION_TICKS)?;
     if cluster.halted[2].is_some() { Ok(()) } else { Err("a member that is too old keeps running".into()) }

@@ -1,0 +1,77 @@
+//! Tests members that were restored one by one, and not always from the same backup.
+
+use detcd_core::api::{Request, Status};
+use detcd_core::backup::{Revisions, restore_view, write_member_after};
+use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
+use detcd_core::testing::cluster::Cluster;
+use detcd_core::types::Term;
+
+use crate::old_disks::{has, has_diverged, put};
+
+/// Returns a stopped cluster in which each member has restored the backup with the given number of keys.
+fn restored(keys: &[usize], source: Term) -> Cluster {
+    let mut cluster = Cluster::unopened(keys.len(), |_| {});
+    for (at, count) in keys.iter().enumerate() {
+        let mut former = Cluster::new(1, |_| {});
+        former.leader();
+        (0..*count).for_each(|n| drop(former.ask(0, put(&format!("k{n}"))).expect("a write")));
+        let config = cluster.config(at).clone();
+        let revisions = Revisions { bump: 1_000, mark_compacted: true };
+        let view = restore_view(&former.node(0).view(), &config, revisions).expect("a valid state").view();
+        write_member_after(source, &config, None, &view, &mut |action| Ok(cluster.disk(at, action))).expect("written");
+    }
+    cluster
+}
+
+#[test]
+fn a_member_with_another_backup_than_the_quorum_halts_whenever_it_starts() {
+    for (keys, odd) in [([1, 2, 2], 0), ([2, 3, 2], 1), ([2, 2, 1], 2)] {
+        for late in 0..3 {
+            let mut cluster = restored(&keys, Term(2));
+            (0..3).filter(|at| *at != late).for_each(|at| cluster.open(at));
+            cluster.run_ms(5_000);
+            assert_eq!(cluster.ask((late + 1) % 3, put("early")).is_ok(), late == odd, "{keys:?} without {late}");
+            assert_eq!(cluster.halted, [None, None, None]);
+            cluster.open(late);
+            cluster.run_ms(8_000);
+            assert!(has_diverged(&cluster, odd), "{keys:?} with {late} last: {:?}", cluster.halted);
+            cluster.ask((odd + 1) % 3, put("on")).expect("there is no alarm");
+            assert!(has(&mut cluster, (odd + 2) % 3, "k1"));
+        }
+    }
+}
+
+#[test]
+fn without_an_agreeing_quorum_the_cluster_is_corrupt_and_serves_no_data() {
+    for keys in [&[1, 2][..], &[1, 2, 3], &[1, 1, 2, 2, 3]] {
+        let mut cluster = restored(keys, Term(2));
+        (0..keys.len()).for_each(|at| cluster.open(at));
+        cluster.run_ms(10);
+        let early = cluster.call(0, put("early"));
+        cluster.run_ms(10_000);
+        assert!(matches!(cluster.answers.get(&early), Some(Err(_))), "{keys:?}");
+        for at in 0..keys.len() {
+            let corrupt = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt.into() };
+            assert_eq!(cluster.node(at).view().alarms(), [corrupt], "{keys:?}");
+            let read = RangeRequest { key: "k0".into(), serializable: true, ..Default::default() };
+            assert_eq!(cluster.ask(at, Request::Range(read)), Err(Status::Corrupt));
+        }
+    }
+}
+
+#[test]
+fn a_restored_cluster_starts_far_above_the_term_of_its_source() {
+    let mut cluster = restored(&[1, 1, 1], Term(5_000_000));
+    (0..3).for_each(|at| cluster.open(at));
+    let leader = cluster.leader();
+    assert!(cluster.node(leader).status().term > Term(6_000_000));
+}
+
+#[test]
+fn founders_may_know_each_other_by_different_names() {
+    let mut cluster = Cluster::unopened(3, |_| {});
+    cluster.config_mut(0).members[2].name = "other".into();
+    (0..2).for_each(|at| cluster.open(at));
+    cluster.run_ms(5_000);
+    cluster.ask(0, put("k")).expect("a write");
+}
