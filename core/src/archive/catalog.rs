@@ -109,6 +109,10 @@ pub(super) struct Catalog {
     /// The newest point of any object, even of one that has been removed from the catalog.
     pub newest: Option<Point>,
     pub first_without_base: Option<Point>,
+    /// Whether the log has once begun earlier than it does now.
+    pub is_trimmed: bool,
+    /// The newest base, if it proves that the log goes further than its listing.
+    pub beyond_log: Option<Point>,
     pub is_diverged: bool,
     pub is_closed: bool,
     /// The names that no archiver writes.
@@ -116,20 +120,25 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub fn new(names: impl IntoIterator<Item = String>) -> Catalog {
+    pub fn new(names: impl IntoIterator<Item = impl AsRef<str>>) -> Catalog {
         let mut catalog = Catalog::default();
         for name in names {
-            match (Base::parse(&name), Segment::parse(&name)) {
+            let name = name.as_ref();
+            match (Base::parse(name), Segment::parse(name)) {
                 (Some(base), _) => catalog.bases.push(base),
                 (_, Some(segment)) => catalog.segments.push(segment),
                 _ if name == DIVERGED => catalog.is_diverged = true,
                 _ if name == CLOSED => catalog.is_closed = true,
-                _ => catalog.strays.push(name),
+                _ => catalog.strays.push(name.into()),
             }
         }
         catalog.bases.sort_unstable();
         catalog.segments.sort_unstable();
         catalog.newest = catalog.points().max();
+        let log_end = catalog.segments.iter().map(|segment| segment.end.index).max();
+        let newest_base = catalog.bases.iter().rfind(|base| base.names_run());
+        catalog.beyond_log = newest_base.map(|base| base.at).filter(|at| Some(at.index) > log_end);
+        catalog.is_trimmed = catalog.segments.first().is_some_and(|first| first.since < first.after);
         // These are left over from a deletion, precede the first base, or have lost theirs.
         let oldest = catalog.bases.first().map_or(LogIndex(0), |base| base.at.index);
         catalog.first_without_base = catalog.segments.first().map(|it| it.end).filter(|end| end.index < oldest);

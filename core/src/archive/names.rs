@@ -131,7 +131,12 @@ impl Base {
 
     /// Returns whether it was stored for this run. One of an overlapping run may have another key, or be a clone's.
     pub fn is_of_run(&self, since: LogIndex) -> bool {
-        self.at.index > since && (self.upload >> 48 != RUN_MARK || self.upload == Base::upload_id(since, self.upload))
+        self.at.index > since && (!self.names_run() || self.upload == Base::upload_id(since, self.upload))
+    }
+
+    /// Returns whether release 0.4.0 or later has stored it. Those store a base only once a segment has reached it.
+    pub fn names_run(&self) -> bool {
+        self.upload >> 48 == RUN_MARK
     }
 
     pub fn name(&self) -> String {

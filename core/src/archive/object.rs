@@ -50,9 +50,35 @@ pub(super) fn archive_keys(keyring: &Keyring) -> Keyring {
     Keyring { active: None, previous, ..*keyring }
 }
 
-/// Verifies, decrypts and decompresses the object with the full name `name`. An error describes what is wrong with it.
-pub(super) fn open(name: &str, object: &[u8], keyring: &Keyring) -> Result<Bytes, String> {
-    let corrupt = || "it is truncated or corrupt".to_string();
+/// Why an object cannot be used.
+#[derive(Debug)]
+pub(super) struct Unusable {
+    pub what: String,
+    /// Whether it is intact, and only the keyring does not fit.
+    pub is_locked: bool,
+}
+
+impl From<String> for Unusable {
+    fn from(what: String) -> Unusable {
+        Unusable { what, is_locked: false }
+    }
+}
+
+impl From<&str> for Unusable {
+    fn from(what: &str) -> Unusable {
+        what.to_string().into()
+    }
+}
+
+impl From<KeyError> for Unusable {
+    fn from(error: KeyError) -> Unusable {
+        Unusable { what: error.to_string(), is_locked: error != KeyError::Forged }
+    }
+}
+
+/// Verifies, decrypts and decompresses the object with the full name `name`.
+pub(super) fn open(name: &str, object: &[u8], keyring: &Keyring) -> Result<Bytes, Unusable> {
+    let corrupt = || Unusable::from("it is truncated or corrupt");
     if !object.starts_with(&MAGIC[..object.len().min(MAGIC.len() - 1)]) {
         return Err("it is not an object of a detcd archive".into());
     }
@@ -63,18 +89,19 @@ pub(super) fn open(name: &str, object: &[u8], keyring: &Keyring) -> Result<Bytes
     let rest = covered.strip_prefix(MAGIC).ok_or("it was written by a newer version of detcd")?;
     let (stored_name, rest) = split_field(rest).ok_or_else(corrupt)?;
     if stored_name != name.as_bytes() {
-        return Err(format!("it is foreign: it was written as {}", stored_name.escape_ascii()));
+        return Err(format!("it is foreign: it was written as {}", stored_name.escape_ascii()).into());
     }
     let (envelope, body) = split_field(rest).ok_or_else(corrupt)?;
     if envelope.is_empty() {
         return match keyring.rejects_plaintext {
-            true => Err(KeyError::Plaintext.to_string()),
+            true => Err(KeyError::Plaintext.into()),
             false => decompress(body).ok_or_else(corrupt),
         };
     }
-    let (mut message, header_bytes) = (covered.to_vec(), covered.len() - body.len());
-    let key = keyring.unwrap(envelope, MAGIC).map_err(|error| error.to_string())?;
-    let end = key.open(Position::default(), header_bytes, &mut message).map_err(|error| error.to_string())?;
+    let mut message = covered.to_vec();
+    let header_bytes = covered.len() - body.len();
+    let key = keyring.unwrap(envelope, MAGIC)?;
+    let end = key.open(Position::default(), header_bytes, &mut message)?;
     decompress(&message[header_bytes..end]).ok_or_else(corrupt)
 }
 

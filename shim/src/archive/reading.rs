@@ -91,9 +91,13 @@ impl Objects for ArchiveReader<'_> {
     }
 
     fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+        self.list_after(dir, dir, usize::MAX)
+    }
+
+    fn list_after(&self, dir: &str, after: &str, enough: usize) -> Result<Vec<String>, String> {
         let mut names: Vec<String> = Vec::new();
-        loop {
-            let (page, has_more) = self.blocking.run(self.store.list(dir, names.last().map_or(dir, |last| last)))?;
+        while names.len() < enough {
+            let (page, has_more) = self.blocking.run(self.store.list(dir, names.last().map_or(after, |last| last)))?;
             names.extend(page.into_iter().map(|(name, _)| name));
             if !has_more {
                 break;

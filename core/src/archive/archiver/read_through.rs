@@ -75,7 +75,7 @@ impl ReadThrough {
 
     fn open(&mut self, history: History, object: Contents) -> Result<(), String> {
         let name = &self.names[0];
-        let plain = object::open(&history.join(name), &object?, &self.keyring)?;
+        let plain = object::open(&history.join(name), &object?, &self.keyring).map_err(|unusable| unusable.what)?;
         if let Some(link) = KeyLink::parse(name) {
             self.keyring.previous.push(MasterKey::of_archive_secret(link.old, &plain).ok_or("it holds no key")?);
         } else if let Some(segment) = Segment::parse(name) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::read_through::ReadThrough;
 use crate::archive::Point;
-use crate::archive::names::{BASES, Base, History, LOG, PARTS, index_of};
+use crate::archive::names::{BASES, Base, History, LOG, PARTS, Segment, index_of};
 use crate::archive::requests::{Listing, Page, Request};
 use crate::types::LogIndex;
 
@@ -55,9 +55,6 @@ pub(super) fn newest_old_base(
     found
 }
 
-/// Older bases go first, so that no base lacks its log or its parts.
-const ORDER: [&str; 3] = [BASES, LOG, PARTS];
-
 /// The deletion of the objects before a base.
 #[derive(Debug)]
 pub(super) struct Deletion {
@@ -72,8 +69,17 @@ pub(super) struct Deletion {
 }
 
 impl Deletion {
-    pub fn new(base: Point, kept: Option<ReadThrough>) -> Deletion {
-        let listings = ORDER.into_iter().rev().map(Listing::of).collect();
+    /// Older bases go first, so that no base lacks its log or its parts. Those are listed from the `oldest` base,
+    /// because a store may end a listing among earlier delete markers, and then from the start, for leftovers.
+    pub fn new(oldest: LogIndex, base: Point, kept: Option<ReadThrough>) -> Deletion {
+        let order = [
+            Listing::of(BASES),
+            Listing::after(LOG, Segment::prefix(oldest)),
+            Listing::of(LOG),
+            Listing::after(PARTS, Base::parts_prefix(oldest)),
+            Listing::of(PARTS),
+        ];
+        let listings = order.into_iter().rev().collect();
         Deletion { before: base.index, unreported: Some(base), kept, listings, names: Vec::new() }
     }
 

@@ -367,7 +367,7 @@ impl Archiver {
             let (oldest, _) = self.upkeep.bases[0];
             let is_needed = kept.at.index > oldest.at.index.max(self.upkeep.cleared_before);
             let reading = (is_needed && !self.upkeep.is_unverified()).then(|| self.read_through(&chain));
-            self.upkeep.deletion = Some(Deletion::new(kept.at, reading));
+            self.upkeep.deletion = Some(Deletion::new(oldest.at.index, kept.at, reading));
         }
     }
 

@@ -1,5 +1,7 @@
 //! Restores and verifies an archive. Every object is untrusted, and the state digest is compared after each segment.
 
+mod listing;
+mod locked;
 mod replay;
 mod select;
 
@@ -8,16 +10,18 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use self::listing::{list, list_catalog};
 use self::replay::Replay;
 pub use self::select::{ReadError, Selected};
 use super::catalog::{Break, Catalog, Chain, Goal, Span};
-use super::names::{BASES, Base, DIVERGED, History, KEYS, KeyLink, LOG, PARTS, Point, Segment};
-use super::object::{self, Entries, archive_keys};
+use super::names::{Base, DIVERGED, History, KEYS, KeyLink, Point, Segment};
+use super::object::{self, Entries, Unusable, archive_keys};
 use super::requests::{Contents, MISSING};
 use super::timeline::Stamps;
 use crate::encryption::{Keyring, MasterKey};
 use crate::snapshot::SnapshotLoader;
 use crate::state_machine::{StateMachine, StoreView};
+use crate::types::LogIndex;
 
 const TWO_CLUSTERS: &str = "two clusters with one identity have written here, so the last revisions may be either's";
 
@@ -34,6 +38,14 @@ pub trait Objects {
     /// # Errors
     /// Returns the store's error.
     fn list(&self, dir: &str) -> Result<Vec<String>, String>;
+
+    /// Like [`Objects::list`], with a listing that starts after the name `after`. It may stop after `enough` names.
+    ///
+    /// # Errors
+    /// Returns the store's error.
+    fn list_after(&self, dir: &str, after: &str, enough: usize) -> Result<Vec<String>, String> {
+        Ok(self.list(dir)?.into_iter().filter(|name| name.as_str() > after).take(enough).collect())
+    }
 
     /// Reads objects. They are named all at once, so that the store can read ahead.
     fn fetch(&self, names: Vec<String>) -> Fetched<'_>;
@@ -83,6 +95,10 @@ pub struct Archive<'a> {
     catalog: Catalog,
     stamps: Stamps,
     problems: Vec<Problem>,
+    /// The full names of the objects that the keys do not open, and the runs that have such a segment.
+    locked: BTreeSet<String>,
+    locked_runs: BTreeSet<LogIndex>,
+    has_tried_keys: bool,
 }
 
 impl<'a> Archive<'a> {
@@ -91,9 +107,17 @@ impl<'a> Archive<'a> {
     /// # Errors
     /// Returns the store's error.
     pub fn open(objects: &'a dyn Objects, history: History, keyring: &Keyring) -> Result<Archive<'a>, String> {
-        let catalog = Catalog::new([list(objects, history, BASES)?, list(objects, history, LOG)?].concat());
-        let keyring = archive_keys(keyring);
-        let mut archive = Archive { objects, history, keyring, catalog, stamps: Stamps::new(), problems: Vec::new() };
+        let mut archive = Archive {
+            objects,
+            history,
+            keyring: archive_keys(keyring),
+            catalog: list_catalog(objects, history)?,
+            stamps: Stamps::new(),
+            problems: Vec::new(),
+            locked: BTreeSet::new(),
+            locked_runs: BTreeSet::new(),
+            has_tried_keys: false,
+        };
         if !archive.keyring.previous.is_empty() {
             archive.follow_key_links()?;
         }
@@ -132,6 +156,25 @@ impl<'a> Archive<'a> {
         self.catalog.first_without_base
     }
 
+    /// Returns whether the log is deleted up to the oldest base, as retention leaves it.
+    pub fn has_expired(&self) -> bool {
+        self.catalog.is_trimmed && self.catalog.first_without_base.is_none()
+    }
+
+    /// Returns the end of the first segment that begins after `index`.
+    pub fn first_after(&self, index: LogIndex) -> Option<Point> {
+        self.catalog.segments.iter().find(|segment| segment.after > index).map(|segment| segment.end)
+    }
+
+    /// Returns where to look for what precedes this history, if the archive has others.
+    pub fn hint_at_other_histories(&self) -> Option<String> {
+        let others = self.objects.histories().into_iter().filter(|other| other.trunk() != self.history.trunk());
+        let names: Vec<String> = others.map(|other| other.to_string()).collect();
+        (!names.is_empty()).then(|| {
+            format!("for the time before a restore or a forced cluster, name the subdirectory {}", names.join(" or "))
+        })
+    }
+
     /// Returns a warning if the history has diverged, and the operator has let the cluster continue in a new branch.
     pub fn caveat(&self) -> Option<&'static str> {
         (self.catalog.is_closed && !self.catalog.is_diverged).then_some(TWO_CLUSTERS)
@@ -159,25 +202,17 @@ impl<'a> Archive<'a> {
                     .push(problem(&format!("{prefix}-*"), &format!("it is missing, with entries {first} to {last}")));
             }
         }
+        problems.extend(self.catalog.beyond_log.map(|base| {
+            let what = format!(
+                "the log is lost or not listed from the base at revision {} on, so later revisions may be missing",
+                base.revision
+            );
+            problem(&format!("{}-*", Segment::prefix(base.index)), &what)
+        }));
         problems
             .extend(self.catalog.strays.iter().map(|name| problem(name, "it is foreign: detcd writes no such name")));
         problems.extend(self.catalog.is_diverged.then(|| problem(DIVERGED, TWO_CLUSTERS)));
         problems
-    }
-
-    /// Leaves out the bases of which a listing lacks a part, and notes that as a problem.
-    ///
-    /// # Errors
-    /// Returns the store's error.
-    pub fn list_parts(&mut self) -> Result<(), String> {
-        let parts = BTreeSet::from_iter(list(self.objects, self.history, PARTS)?);
-        self.catalog.bases.retain(|base| {
-            let lost = (0..base.parts).map(|number| base.part_name(number)).find(|name| !parts.contains(name));
-            self.problems
-                .extend(lost.iter().map(|name| Problem { object: self.history.join(name), what: MISSING.into() }));
-            lost.is_none()
-        });
-        Ok(())
     }
 
     /// Reads every object, and replays the whole log. Afterwards [`Archive::problems`] is complete.
@@ -226,6 +261,7 @@ impl<'a> Archive<'a> {
     fn replay(&mut self, chain: &Chain, goal: Goal, visit: Visit<'_>) -> Result<Option<Replay>, String> {
         let Some(state) = self.load(chain.base)? else {
             self.catalog.bases.retain(|base| *base != chain.base);
+            self.leave_out_locked()?;
             return Ok(None);
         };
         let mut replay = Replay::new(state, goal);
@@ -242,6 +278,10 @@ impl<'a> Archive<'a> {
         })?;
         if !is_whole {
             self.catalog.segments.retain(|segment| *segment != segments[done]);
+            if self.locked.contains(&self.history.join(&segments[done].name())) {
+                self.locked_runs.insert(segments[done].since);
+                self.leave_out_locked()?;
+            }
         }
         Ok(is_whole)
     }
@@ -282,19 +322,13 @@ impl<'a> Archive<'a> {
                 fetched => fetched,
             };
             let body = fetched.and_then(|contents| Ok(contents?));
-            let plain = body.and_then(|it| object::open(name, &it, &self.keyring));
-            if let Err(what) = plain.and_then(&mut *take) {
+            let plain = body.map_err(Unusable::from).and_then(|it| object::open(name, &it, &self.keyring));
+            if let Err(Unusable { what, is_locked }) = plain.and_then(|plain| Ok(take(plain)?)) {
+                self.locked.extend(is_locked.then(|| name.clone()));
                 self.problems.push(Problem { object: name.clone(), what });
                 return Ok(false);
             }
         }
         Ok(true)
     }
-}
-
-/// Returns the names in a directory, relative to its history.
-fn list(objects: &dyn Objects, history: History, dir: &str) -> Result<Vec<String>, String> {
-    let prefix = history.join("");
-    let names = objects.list(&history.join(dir))?;
-    Ok(names.iter().filter_map(|name| name.strip_prefix(&prefix).map(String::from)).collect())
 }

@@ -132,12 +132,18 @@ impl Archive<'_> {
             (Some(problem), ..) => problem.to_string(),
             (_, Some(Some(missing @ Break::Missing { .. })), _) => self.history.join(&missing.to_string()),
             (_, Some(Some(Break::Gap)), _) => GAP.into(),
+            (_, Some(None), _) if self.catalog.beyond_log.is_some() => {
+                "the log after the newest base is lost or not listed".into()
+            }
             (_, Some(None), _) => "the archive ends earlier".into(),
             (_, None, _) if self.history.branch > 0 => {
                 let earlier = History { branch: self.history.branch - 1, ..self.history };
                 format!("this branch of the archive begins later; name the subdirectory {earlier}")
             }
-            (_, None, Some(oldest)) => format!("the archive begins later, at revision {}", oldest.bases[0].revision),
+            (_, None, Some(oldest)) => {
+                let hint = self.hint_at_other_histories().map_or(String::new(), |hint| format!("; {hint}"));
+                format!("the archive begins later, at revision {}{hint}", oldest.bases[0].revision)
+            }
             (_, None, None) => format!("{} has no base", self.history.join(BASES)),
         };
         ReadError::Unavailable { why, last: before.map(|span| span.last.revision) }
@@ -240,6 +246,9 @@ impl Archive<'_> {
     fn read_stamps(&mut self, mut segments: Vec<Segment>) -> Result<(), String> {
         segments.retain(|segment| !self.stamps.contains_key(segment));
         for segment in segments {
+            if self.catalog.segments.binary_search(&segment).is_err() {
+                continue;
+            }
             let mut found = None;
             self.read_segments(&[segment], &mut |_, Entries { stamps, .. }| {
                 found = Some(stamps);

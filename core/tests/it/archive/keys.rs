@@ -1,5 +1,7 @@
 //! One key opens the archive, or a member says that it does not.
 
+use std::cell::Cell;
+
 use super::*;
 
 /// The first is active.
@@ -135,4 +137,48 @@ fn a_member_without_a_key_says_so_after_a_restart_and_begins_no_branch() {
     keyless.status.role = Role::Leader;
     keyless.write_for(30, &mut store, true);
     assert_eq!((store.histories(), keyless.archiver.health()), (vec![HISTORY], Health::WrongKey));
+}
+
+/// A store that counts its gets.
+struct Counting<'a>(&'a Store, Cell<usize>);
+
+impl Objects for Counting<'_> {
+    fn histories(&self) -> Vec<History> {
+        self.0.histories()
+    }
+
+    fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+        self.0.list(dir)
+    }
+
+    fn fetch(&self, names: Vec<String>) -> detcd_core::archive::Fetched<'_> {
+        Box::new(self.0.fetch(names).inspect(|_| self.1.set(self.1.get() + 1)))
+    }
+}
+
+#[test]
+fn a_missing_key_is_named_after_few_gets_with_a_revision_that_restores_without_it() {
+    let (mut store, mut leader) = running(0);
+    for (active, seconds) in [(1, 10), (2, 300)] {
+        leader.archiver.set_keyring(&keyring(&[active]));
+        leader.write_for(seconds, &mut store, true);
+    }
+    assert!(names(&store, "log").len() > 70);
+    for given in [&[][..], &[1], &[3]] {
+        let counting = Counting(&store, Cell::new(0));
+        let open = || Archive::open(&counting, HISTORY, &keyring(given)).unwrap();
+        for target in [Target::Newest, Target::Revision(1_500), Target::Time(50_000)] {
+            let Err(ReadError::Unavailable { why, last }) = open().restore(target) else { panic!("{target:?}") };
+            assert!(why.contains(" key "), "{why}");
+            assert!(counting.1.take() < 20, "{given:?} {target:?}");
+            assert_eq!(last.is_some(), given == [1]);
+            assert!(last.is_none_or(|last| restore(&store, 1, Target::Revision(last)) == Ok(last)));
+        }
+        assert_eq!(open().restore(Target::Time(5_000)).is_ok(), given == [1]);
+        assert!(counting.1.take() < 30, "{given:?}");
+        let mut archive = open();
+        archive.verify().unwrap();
+        assert!(counting.1.take() < 25, "{given:?}");
+        assert!(!archive.problems().is_empty() && archive.problems().iter().all(|it| archive.is_locked(it)));
+    }
 }

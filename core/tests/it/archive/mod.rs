@@ -4,6 +4,7 @@
 mod clones;
 mod health;
 mod keys;
+mod listings;
 mod times;
 
 use std::collections::BTreeMap;

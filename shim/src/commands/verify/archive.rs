@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use detcd_core::archive::{Archive, Break, History, Point, Span};
+use detcd_core::archive::{Archive, Break, History, Point, Problem, Span};
 use detcd_core::backup::restore_view;
 use detcd_core::encryption::Keyring;
 use detcd_core::types::Term;
@@ -18,6 +18,9 @@ use crate::os::fs::fs;
 use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
 
 const RETRIES: u32 = 3;
+
+const BASE_UNKNOWN: &str = "cannot tell whether their base was lost, has just expired, or was never stored, as in the \
+                            first seconds of an archive";
 
 /// Reports on each history at `location`.
 pub(super) fn verify(args: &Verify, location: &Location, keyring: &Keyring) -> Result<Verified, String> {
@@ -56,16 +59,16 @@ fn check<'a>(
     lists_only: bool,
 ) -> Result<Archive<'a>, String> {
     let oldest = |archive: &Archive<'_>| archive.spans().first().map(|span| span.bases[0]);
-    let (mut archive, mut retries) = (Archive::open(reader, history, keyring)?, 0..RETRIES);
+    let mut archive = Archive::open(reader, history, keyring)?;
+    let mut retries = 0..RETRIES;
     loop {
         let listed = oldest(&archive);
         if lists_only { archive.list_parts() } else { archive.verify() }?;
         let problems = archive.problems();
-        let lacks_key = |what: &str| what.starts_with("wrong encryption key") || what.contains("no key was given");
         if reader.histories.len() == 1
             && archive.spans().is_empty()
             && !problems.is_empty()
-            && problems.iter().all(|it| lacks_key(&it.what))
+            && problems.iter().all(|it| archive.is_locked(it))
         {
             return Err(problems[0].to_string());
         } else if problems.is_empty() || retries.next().is_none() {
@@ -103,8 +106,8 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
     Ok(Verified { text, is_undamaged: true })
 }
 
-/// Returns the end of the first segment, if it has revisions without a base. A lost base looks like an expired
-/// one, so this is no damage.
+/// Returns the end of the first segment, if it has revisions without a base. Retention deletes a base before its
+/// segments, and the first base follows the first segments, so this is no proof of damage.
 fn first_unread(archive: &Archive<'_>) -> Option<Point> {
     let oldest = archive.spans().first()?.bases[0];
     archive.first_without_base().filter(|first| first.revision < oldest.revision)
@@ -112,9 +115,13 @@ fn first_unread(archive: &Archive<'_>) -> Option<Point> {
 
 fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
     let at = |point: Point| format!("{} ({})", point.revision, format_time(point.unix_ms));
-    let (mut text, spans, problems) = (line("history", url), archive.spans(), archive.problems());
+    let mut text = line("history", url);
+    let spans = archive.spans();
     if let Some(first) = first_unread(archive) {
         text += &line("unread", format!("the segments from {} to the oldest base, which restore nothing", at(first)));
+        text += &line("unknown", BASE_UNKNOWN);
+    } else if archive.has_expired() {
+        text += &line("expired", "earlier bases are deleted with their segments, as retention does it");
     }
     for (number, Span { bases, last, then }) in spans.iter().enumerate() {
         text += &line("revisions", format!("{} to {}, from {} base(s)", at(bases[0]), at(*last), bases.len()));
@@ -124,9 +131,18 @@ fn lines(args: &Verify, url: &str, archive: &Archive<'_>) -> String {
             (_, Some(next)) => line("gap", format!("nothing can be restored until {}{why}", at(next.bases[0]))),
             (_, None) => line("gap", format!("nothing later can be restored until a base follows{why}")),
         };
+        let next = spans.get(number + 1).filter(|_| *then == Some(Break::Gap));
+        if let Some((first, next)) = archive.first_after(last.index).zip(next)
+            && first.revision < next.bases[0].revision
+        {
+            let what = "has not expired; cannot tell whether it was lost, or never stored";
+            text += &line("unknown", format!("a base for the segments from {} {what}", at(first)));
+        }
     }
     text.extend(archive.caveat().map(|caveat| line("warning", caveat)));
-    problems.iter().for_each(|problem| text += &line("damaged", problem));
+    for problem in archive.problems() {
+        text += &line(if archive.is_locked(&problem) { "locked" } else { "damaged" }, problem);
+    }
     text + &match spans.last() {
         None => line("intact", "nothing; there is no usable base"),
         Some(span) if !is_whole(archive) => {
@@ -150,11 +166,12 @@ fn json(url: &str, history: History, archive: &Archive<'_>) -> Value {
         let bases: Vec<Value> = span.bases.iter().map(at).collect();
         json!({ "first": bases[0], "last": at(&span.last), "bases": bases, "gapAfter": span.then.is_some() })
     };
-    let (spans, problems) = (archive.spans(), archive.problems());
+    let damage = |it: &Problem| json!({ "object": it.object, "what": it.what, "locked": archive.is_locked(it) });
+    let spans = archive.spans();
     json!({
         "history": url, "cluster": format!("{:x}", history.cluster_id.0),
         "whole": is_whole(archive), "spans": spans.iter().map(span).collect::<Vec<_>>(),
-        "firstUnread": first_unread(archive).as_ref().map(at),
-        "damage": problems.iter().map(|it| json!({ "object": it.object, "what": it.what })).collect::<Vec<_>>(),
+        "firstUnread": first_unread(archive).as_ref().map(at), "expired": archive.has_expired(),
+        "damage": archive.problems().iter().map(damage).collect::<Vec<_>>(),
     })
 }

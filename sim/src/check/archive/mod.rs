@@ -4,6 +4,7 @@
 //! * It stays so for the retention, with the keys that the member's operator still has.
 //! * A revision that the listing offers restores to the keys of the history.
 //! * A time restores to the last write before it, also after a restart. It is refused only if the stamps leave a doubt.
+//! * A store that ends its listings early, without saying so, offers the same revisions.
 //! * No object is missing or unusable, whenever the archivers are interrupted.
 //! * There is no gap in entries that a member held in its backlog until it reported a later one.
 //! * A member uploads nothing that was archived before it started, and with a key no plaintext. None takes its own
@@ -16,6 +17,7 @@
 // `archive` requires: 7 An archive restores every revision
 // `archive` forbids: 7 An archive restores every revision
 
+mod listings;
 mod names;
 mod restores;
 mod times;

@@ -11,6 +11,7 @@ use detcd_core::time::nanos;
 use detcd_core::types::{ClusterId, LogIndex, NodeId, Revision};
 use detcd_core::{NodeConfig, StoreView};
 
+use super::listings::check_short_listings;
 use super::times::Times;
 use super::{Archived, Expected, Store};
 use crate::check::{Excuse, Finding, Source};
@@ -93,6 +94,7 @@ impl Archived {
             let Some(Span { bases, last, .. }) = spans.get(below(draw, spans.len().max(1) as u64) as usize) else {
                 break;
             };
+            check_short_listings(&self.lossless, history, nth(draw, 2))?;
             let revision =
                 bases[0].revision + below(nth(draw, 0), last.revision.abs_diff(bases[0].revision) + 1) as i64;
             if forked_at.is_none_or(|forked_at| revision < forked_at) {
