@@ -2,6 +2,7 @@
 //! restore it. This module also reads the data directories of stopped detcd and etcd members.
 
 mod bolt;
+mod etcd_hash;
 pub mod etcdutl;
 mod from_etcd;
 mod from_view;
@@ -28,6 +29,8 @@ use crate::state_machine::record::Position;
 use crate::types::{LeaseId, NodeId, Revision, Term};
 
 use self::bolt::{PAGE_BYTES, Shape, Tree};
+#[doc(hidden)]
+pub use self::etcd_hash::hash_kv_in_etcd;
 pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };

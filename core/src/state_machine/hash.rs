@@ -56,6 +56,34 @@ pub(crate) fn partial_hashes(mvcc: &Mvcc, revision: Revision) -> impl Iterator<I
     }))
 }
 
+/// Computes the current `HashKV` of an etcd whose database has exactly these records, and the ascending `markers` of
+/// revision bumps. etcd takes the markers for versions of the empty key, so the last one outlasts every compaction.
+pub(crate) fn hash_with_markers(mvcc: &Mvcc, markers: &[Revision]) -> u32 {
+    // Without any key, etcd hashes whatever its compaction has left, except for that revision's tombstones.
+    let is_empty = markers.is_empty() && mvcc.live_keys() == 0;
+    let is_counted = |record: &Record| match is_empty {
+        true => !record.is_tombstone() || record.at().revision != mvcc.compacted(),
+        false => counts(mvcc, record, mvcc.revision()),
+    };
+    let counted_markers =
+        markers.iter().filter(|marker| **marker > mvcc.compacted() || Some(*marker) == markers.last());
+    let mut records = mvcc.records_after(None).filter(|record| is_counted(record)).peekable();
+    let mut crc = crc32c::crc32c(KEYS);
+    let mut stored = Vec::new();
+    for marker in counted_markers.map(Some).chain([None]) {
+        while let Some(record) = records.next_if(|record| marker.is_none_or(|marker| record.at().revision < *marker)) {
+            crc = append_record(crc, record, &mut stored);
+            stored.clear();
+        }
+        if let Some(marker) = marker {
+            store_position(Position::first_of(*marker), &mut stored);
+            crc = crc32c::crc32c_append(crc, &stored);
+            stored.clear();
+        }
+    }
+    crc
+}
+
 /// Extends `crc` by what [`store_record`] writes, without decompressing the value. `buffer` must be empty.
 fn append_record(mut crc: u32, record: &Record, buffer: &mut Vec<u8>) -> u32 {
     if let Some(value_crc) = record.value_crc() {

@@ -9,7 +9,7 @@
 use std::path::Path;
 
 use detcd_core::api::{ReadRequest, Response, Status, read};
-use detcd_core::backup::{Restored, Revisions, Source, restore_with_warnings};
+use detcd_core::backup::{Restored, Revisions, Source, hash_kv_in_etcd, restore_with_warnings};
 use detcd_core::proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
@@ -189,7 +189,7 @@ async fn fetch_and_save(
     let Restored { state, warnings } = restore_with_warnings(&etcd_files::reader(part), &config, Revisions::default())
         .map_err(|error| error.to_string())?;
     let view = state.view();
-    compare_hashes(voters, &view, before.revision, warnings.is_empty()).await?;
+    compare_hashes(voters, part, &view, before.revision, warnings.is_empty()).await?;
     let new = file.with_added_extension("tmp");
     drop(fs().remove_file(&new));
     save(&new, &view, Term(1)).map_err(cannot_write(&new))?;
@@ -218,7 +218,13 @@ async fn download(endpoints: &Endpoints, client: &Client, part: &File) -> Result
 }
 
 /// Compares the members' `HashKV` with each other, and with that of `view` unless the restore has had to change it.
-async fn compare_hashes(voters: &[Client], view: &StoreView, revision: Revision, is_exact: bool) -> Result<(), String> {
+async fn compare_hashes(
+    voters: &[Client],
+    snapshot: &File,
+    view: &StoreView,
+    revision: Revision,
+    is_exact: bool,
+) -> Result<(), String> {
     if view.revision() != revision {
         return Err(format!("the snapshot has revision {} instead of {revision}", view.revision()));
     }
@@ -228,8 +234,14 @@ async fn compare_hashes(voters: &[Client], view: &StoreView, revision: Revision,
         Ok(Response::HashKv(own)) if is_exact => Some(own.hash),
         _ => None,
     };
-    for voter in voters {
+    let mut backup = if is_exact { "and so has the backup" } else { "but the backup differs as the warnings say" };
+    for (number, voter) in voters.iter().enumerate() {
         let hash = voter.call::<pb::HashKvResponse>("Maintenance/HashKV", &request).await?.hash;
+        // etcd's hash may cover more than the keys. Finding that takes another pass over the snapshot.
+        if number == 0 && expected.is_some_and(|own| own != hash) {
+            expected = Some(hash_kv_in_etcd(&etcd_files::reader(snapshot), view).map_err(|error| error.to_string())?);
+            backup = "and so has the backup, if hashed as by etcd; detcd will report another hash";
+        }
         if hash != *expected.get_or_insert(hash) {
             return Err(format!(
                 "{} has other data than the snapshot of {}: its hash is {hash}",
@@ -237,7 +249,6 @@ async fn compare_hashes(voters: &[Client], view: &StoreView, revision: Revision,
             ));
         }
     }
-    let backup = if is_exact { "and so has the backup" } else { "but the backup differs as the warnings say" };
     say(format!("{} member(s) have the hash {}, {backup}", voters.len(), expected.unwrap_or_default()));
     Ok(())
 }
