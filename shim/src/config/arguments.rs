@@ -48,6 +48,8 @@ pub enum Matching {
     Prefix,
     /// Each `*` in it stands for any bytes, slashes included.
     Glob,
+    /// It is the name or the key of a Kubernetes namespace, and selects that with all its objects.
+    KubernetesNamespace,
 }
 
 /// The arguments of `detcd restore`.

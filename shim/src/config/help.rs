@@ -103,6 +103,8 @@ pub(super) const SUBCOMMANDS: [Subcommand; 9] = [
         flags: "
   --prefix 'false', --glob 'false'
     The arguments are prefixes, or patterns in which * matches any bytes.
+  --kubernetes-namespace 'false'
+    The arguments are names or keys of Kubernetes namespaces, and select those with all their objects.
   --revision '', --time ''
     Take the values from this revision or RFC 3339 time. The default is just before the last deletion of a key.
   --archive-url ''

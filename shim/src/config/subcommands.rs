@@ -258,11 +258,15 @@ fn archive_now(arguments: impl Iterator<Item = String>, client: ClientFlags) -> 
 }
 
 fn undelete(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Result<Command, FlagsError> {
-    let (mut args, mut is_prefix, mut is_glob) = (Undelete { client, ..Undelete::default() }, false, false);
+    let mut args = Undelete { client, ..Undelete::default() };
+    let mut is_prefix = false;
+    let mut is_glob = false;
+    let mut is_namespace = false;
     let patterns = each_flag(arguments, |given| {
         match given.name {
             "prefix" => is_prefix = given.switch("prefix")?,
             "glob" => is_glob = given.switch("glob")?,
+            "kubernetes-namespace" => is_namespace = given.switch("kubernetes-namespace")?,
             "dry-run" => args.is_dry_run = given.switch("dry-run")?,
             "overwrite" => args.overwrites = given.switch("overwrite")?,
             "without-lease" => args.drops_leases = given.switch("without-lease")?,
@@ -277,6 +281,9 @@ fn undelete(arguments: impl Iterator<Item = String>, client: ClientFlags) -> Res
     })?;
     let matching = match (is_prefix, is_glob) {
         (true, true) => return Err(FlagsError::Conflict("prefix", "glob")),
+        (true, _) if is_namespace => return Err(FlagsError::Conflict("prefix", "kubernetes-namespace")),
+        (_, true) if is_namespace => return Err(FlagsError::Conflict("glob", "kubernetes-namespace")),
+        _ if is_namespace => Matching::KubernetesNamespace,
         (true, _) => Matching::Prefix,
         (_, true) => Matching::Glob,
         _ => Matching::Exact,

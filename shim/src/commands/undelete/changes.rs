@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::archive::{Archive, Point};
+use detcd_core::archive::{Archive, Point, Problem};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::proto::mvccpb::event::EventType;
@@ -19,8 +19,11 @@ use crate::os::host::Host;
 
 /// A watcher that has not caught up gets no response to a progress request, so it is repeated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The table has at most this many rows.
+/// The table has at most this many rows, for several keys and for one.
 const ROWS_MAX: usize = 20;
+const ONE_KEY_ROWS_MAX: usize = 100;
+/// The listing of one key begins at least this long before its deletion, to show the writes that led to it.
+const LEAD_MS: u64 = 3_600_000;
 
 /// What one or more revisions did to the keys.
 #[derive(Clone, Debug, Default)]
@@ -94,6 +97,34 @@ impl Changes {
         }
         self.extend_back(archive, keys, |changes| changes.last_deletion().is_some())
             .map_err(|why| format!("{why}; give --revision or --time"))?;
+        self.look_up_times(archive)
+    }
+
+    /// Completes the table for an operator who chooses a revision from it: all rows get their times, and a single key
+    /// its compacted changes before the deletion. This replays more of the archive than writing back needs.
+    pub fn complete_table(&mut self, archive: &mut Archive<'_>, keys: &Keys) -> Result<(), String> {
+        let bases: Vec<Point> = archive.spans().into_iter().flat_map(|span| span.bases).collect();
+        let base_before = |revision| bases.iter().copied().rfind(|base| base.revision < revision);
+        let mut extended = Ok(());
+        if let Some(last) = self.last_deletion().and_then(base_before).filter(|_| self.by_key.len() == 1) {
+            let is_early = |base: &&Point| **base < last && base.unix_ms.saturating_add(LEAD_MS) <= last.unix_ms;
+            let start = bases.iter().rfind(is_early).unwrap_or(&bases[0]).revision;
+            if self.since > start {
+                extended = self.extend_back(archive, keys, |changes| changes.since <= start);
+            }
+        }
+        let known = archive.problems();
+        let untimed = self.rows().into_iter().filter(|(_, _, change)| change.index.is_none());
+        for base in BTreeSet::from_iter(untimed.filter_map(|(first, ..)| base_before(first))) {
+            archive.scan(base, &mut |view| {
+                self.all.entry(view.revision()).and_modify(|change| change.index = Some(view.applied()));
+            })?;
+        }
+        self.look_up_times(archive)?;
+        extended.and_then(|()| check_problems(archive, &known))
+    }
+
+    fn look_up_times(&mut self, archive: &mut Archive<'_>) -> Result<(), String> {
         for (first, _, change) in self.rows() {
             self.all.entry(first).or_default().unix_ms =
                 change.index.map_or(Ok(None), |index| archive.time_of(index))?;
@@ -129,11 +160,14 @@ impl Changes {
                 self.add(view.revision(), record.key(), record.is_tombstone()).index = Some(view.applied());
             }
         })?;
-        if let Some(problem) = archive.problems().iter().find(|problem| !known.contains(problem)) {
-            return Err(problem.to_string());
-        }
+        check_problems(archive, &known)?;
         self.since = base.revision;
         Ok(())
+    }
+
+    /// Returns the last revision that changed one of the keys.
+    pub fn last(&self) -> Option<Revision> {
+        self.all.keys().next_back().copied()
     }
 
     /// Returns the last revision that deleted one of the keys.
@@ -173,20 +207,24 @@ impl Changes {
     }
 
     /// Returns the last changes with their first and last revision. If there are many, consecutive ones of a kind share
-    /// a row.
+    /// a row, except for those of a single key up to its deletion.
     fn rows(&self) -> Vec<(Revision, Revision, Change)> {
         let mut rows: Vec<(Revision, Revision, Change)> = Vec::new();
+        let is_one_key = self.by_key.len() == 1;
+        let separate_until = if is_one_key { self.last_deletion().unwrap_or(Revision::MAX) } else { 0 };
         for (revision, change) in &self.all {
-            let is_alike = |row: &Change| self.all.len() > ROWS_MAX && (row.deletions > 0) == (change.deletions > 0);
+            let may_share = self.all.len() > ROWS_MAX && *revision > separate_until;
+            let is_alike = |row: &Change| may_share && (row.deletions > 0) == (change.deletions > 0);
             match rows.last_mut().filter(|(_, _, row)| is_alike(row)) {
                 Some((_, last, row)) => {
-                    (*last, row.puts, row.deletions) =
-                        (*revision, row.puts + change.puts, row.deletions + change.deletions);
+                    *last = *revision;
+                    row.puts += change.puts;
+                    row.deletions += change.deletions;
                 }
                 None => rows.push((*revision, *revision, change.clone())),
             }
         }
-        rows.split_off(rows.len().saturating_sub(ROWS_MAX))
+        rows.split_off(rows.len().saturating_sub(if is_one_key { ONE_KEY_ROWS_MAX } else { ROWS_MAX }))
     }
 
     /// Formats the last changes, unless there are none.
@@ -198,8 +236,18 @@ impl Changes {
             let time = unix_ms.map_or("-".into(), format_time);
             text += &format!("{revisions:<23} {time:<26}{puts:>8}{deletions:>9}  {}\n", first_key.escape_ascii());
         }
-        (!rows.is_empty()).then_some(text)
+        let (first, ..) = rows.first()?;
+        let since = if self.all.range(..first).next().is_some() { *first } else { self.since };
+        if since > 1 {
+            text += &format!("changes before revision {since} are not listed\n");
+        }
+        Some(text)
     }
+}
+
+/// Fails if the archive has a problem that is not `known`.
+fn check_problems(archive: &Archive<'_>, known: &[Problem]) -> Result<(), String> {
+    archive.problems().iter().find(|problem| !known.contains(problem)).map_or(Ok(()), |new| Err(new.to_string()))
 }
 
 /// Returns the request that creates a watcher, followed by progress requests.

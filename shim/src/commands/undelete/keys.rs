@@ -1,6 +1,7 @@
 //! The keys that the arguments of `detcd undelete` select.
 
 use bytes::Bytes;
+use detcd_core::accounts::prefix_range;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 
@@ -9,29 +10,56 @@ use crate::config::arguments::Matching;
 /// The number of keys in one page of a range.
 const PAGE_KEYS: i64 = 500;
 
-/// A set of keys. Each pattern is a list of literals, with any bytes between them.
-pub(super) struct Keys(Vec<Vec<Bytes>>);
+/// The default of kube-apiserver's `--etcd-prefix`.
+const KUBERNETES_ROOT: &str = "/registry";
+
+/// A set of keys.
+pub(super) struct Keys(Vec<Pattern>);
+
+/// What one argument selects.
+enum Pattern {
+    /// These, with any bytes between them.
+    Literals(Vec<Bytes>),
+    /// A Kubernetes namespace and its objects. The root ends with a slash.
+    Namespace { root: String, name: String },
+}
 
 impl Keys {
     pub fn new(arguments: &[String], matching: Matching) -> Keys {
-        let literals = |argument: &String| match matching {
-            Matching::Exact => vec![argument.clone().into()],
-            Matching::Prefix => vec![argument.clone().into(), Bytes::new()],
-            Matching::Glob => argument.split('*').map(|literal| literal.to_string().into()).collect(),
+        let pattern = |argument: &String| match matching {
+            Matching::Exact => Pattern::Literals(vec![argument.clone().into()]),
+            Matching::Prefix => Pattern::Literals(vec![argument.clone().into(), Bytes::new()]),
+            Matching::Glob => Pattern::Literals(argument.split('*').map(|it| it.to_string().into()).collect()),
+            Matching::KubernetesNamespace => {
+                let (root, name) = argument.rsplit_once("/namespaces/").unwrap_or((KUBERNETES_ROOT, argument));
+                Pattern::Namespace { root: format!("{root}/"), name: name.into() }
+            }
         };
-        Keys(arguments.iter().map(literals).collect())
+        Keys(arguments.iter().map(pattern).collect())
+    }
+
+    /// Returns the key of the first namespace, if the arguments are namespaces.
+    pub fn namespace(&self) -> Option<String> {
+        let Pattern::Namespace { root, name } = self.0.first()? else { return None };
+        Some(format!("{root}namespaces/{name}"))
     }
 
     /// Returns the number of the first pattern that matches.
     pub fn pattern_of(&self, key: &[u8]) -> Option<usize> {
-        self.0.iter().position(|literals| matches(literals, key).is_some())
+        self.0.iter().position(|pattern| match pattern {
+            Pattern::Literals(literals) => matches(literals, key).is_some(),
+            Pattern::Namespace { root, name } => {
+                key.strip_prefix(root.as_bytes()).and_then(namespace_of) == Some(name.as_bytes())
+            }
+        })
     }
 
     /// Returns the number of each pattern, with the `key` and `range_end` of a range that has all its keys.
     pub fn ranges(&self) -> impl Iterator<Item = (usize, (Bytes, Bytes))> {
-        let range = |literals: &Vec<Bytes>| match &literals[..] {
-            [key] => (key.clone(), Bytes::new()),
-            _ => detcd_core::accounts::prefix_range(literals[0].clone()),
+        let range = |pattern: &Pattern| match pattern {
+            Pattern::Literals(literals) if literals.len() == 1 => (literals[0].clone(), Bytes::new()),
+            Pattern::Literals(literals) => prefix_range(literals[0].clone()),
+            Pattern::Namespace { root, .. } => prefix_range(Bytes::from(root.clone())),
         };
         self.0.iter().map(range).enumerate()
     }
@@ -64,6 +92,18 @@ impl Keys {
     }
 }
 
+/// Returns the namespace of a key of the form `RESOURCE/[NAMESPACE/]NAME`. A resource has two components if the first
+/// is `services` or an API group, which always has a dot. A glob would take the second one for a namespace.
+fn namespace_of(key: &[u8]) -> Option<&[u8]> {
+    let has_two = |first: &[u8]| first == b"services" || first.contains(&b'.');
+    match key.split(|byte| *byte == b'/').collect::<Vec<_>>()[..] {
+        [b"namespaces", namespace] => Some(namespace),
+        [first, namespace, _] if !has_two(first) => Some(namespace),
+        [first, _, namespace, _] if has_two(first) => Some(namespace),
+        _ => None,
+    }
+}
+
 fn matches(literals: &[Bytes], key: &[u8]) -> Option<()> {
     let (first, rest) = literals.split_first()?;
     let key = key.strip_prefix(&first[..])?;
@@ -78,6 +118,22 @@ fn matches(literals: &[Bytes], key: &[u8]) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_namespace_is_not_confused_with_a_resource_or_an_object_of_its_name() {
+        for (namespace, key, expected) in [
+            ("specs", "/registry/services/specs/specs/web", true),
+            ("specs", "/registry/services/specs/shop/web", false),
+            ("tenants", "/registry/example.com/tenants/acme", false),
+            ("shop", "/registry/clusterroles/shop", false),
+            ("shop", "/other/pods/shop/web", false),
+            ("/other/namespaces/shop", "/other/pods/shop/web", true),
+            ("/other/namespaces/shop", "/other/namespaces/shop", true),
+        ] {
+            let keys = Keys::new(&[namespace.into()], Matching::KubernetesNamespace);
+            assert_eq!(keys.pattern_of(key.as_bytes()).is_some(), expected, "{namespace} and {key}");
+        }
+    }
 
     #[test]
     fn a_star_matches_any_bytes_and_literals_do_not_overlap() {

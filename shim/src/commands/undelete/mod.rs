@@ -62,18 +62,25 @@ pub async fn run(host: &Host, args: &Undelete) -> Result<(), String> {
     } else if args.patterns.iter().any(|pattern| pattern.contains(char::REPLACEMENT_CHARACTER)) {
         return Err("an argument is not UTF-8; select binary keys with --prefix or --glob".into());
     }
+    let keys = Keys::new(&args.patterns, args.matching);
+    if let Some(key) = keys.namespace().filter(|_| args.target == Target::Newest) {
+        return Err(format!(
+            "--kubernetes-namespace: give a --time or --revision before the namespace began to terminate; \
+             `detcd undelete {key} --dry-run` lists its changes"
+        ));
+    }
     let location =
         args.archive.as_deref().map(Location::parse).transpose().map_err(|why| format!("--archive-url: {why}"))?;
     let archive = location.zip(Some(args.keys.keyring()?));
     let client = &args.client.resolve(host)?.connect_any().await?;
-    let keys = Keys::new(&args.patterns, args.matching);
     let (_, (key, _)) = keys.ranges().next().expect("there is a pattern");
     let first = pb::RangeRequest { key, count_only: true, ..Default::default() };
     let header = client.call::<pb::RangeResponse>("KV/Range", &first).await?.header.unwrap_or_default();
     let history = if archive.is_some() { client.history().await } else { None };
     let is_foreign = archive.as_ref().map_or(Ok(false), |(location, _)| is_foreign(location, history))?;
     let sources = Sources { host, client, keys, revision: header.revision, archive, is_foreign, history };
-    let changes = if args.target == Target::Newest { Some(sources.find_deletion().await?) } else { None };
+    let changes =
+        if args.target == Target::Newest { Some(sources.find_deletion(args.is_dry_run).await?) } else { None };
     let deletion = changes.as_ref().and_then(Changes::last_deletion);
     let target = deletion.map_or(args.target, |deletion| Target::Revision(deletion - 1));
     let Former { keys: former, revision, is_archived } = sources.read_former(target).await?;
@@ -122,21 +129,34 @@ impl Sources<'_> {
     }
 
     /// Prints and returns the changes back to the last deletion.
-    async fn find_deletion(&self) -> Result<Changes, String> {
+    async fn find_deletion(&self, is_dry_run: bool) -> Result<Changes, String> {
         let mut changes = self.changes_in_cluster().await?;
+        let mut hint = None;
         if changes.last_deletion().is_none() && changes.since != 1 && self.archive.is_some() {
             let compacted = changes.since;
             self.with_archive(
                 |newest| newest.revision >= compacted,
-                |archive| changes.add_archive(archive, &self.keys),
+                |archive| {
+                    hint = archive.hint_at_other_histories();
+                    changes.add_archive(archive, &self.keys)
+                },
             )?;
+        }
+        // Writes do not wait for the archive only to show times.
+        let only_lists = is_dry_run || changes.last_deletion().is_none();
+        if let Some(last) = changes.last().filter(|_| only_lists && self.archive.is_some()) {
+            let complete = |archive: &mut Archive<'_>| changes.complete_table(archive, &self.keys);
+            if let Err(why) = self.with_archive(|newest| newest.revision >= last, complete) {
+                print(format!("warning: the table may lack times and earlier changes: {why}"));
+            }
         }
         changes.table().into_iter().for_each(print);
         if changes.last_deletion().is_none() {
             let more = if changes.since > 1 && self.archive.is_none() { "--archive-url, or " } else { "" };
             let since = changes.since;
+            let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
             return Err(format!(
-                "none of the keys was deleted since revision {since}; give {more}--revision or --time"
+                "none of the keys was deleted since revision {since}; give {more}--revision or --time{hint}"
             ));
         }
         Ok(changes)
