@@ -1,6 +1,7 @@
 //! Tests backup compatibility in both directions: etcd's tools verify and restore detcd's backups and a real etcd
 //! serves them, and detcd does the same with etcd's.
 
+mod aged;
 mod conversion;
 mod corrupt;
 mod database_copy;

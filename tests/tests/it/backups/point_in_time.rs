@@ -35,7 +35,7 @@ fn lose_everything(cluster: &Cluster) {
 }
 
 /// Starts one member that archives to the returned directory.
-fn archiving(flags: &[&str]) -> (Cluster, PathBuf) {
+pub(super) fn archiving(flags: &[&str]) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
     let archive = cluster.folder().join("archive");
     let own = ["--archive-url", text(&archive)];
@@ -55,7 +55,7 @@ pub(super) fn restored(source: &Path, flags: &[&str]) -> Cluster {
     cluster
 }
 
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+pub(super) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !is_done() {
         assert!(Instant::now() < end, "timed out: {what}");
@@ -239,7 +239,7 @@ fn undelete_takes_a_time_that_is_archived_although_later_writes_are_not() {
 }
 
 /// Writes the keys, or deletes those without a value, and compacts.
-fn change_and_compact(cluster: &Cluster, changes: &[(&str, &str)]) {
+pub(super) fn change_and_compact(cluster: &Cluster, changes: &[(&str, &str)]) {
     with_client(cluster, async |client| {
         for (key, value) in changes {
             match *value {
