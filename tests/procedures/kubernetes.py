@@ -1,4 +1,4 @@
-"""Deletes a namespace of a real Kubernetes control plane, compacts, and undeletes it with the guide's command:
+"""Deletes a namespace of a real Kubernetes control plane, compacts, and undeletes it with the guide's commands:
 
 python3 tests/procedures/kubernetes.py DETCD KUBERNETES_DIR
 """
@@ -6,6 +6,7 @@ python3 tests/procedures/kubernetes.py DETCD KUBERNETES_DIR
 import datetime
 import json
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -20,6 +21,7 @@ GUIDE = Path(__file__).parents[2] / "docs/server/continuous-backup.md"
 SHOP = "namespaces/shop"
 KINDS = [f"api/v1/{SHOP}/{kind}" for kind in ("configmaps", "secrets", "services", "serviceaccounts", "pods")]
 KINDS += [f"apis/apps/v1/{SHOP}/{kind}" for kind in ("deployments", "replicasets")]
+KINDS += [f"apis/example.com/v1/{SHOP}/widgets"]
 
 
 class Kubernetes:
@@ -54,6 +56,13 @@ class Kubernetes:
         pod = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "none"}]}}
         spec = {"replicas": 3, "selector": {"matchLabels": {"app": "web"}}, "template": pod}
         self.call(KINDS[5], {"metadata": {"name": "web"}, "spec": spec})
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        spec = {"group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"}}
+        spec["versions"] = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+        definition = {"metadata": {"name": "widgets.example.com"}, "spec": spec}
+        self.call("apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+        widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "one"}, "spec": {"size": 3}}
+        wait_for("a custom resource", lambda: self.call(KINDS[7], widget))
         wait_for("the pods", lambda: len(self.call(KINDS[4])["items"]) == 3)
 
 
@@ -94,15 +103,13 @@ def control_plane(programs, folder, cluster):
 
 
 def main(detcd, programs, folder):
-    (command,) = (block for block in GUIDE.read_text().split("\n\n") if block.startswith("    detcd undelete --glob"))
+    listing, command = (block for block in GUIDE.read_text().split("\n\n") if block.startswith("    detcd undelete"))
     with Cluster(detcd, folder / "detcd", 3, ["--archive-url", folder / "archive"]) as cluster:
         kubernetes, controllers = control_plane(programs, folder, cluster.start())
         kubernetes.fill()
         wait_for("a base", lambda: any(cluster.metric(url, "detcd_archive_revision") for url in cluster.urls))
         before = kubernetes.objects()
-        time.sleep(0.1)
-        when = datetime.datetime.now(datetime.UTC).isoformat()
-        time.sleep(0.1)
+        when = datetime.datetime.now(datetime.UTC) - datetime.timedelta(milliseconds=10)
         kubernetes.call(f"api/v1/{SHOP}", method="DELETE")
         wait_for("the deletion", lambda: "shop" not in kubernetes.namespaces())
         assert not kubernetes.objects()
@@ -110,8 +117,12 @@ def main(detcd, programs, folder):
 
         begin = time.monotonic()
         controllers.stop()
-        variables = {"ETCDCTL_ENDPOINTS": cluster.urls[0], "ARCHIVE": str(folder / "archive"), "BEFORE": when}
+        variables = {"ETCDCTL_ENDPOINTS": cluster.urls[0], "ARCHIVE": str(folder / "archive")}
         variables["PATH"] = f"{detcd.parent}:{os.environ['PATH']}"
+        table = subprocess.check_output(listing, shell=True, env=os.environ | variables, text=True)
+        rows = re.findall(r"(?m)^(\d+) +(\S+) +\d+ +\d+ ", table)
+        marked = min(int(revision) for revision, at in rows if datetime.datetime.fromisoformat(at) >= when)
+        variables["REVISION"] = str(marked - 1)
         output = subprocess.check_output(command, shell=True, env=os.environ | variables, text=True)
         controllers.start()
         wait_for("the objects", lambda: kubernetes.objects() == before)
@@ -123,8 +134,6 @@ def main(detcd, programs, folder):
         kubernetes.call(f"{KINDS[5]}/web/scale", scale | {"metadata": {"name": "web"}, "spec": {"replicas": 4}}, "PUT")
         wait_for("a fourth pod", lambda: len(kubernetes.call(KINDS[4])["items"]) == 4)
         assert before.keys() <= kubernetes.objects().keys() and kubernetes.namespaces()["shop"] == "Active"
-        listing = ["undelete", f"/registry/{SHOP}", "--dry-run", "--endpoints", cluster.urls[0]]
-        assert "DELETED" in run(detcd, *listing, "--archive-url", folder / "archive")
 
 
 if __name__ == "__main__":
