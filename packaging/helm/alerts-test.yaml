@@ -75,3 +75,15 @@ tests:
     exp_alerts:
     - exp_labels: {instance: "1", severity: warning}
       exp_annotations: {summary: "1 cannot reload its encryption keys, so a restart may fail."}
+- interval: 1m
+  input_series:
+  - {series: 'detcd_server_comparisons_total{job="a", check="hash", result="incomplete"}', values: 0+1x40}
+  - {series: 'detcd_server_comparisons_total{job="a", check="hash", result="complete"}', values: 7x40}
+  - {series: 'detcd_server_comparisons_total{job="a", check="digest", result="incomplete"}', values: 0 5x39}
+  - {series: 'detcd_server_comparisons_total{job="a", check="digest", result="complete"}', values: 0+60x40}
+  alert_rule_test:
+  - eval_time: 35m
+    alertname: detcdComparisonIncomplete
+    exp_alerts:
+    - exp_labels: {job: a, check: hash, severity: warning}
+      exp_annotations: {summary: a cannot compare the hash of all members.}

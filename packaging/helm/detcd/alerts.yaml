@@ -50,6 +50,14 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: A peer of {{ $labels.instance }} has a different history. Stop the members on the wrong side.
+  - alert: detcdComparisonIncomplete
+    expr: >-
+      sum by (namespace, job, check) (increase(detcd_server_comparisons_total{result="incomplete"}[1h])) > 0
+      unless sum by (namespace, job, check) (increase(detcd_server_comparisons_total{result="complete"}[1h])) > 0
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.job }} cannot compare the {{ $labels.check }} of all members."
   - alert: detcdKeyReloadFailing
     expr: increase(detcd_encryption_key_reload_failures_total[5m]) > 0
     for: 10m
