@@ -6,7 +6,22 @@ use raft::eraftpb::{self, MessageType};
 use super::Consensus;
 use crate::types::{LogIndex, Term};
 
+/// The number of positions that are kept from compacted parts of the log, two for each change of term.
+const TERM_BOUNDS_MAX: usize = 256;
+
 impl Consensus {
+    /// Remembers where the term changes in newly committed entries, for peers that return after those are compacted.
+    pub(super) fn record_term_bounds(&mut self, committed: &[eraftpb::Entry]) {
+        for entry in committed {
+            if self.term_bounds.last().is_none_or(|(_, term)| term.0 != entry.term) {
+                let before = LogIndex(entry.index - 1);
+                self.term_bounds.extend(self.term_of(before).map(|term| (before, term)));
+                self.term_bounds.push((LogIndex(entry.index), Term(entry.term)));
+                self.term_bounds.drain(..self.term_bounds.len().saturating_sub(TERM_BOUNDS_MAX));
+            }
+        }
+    }
+
     /// Returns the term of the entry at the commit index.
     pub(crate) fn commit_term(&self) -> Term {
         self.term_at(self.commit())
@@ -15,7 +30,11 @@ impl Consensus {
     /// Returns whether this log is known not to have an entry of `term` at `index`.
     pub(crate) fn lacks_entry(&self, index: LogIndex, term: Term) -> bool {
         let base = LogIndex(self.raw.raft.raft_log.first_index() - 1);
-        if index < base { term > self.term_at(base) } else { term != self.term_at(index) }
+        if index >= base {
+            return term != self.term_at(index);
+        }
+        let is_out_of_order = |(at, own): (LogIndex, Term)| at <= index && own > term || at >= index && own < term;
+        self.term_bounds.iter().copied().chain([(base, self.term_at(base))]).any(is_out_of_order)
     }
 
     /// Returns whether no log can have both this member's committed entries and an entry of `term` at `index`.

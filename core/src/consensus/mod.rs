@@ -156,6 +156,8 @@ pub(crate) struct Consensus {
     last_ready: u64,
     repair: Repair,
     directories: Directories,
+    /// The positions on both sides of the latest changes of term that were committed since the start.
+    term_bounds: Vec<(LogIndex, Term)>,
     /// Set if the data directory may have been emptied. The member then neither votes nor campaigns.
     newcomer: Option<Newcomer>,
     /// The batch of accepted proposals that are not in the log yet. They belong to the term in `uncommitted`.
@@ -196,6 +198,7 @@ impl Consensus {
             last_ready: 0,
             repair: Repair::of(start.lost_until),
             directories: Directories::default(),
+            term_bounds: Vec::new(),
             newcomer: None,
             proposed: Vec::new(),
             proposed_bytes: 0,
@@ -691,6 +694,7 @@ impl Consensus {
             assert!(LogIndex(entries[0].index) > self.applied().index, "an entry is applied once");
             assert!(LogIndex(last.index) <= self.durable().0, "an entry is durable here before it is applied");
         }
+        self.record_term_bounds(entries);
         let log = self.raw.store();
         let whole = |entry: &eraftpb::Entry| log.entry(LogIndex(entry.index), Term(entry.term)).cloned();
         let entries: Vec<Entry> = entries

@@ -3,7 +3,7 @@
 //! reported as soon as a member that has those entries returns.
 
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::{PutRequest, RangeRequest};
+use detcd_core::proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
 use detcd_core::{HaltReason, Mark, NodeConfig, PeerRejection, seed};
 
@@ -125,6 +125,21 @@ fn a_newer_disk_halts_without_disturbing_the_quorum() {
 }
 
 #[test]
+fn a_newer_disk_is_not_overwritten_by_a_quorum_that_has_compacted_its_log_and_its_keys() {
+    let mut cluster = with_a_newer_disk(snapshots_soon, 0);
+    // More entries than there are recent digests.
+    for _ in 0..12 {
+        let leader = cluster.leader();
+        (0..400).for_each(|_| _ = cluster.call(leader, put("later")));
+    }
+    let revision = cluster.node(0).view().revision();
+    cluster.ask(0, Request::Compact(CompactionRequest { revision, physical: true })).expect("compacted");
+    cluster.open(2);
+    cluster.run_ms(3_000);
+    assert!(has_diverged(&cluster, 2), "{:?}", cluster.halted[2]);
+}
+
+#[test]
 fn one_peers_conflict_stops_nobody_and_the_third_member_decides() {
     for adjust in [snapshots_soon, |_: &mut _| {}] {
         for elections in 0..4 {
@@ -148,9 +163,9 @@ fn one_peers_conflict_stops_nobody_and_the_third_member_decides() {
 
 #[test]
 fn a_conflict_ends_when_the_member_gets_a_disk_without_it() {
-    let mut cluster = Cluster::new(3, |_| {});
-    write(&mut cluster, "common", 1);
-    let common = cluster.disks[2].clone();
+    let mut earlier = Cluster::new(3, |_| {});
+    write(&mut earlier, "common", 1);
+    let common = earlier.disks.remove(2);
     let mut cluster = with_a_newer_disk(|_| {}, 0);
     write(&mut cluster, "later", 1);
     cluster.open(2);
