@@ -30,6 +30,20 @@ fn procedures_keep_their_promises_although_steps_are_repeated_and_interrupted() 
 }
 
 #[test]
+fn members_with_rolled_back_disks_or_an_older_backup_keep_the_promises() {
+    for (procedure, mark) in [("roll-back", "operator: roll-back"), ("restore", "operator: older-backup")] {
+        let operator = format!(
+            "server.operator = {{ procedures = ['{procedure}'], mistakes = ['older-backup'], \
+             mistakes_permille = 1000 }}"
+        );
+        let scenario = scenario(&operator).expect("a valid scenario");
+        let report = detcd_server_sim::run(&scenario, 0, &RunOptions::default(), None);
+        assert_eq!(report.verdict, Verdict::Ok, "{procedure}");
+        assert!(report.marks.contains_key(mark), "{:?}", report.marks);
+    }
+}
+
+#[test]
 fn an_operator_needs_a_procedure_and_faults_under_which_it_can_complete() {
     let error = |rest: &str| scenario(rest).expect_err(rest);
     assert!(error("server.operator.procedures = []").contains("at least one procedure"));

@@ -11,6 +11,7 @@ mod point_in_time;
 mod released;
 mod round_trip;
 mod stopped_etcd;
+mod terms;
 mod users;
 mod verify;
 

@@ -7,7 +7,7 @@ use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;
 use etcd_client::Client;
 
-use crate::restarts::{block_on, own_value, put, tries, wait_for};
+use crate::restarts::{WITHIN, block_on, own_value, put, tries, wait_for};
 
 /// The time after which a member has durably recorded a commit index, and so still knows it after a restart.
 const KNOWN_WITHIN: Duration = Duration::from_millis(500);
@@ -59,6 +59,13 @@ fn a_member_with_an_old_disk_halts_or_gets_everything_back() {
                 || block_on(own_value(&urls[1])).is_ok_and(|value| value.as_deref() == Some("newer"))
         });
         assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("newer".into()));
+        if cluster.members()[old].log().contains("this member lost data") {
+            cluster.wait_exit(old, WITHIN).expect("it exits");
+            // Nobody is left to tell it again.
+            (0..3).for_each(|at| cluster.kill(at));
+            expect_exit(&mut cluster, old);
+            assert!(cluster.members()[old].log().contains("so it must not vote"));
+        }
     }
 }
 
@@ -76,11 +83,30 @@ fn a_write_lost_through_an_old_disk_is_kept_and_reported_by_the_member_that_has_
         cluster.wait_ready(old).expect("two are a quorum");
         assert_eq!(block_on(own_value(&urls[2])).expect("it reads"), Some("older".into()), "nobody here can know");
         block_on(put(&urls[2], "later")).expect("two write");
-        cluster.launch(knows).expect("it starts");
-        wait_for("the one who knows to say so", || {
-            cluster.members()[knows].log().contains("the peer lacks entries that this member knows to be committed")
-        });
+        let arguments = cluster.members()[knows].arguments().to_vec();
+        cluster.set_arguments(knows, [&arguments[..], &["--auto-replace".into()]].concat());
+        for starts in 1..=2 {
+            expect_exit(&mut cluster, knows);
+            assert_eq!(cluster.members()[knows].log().matches("differs from that of a quorum").count(), starts);
+        }
+        block_on(put(&urls[1], "latest")).expect("the quorum has no alarm");
+
+        // Both remedies of the message.
+        let saved = cluster.folder().join("saved.db");
+        let mut verify = Command::new(launch::detcd());
+        verify.arg("verify").arg(cluster.members()[knows].data_dir()).arg("--save").arg(&saved);
+        let verified = verify.output().expect("it starts");
+        assert!(verified.status.success(), "{verified:?}");
+        assert!(std::fs::read(saved).expect("a backup").windows(5).any(|bytes| bytes == b"newer"));
+        cluster.kill(old);
+        cluster.kill(behind);
+        cluster.set_arguments(knows, [&arguments[..], &["--force-new-cluster".into()]].concat());
+        cluster.restart(knows).expect("it is forced");
         assert_eq!(block_on(own_value(&urls[0])).expect("it reads"), Some("newer".into()));
-        assert_eq!(block_on(own_value(&urls[1])).expect("it reads"), Some("later".into()));
     }
+}
+
+fn expect_exit(cluster: &mut Cluster, at: usize) {
+    cluster.launch(at).expect("it starts");
+    assert!(!cluster.wait_exit(at, WITHIN).expect("it exits").success());
 }
