@@ -72,7 +72,8 @@ pub(crate) enum Event {
 pub(crate) type ClusterNumber = usize;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Origin {
+#[doc(hidden)]
+pub enum Origin {
     /// The members bootstrapped from their flags.
     #[default]
     Flags,
@@ -82,7 +83,8 @@ pub(crate) enum Origin {
 
 /// What the operator or a client saw.
 #[derive(Debug)]
-pub(crate) enum Seen {
+#[doc(hidden)]
+pub enum Seen {
     /// A cluster is about to start.
     Founded(Origin),
     /// A put of a new key was acknowledged.

@@ -73,7 +73,9 @@ fn the_member_that_differs_from_a_quorum_gets_the_alarm_whoever_leads() {
         cluster.run_ms(3_000);
         assert_eq!(corrupt(&cluster), [damaged_files as u64 + 1]);
         assert!(cluster.marked(leader, Mark::MembersDiffer));
-        assert_eq!(cluster.ask(0, put("l")), Err(Status::Corrupt));
+        let halt = &cluster.halted[damaged_files];
+        assert!(matches!(halt, Some(HaltReason::Inconsistent { .. } | HaltReason::Diverged { .. })));
+        assert_eq!(cluster.ask((damaged_files + 1) % 3, put("l")), Err(Status::Corrupt));
     }
 }
 
@@ -189,6 +191,8 @@ fn a_member_that_starts_with_other_data_halts_before_it_serves_anybody() {
     let leader = cluster.leader();
     let [right, wrong] = [1, 2].map(|next| (leader + next) % 3);
     cluster.ask(leader, put("k")).expect("put");
+    // The leader's digests would find the difference first.
+    cluster.filter(|kind| usize::from(kind != "hello"));
     // One peer differs, but the starting member and the leader agree, and they are a quorum.
     spoil(&mut cluster, wrong, "k");
     cluster.kill(right);

@@ -29,7 +29,8 @@ const SPLIT_TIME_MAX: Nanos = 10 * SECOND;
 const FAILED_PROBES_MAX: u32 = 2;
 
 #[derive(Default)]
-pub(super) struct Promises {
+#[doc(hidden)]
+pub struct Promises {
     clusters: Vec<Cluster>,
     /// When a fault last stopped a member, or let it start again. Clusters need time to meet after that.
     pub disturbed_at: Nanos,
@@ -62,6 +63,7 @@ struct Cluster {
     last_write: Option<(Nanos, MachineId)>,
 }
 
+#[doc(hidden)]
 impl Promises {
     pub fn observe(&mut self, now: Nanos, seen: Seen) -> Result<(), Violation> {
         let violation = |checker| move |finding: Finding| finding.safety(checker, now);
@@ -178,36 +180,5 @@ impl Cluster {
             Some(key) => Err(format!("has the key {key}, which another ready member has lost in a rollback")),
             None => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_undetected_rollback_excuses_a_loss_and_reunited_members_agree_on_it() {
-        let machine = MachineId::first(1).next().expect("one machine");
-        let wrote = |key| Seen::Wrote { cluster: 0, machine, key, sent_at: key, term: 2 };
-        let read = |keys: &[u64]| Seen::Read {
-            cluster: 0,
-            machine,
-            keys: keys.iter().copied().collect(),
-            asked_at: 9,
-            claim: "is ready",
-        };
-        let passes = |rest: Vec<Seen>| {
-            let mut promises = Promises::default();
-            let rollback = Seen::RolledBack { cluster: 0, machine, to: 2 };
-            let events = [Seen::Founded(Origin::Flags), wrote(1), wrote(2), rollback, wrote(4)];
-            (0..).zip(events.into_iter().chain(rest)).all(|(now, seen)| promises.observe(now, seen).is_ok())
-        };
-        assert!(passes(vec![read(&[1, 4]), read(&[1, 2, 4])]));
-        assert!(!passes(vec![read(&[2, 4])]), "the snapshot has it");
-        assert!(!passes(vec![read(&[1, 2])]), "it was written after the rollback");
-        assert!(!passes(vec![Seen::RollbackDetected { cluster: 0, machine }, read(&[1, 4])]));
-        assert!(passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 4])]));
-        assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 2, 4])]));
-        assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 2, 4]), read(&[1, 4])]));
     }
 }

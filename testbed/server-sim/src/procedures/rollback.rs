@@ -100,6 +100,7 @@ impl Operator {
                 });
                 marked.push(machine);
             }
+            service.forget_exits();
             self.edit(machine, |unit| unit.replaces_itself = false);
         }
         let ids: Vec<u64> = marked.iter().map(|machine| self.dismiss(*machine)).collect();

@@ -107,6 +107,10 @@ impl Service {
         self.exits.borrow().iter().filter(|exit| exit.contains(text)).count()
     }
 
+    pub fn forget_exits(&self) {
+        self.exits.take();
+    }
+
     pub fn describe_last_exit(&self) -> String {
         self.exits.borrow().last().map(|exit| format!("; its last exit was {exit}")).unwrap_or_default()
     }

@@ -1,5 +1,7 @@
 //! Runs the operator of `[server.operator]` on a few seeds.
 
+use detcd_server_sim::evidence::{Origin, Promises, Seen};
+use detcd_sim::machine::MachineId;
 use detcd_sim::{RunOptions, Scenario, Verdict};
 
 fn scenario(rest: &str) -> Result<Scenario, String> {
@@ -51,4 +53,30 @@ fn an_operator_needs_a_procedure_and_faults_under_which_it_can_complete() {
     assert!(error("server.operator = {}\nusers = {}").contains("excludes `swarm` and `[users]`"));
     let isolation = "server.operator = {}\nfaults = [{ kind = 'isolate', at_ms = [0], duration_ms = 1 }]";
     assert!(error(isolation).contains("expected: restart, crash, delay"));
+}
+
+#[test]
+fn only_an_undetected_rollback_excuses_a_loss_and_reunited_members_agree_on_it() {
+    let machine = MachineId::first(1).next().expect("one machine");
+    let wrote = |key| Seen::Wrote { cluster: 0, machine, key, sent_at: key, term: 2 };
+    let read = |keys: &[u64]| Seen::Read {
+        cluster: 0,
+        machine,
+        keys: keys.iter().copied().collect(),
+        asked_at: 9,
+        claim: "is ready",
+    };
+    let passes = |rest: Vec<Seen>| {
+        let mut promises = Promises::default();
+        let rollback = Seen::RolledBack { cluster: 0, machine, to: 2 };
+        let events = [Seen::Founded(Origin::Flags), wrote(1), wrote(2), rollback, wrote(4)];
+        (0..).zip(events.into_iter().chain(rest)).all(|(now, seen)| promises.observe(now, seen).is_ok())
+    };
+    assert!(passes(vec![read(&[1, 4]), read(&[1, 2, 4])]));
+    assert!(!passes(vec![read(&[2, 4])]), "the snapshot has it");
+    assert!(!passes(vec![read(&[1, 2])]), "it was written after the rollback");
+    assert!(!passes(vec![Seen::RollbackDetected { cluster: 0, machine }, read(&[1, 4])]));
+    assert!(passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 4])]));
+    assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 2, 4])]));
+    assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 2, 4]), read(&[1, 4])]));
 }

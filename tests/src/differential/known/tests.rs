@@ -32,6 +32,8 @@ const UNMET: &[(&str, &str)] = &[
     ("Downgrades", "etcd would begin one; the contract's own tests ask for it"),
     ("Scope of Hash", "each server's own figure"),
     ("Target of the CORRUPT alarm", "core's tests of members spoil the data of one"),
+    ("Members whose data differs", "tests/it/restarts and tests/it/backups are about them"),
+    ("Term after a recovery", "tests/it/backups is about it"),
     ("Hash after a compaction at revision 0", "a drawn hash names its revision; core's tests of alarms ask for 0"),
     ("Simple tokens", "tests/it/security is about them"),
     ("JWTs after a password change", "as before"),

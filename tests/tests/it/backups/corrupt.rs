@@ -30,49 +30,57 @@ fn backup(folder: &Path, value: &str) -> PathBuf {
     file
 }
 
-/// Returns the IDs of the members that have a CORRUPT alarm.
-fn corrupt(cluster: &Cluster) -> Vec<u64> {
+/// Returns the IDs of the members that have a CORRUPT alarm, if the member at `place` answers.
+fn corrupt(cluster: &Cluster, place: usize) -> Option<Vec<u64>> {
     block_on(async {
-        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
-        let list = client.alarm(AlarmAction::Get, AlarmType::Corrupt, None).await.expect("it answers");
-        list.alarms().iter().map(|alarm| alarm.member_id()).collect()
+        let mut client = Client::connect([&cluster.endpoints()[place]], None).await.ok()?;
+        let list = client.alarm(AlarmAction::Get, AlarmType::Corrupt, None).await.ok()?;
+        Some(list.alarms().iter().map(|alarm| alarm.member_id()).collect())
     })
 }
 
-#[test]
-fn the_others_find_a_member_with_other_data_and_it_finds_itself_when_it_starts() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let [right, wrong] = ["right", "wrong"].map(|value| backup(folder.path(), value));
-    let flags = vec!["--corrupt-check-time=1s".to_owned()];
-    let mut cluster = Cluster::prepare(&ClusterOptions { flags, ..ClusterOptions::three(launch::detcd()) });
-    let cluster = cluster.as_mut().expect("folders and ports");
-    for (place, file) in [&right, &right, &wrong].into_iter().enumerate() {
-        let (is_done, said) = restore(cluster, place, file, &[]);
+/// Restores each member from a backup with its value, and starts them all.
+fn restored(values: [&str; 3], flags: &[&str]) -> Cluster {
+    let flags = flags.iter().map(ToString::to_string).collect();
+    let options = ClusterOptions { flags, ..ClusterOptions::three(launch::detcd()) };
+    let mut cluster = Cluster::prepare(&options).expect("folders and ports");
+    for (place, value) in values.into_iter().enumerate() {
+        let (is_done, said) = restore(&cluster, place, &backup(cluster.folder(), value), &[]);
         assert!(is_done, "{said}");
     }
-    cluster.start_all().expect("they open it");
-    let member = block_on(async {
-        let mut client = Client::connect([&cluster.endpoints()[2]], None).await.expect("it serves");
-        client.status().await.expect("told").header().expect("a header").member_id()
-    });
-    let begin = Instant::now();
-    while corrupt(cluster).is_empty() {
-        assert!(begin.elapsed() < TIMEOUT, "nobody finds out");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    assert_eq!(corrupt(cluster), [member]);
-    block_on(async {
-        let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");
-        let refused = client.put("key", "value", None).await.expect_err("it is refused");
-        assert!(refused.to_string().contains("etcdserver: corrupt cluster"), "{refused}");
-    });
+    (0..3).for_each(|place| cluster.launch(place).expect("it is started"));
+    cluster
+}
 
-    cluster.terminate(2).expect("it stops");
-    let checks = "--feature-gates=InitialCorruptCheck=true".to_owned();
-    let arguments = [cluster.members()[2].arguments(), &[checks]].concat();
-    cluster.set_arguments(2, arguments);
-    cluster.launch(2).expect("it is started");
+#[test]
+fn a_member_with_another_backup_exits_and_the_others_take_writes() {
+    let mut cluster = restored(["right", "right", "wrong"], &["--corrupt-check-time=1s"]);
     assert!(!cluster.wait_exit(2, TIMEOUT).expect("it ends").success());
     let log = cluster.members()[2].log();
-    assert!(log.contains("found data inconsistency with peers"), "{log}");
+    assert!(log.contains("differs from that of a quorum") && !log.contains("ready to serve"), "{log}");
+    cluster.wait_ready(0).expect("two are a quorum");
+    assert_eq!(corrupt(&cluster, 0), Some(Vec::new()));
+    block_on(async {
+        let mut client = Client::connect(&cluster.endpoints()[..1], None).await.expect("it serves");
+        client.put("key", "value", None).await.expect("it writes");
+    });
+}
+
+#[test]
+fn three_different_backups_raise_the_alarm_and_serve_nothing() {
+    let cluster = restored(["one", "two", "three"], &[]);
+    for place in 0..3 {
+        let begin = Instant::now();
+        while corrupt(&cluster, place) != Some(vec![0]) {
+            assert!(begin.elapsed() < TIMEOUT, "nobody finds out");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        block_on(async {
+            let mut client = Client::connect([&cluster.endpoints()[place]], None).await.expect("it serves");
+            for refused in [client.put("key", "value", None).await.err(), client.get("key", None).await.err()] {
+                let refused = refused.expect("it is refused").to_string();
+                assert!(refused.contains("etcdserver: corrupt cluster"), "{refused}");
+            }
+        });
+    }
 }

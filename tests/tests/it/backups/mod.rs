@@ -112,6 +112,11 @@ fn restore(cluster: &Cluster, place: usize, file: &Path, more: &[&str]) -> (bool
     restore_from(cluster, place, &[file.to_str().expect("a name")], more)
 }
 
+/// Counts the lines that a restore has printed, apart from its advice on the token.
+fn lines_without_note(said: &str) -> usize {
+    said.lines().filter(|line| !line.starts_with("note: ")).count()
+}
+
 /// Like [`restore`], from several sources.
 fn restore_from(cluster: &Cluster, place: usize, sources: &[&str], more: &[&str]) -> (bool, String) {
     let flags = founding(cluster, place);

@@ -11,7 +11,10 @@ fn a_backup_of_404a566_restores() {
     let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/released/404a566-backup.tar.gz");
     run(Path::new("tar"), &["-xzf", packed, "-C", cluster.folder().to_str().expect("a name")]);
     let (is_done, said) = restore(&cluster, 0, &cluster.folder().join("backup.db"), &[]);
-    assert!(is_done && said.starts_with("restored revision 130 to ") && said.lines().count() == 1, "{said}");
+    assert!(
+        is_done && said.starts_with("restored revision 130 to ") && super::lines_without_note(&said) == 1,
+        "{said}"
+    );
     cluster.start_all().expect("it opens");
     block_on(async {
         let mut client = Client::connect(cluster.endpoints(), None).await.expect("it serves");

@@ -162,7 +162,10 @@ fn of_stopped_detcd_members_the_newest_is_restored_and_saved() {
     for sources in [&dirs[..], &[&backup]] {
         let mut restored = Cluster::prepare(&sole(&launch::detcd())).expect("a folder and ports");
         let (is_done, said) = restore_from(&restored, 0, sources, &[]);
-        assert!(is_done && said.lines().count() == 2 && said.contains("lists 1 of the source's 3"), "{said}");
+        assert!(
+            is_done && super::lines_without_note(&said) == 2 && said.contains("lists 1 of the source's 3"),
+            "{said}"
+        );
         restored.start_all().expect("it opens");
         expect_written(&restored, &written);
     }

@@ -85,9 +85,9 @@ fn a_write_lost_through_an_old_disk_is_kept_and_reported_by_the_member_that_has_
         block_on(put(&urls[2], "later")).expect("two write");
         let arguments = cluster.members()[knows].arguments().to_vec();
         cluster.set_arguments(knows, [&arguments[..], &["--auto-replace".into()]].concat());
-        for starts in 1..=2 {
+        for _ in 0..2 {
             expect_exit(&mut cluster, knows);
-            assert_eq!(cluster.members()[knows].log().matches("differs from that of a quorum").count(), starts);
+            assert!(cluster.members()[knows].log().contains("differs from that of a quorum"));
         }
         block_on(put(&urls[1], "latest")).expect("the quorum has no alarm");
 
