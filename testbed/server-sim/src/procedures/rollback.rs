@@ -37,9 +37,10 @@ impl Operator {
             snapshots.push(DiskSnapshot { machine, taken_at: self.world.now(), disk });
             self.age_cluster(&members).await?;
         }
+        intact.iter().for_each(|machine| self.edit(*machine, |unit| unit.exits = &[DIVERGED]));
         // Without this member, the last writes depend on the disk that will lose them.
         let lagging = if self.chance(600) { self.pick(intact) } else { None };
-        let mut stopped = self.power_off_all(lagging.as_slice());
+        let stopped = self.power_off_all(lagging.as_slice());
         self.write_burst(members[0]).await?;
 
         self.power_off_all(rolled_back);
@@ -50,13 +51,13 @@ impl Operator {
         }
         let unit = Unit { replaces_itself: self.chance(400), exits: MARKED, ..self.unit(&members) };
         let running: Vec<MachineId> = intact.iter().copied().filter(|it| Some(*it) != lagging).collect();
-        running.iter().for_each(|machine| self.edit(*machine, |unit| unit.exits = &[DIVERGED]));
         self.start_in_any_order(rolled_back.iter().map(|machine| (*machine, unit.clone())).collect()).await;
-        if self.chance(600) {
-            stopped.extend(self.power_off_all(&running));
-        }
-        stopped.iter_mut().for_each(|(_, unit)| unit.exits = &[DIVERGED]);
+        self.pause(2 * SECOND).await;
+        // The members with the last writes may be down when the lagging one returns.
+        let rebooting = self.power_off_all(if self.chance(700) { &running } else { &[] });
         self.start_in_any_order(stopped).await;
+        self.pause(8 * SECOND).await;
+        self.start_in_any_order(rebooting).await;
         sleep(DETECTION_TIME).await;
         self.report(Seen::Reunited { cluster });
         self.replace_marked().await
