@@ -24,6 +24,7 @@ pub(crate) mod record;
 mod sliced;
 mod sort;
 pub(crate) mod store;
+mod succession;
 pub(crate) mod txn;
 mod view;
 

@@ -159,26 +159,6 @@ impl StoreView {
         records
     }
 
-    /// Returns false if `other` provably has a different history. A later state of the same history must contain this
-    /// state's last revision, unless it has compacted it.
-    pub(crate) fn may_lead_to(&self, other: &StoreView) -> bool {
-        /// Limits the comparison, because a deletion can write millions of records in one revision.
-        const COMPARED_RECORDS_MAX: usize = 4096;
-        let revision = self.revision();
-        if other.applied() < self.applied() || revision <= other.compacted() {
-            return true;
-        }
-        let written = |view: &StoreView| {
-            view.store
-                .mvcc
-                .events(revision, revision)
-                .take(COMPARED_RECORDS_MAX)
-                .map(Record::digest)
-                .collect::<Vec<Digest>>()
-        };
-        written(self) == written(other)
-    }
-
     /// Returns the current version of a key.
     pub fn get(&self, key: &Bytes) -> Option<mvccpb::KeyValue> {
         self.store.mvcc.get(key, ReadAt::Latest).map(|record| record.to_key_value())

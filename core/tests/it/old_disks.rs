@@ -82,7 +82,7 @@ fn write(cluster: &mut Cluster, prefix: &str, count: usize) {
     cluster.run_ms(TICK_MS);
 }
 
-/// Rolls back all disks. That of member 2, which stays down, is 60 writes and so many elections newer than the others.
+/// Rolls back all disks. That of member 2, which stays down, is newer by so many elections, 60 writes and a compaction.
 fn with_a_newer_disk(adjust: fn(&mut NodeConfig), elections: usize) -> Cluster {
     let mut cluster = Cluster::new(3, adjust);
     write(&mut cluster, "common", 1);
@@ -93,6 +93,8 @@ fn with_a_newer_disk(adjust: fn(&mut NodeConfig), elections: usize) -> Cluster {
         cluster.leader();
     }
     write(&mut cluster, "lost", 60);
+    cluster.ask(2, Request::Compact(CompactionRequest { revision: 50, physical: true })).expect("compacted");
+    cluster.run_ms(TICK_MS);
     (0..3).for_each(|at| cluster.kill(at));
     for (at, image) in images.into_iter().enumerate().take(2) {
         cluster.disks[at] = image;
