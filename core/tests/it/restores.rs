@@ -1,5 +1,6 @@
 //! Tests members that were restored one by one, and not always from the same backup.
 
+use detcd_core::Mark;
 use detcd_core::api::{Request, Status};
 use detcd_core::backup::{Revisions, restore_view, write_member_after};
 use detcd_core::proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
@@ -57,6 +58,35 @@ fn without_an_agreeing_quorum_the_cluster_is_corrupt_and_serves_no_data() {
             assert_eq!(cluster.ask(at, Request::Range(read)), Err(Status::Corrupt));
         }
     }
+}
+
+#[test]
+fn members_that_differ_serve_no_data_after_a_restart_without_the_third() {
+    let mut cluster = restored(&[1, 2, 3], Term(2));
+    for running in [3, 2] {
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..running).for_each(|at| cluster.open(at));
+        cluster.run_ms(10_000);
+    }
+    let read = RangeRequest { key: "k0".into(), serializable: true, ..Default::default() };
+    assert_eq!(cluster.ask(0, Request::Range(read)), Err(Status::Corrupt));
+}
+
+#[test]
+fn a_newer_backup_is_not_overwritten_by_a_quorum_that_no_longer_has_its_first_digests() {
+    let mut cluster = restored(&[1, 1, 5], Term(2));
+    for _ in 0..2 {
+        for at in 0..2 {
+            cluster.kill(at);
+            cluster.config_mut(at).checkpoint_entries = 1;
+            cluster.config_mut(at).checkpoint_growth_percent = 0;
+            cluster.open(at);
+        }
+        cluster.run_ms(6_000);
+    }
+    cluster.open(2);
+    cluster.run_ms(5_000);
+    assert!(has_diverged(&cluster, 2) && cluster.marked(2, Mark::LostHistory), "{:?}", cluster.halted);
 }
 
 #[test]

@@ -59,20 +59,19 @@ pub(crate) struct Comparison {
     pub(crate) wanted_by: Option<NodeId>,
     /// The earliest time at which such a report triggers another check.
     wanted_from: Instant,
-    own_alarm: OwnAlarm,
+    own_alarm: Option<OwnAlarm>,
     /// The proposal of the alarm for histories on which no quorum agrees.
     cluster_alarm: InternalProposal,
 }
 
 /// What this member knows of a CORRUPT alarm for itself or the whole cluster. Any client can raise one, so it is no
 /// proof by itself.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OwnAlarm {
-    Inactive,
-    Verifying,
-    Unconfirmed,
-    /// The hashes differ, and no quorum agrees.
-    Confirmed,
+#[derive(Clone, Copy)]
+struct OwnAlarm {
+    /// From when on the member compares itself with its peers. That is repeated until all have replied.
+    check_at: Instant,
+    /// Whether the hashes differ, and no quorum agrees.
+    is_confirmed: bool,
 }
 
 /// A corruption check in progress.
@@ -108,7 +107,7 @@ impl Comparison {
             agreed: 0,
             wanted_by: None,
             wanted_from: now,
-            own_alarm: OwnAlarm::Inactive,
+            own_alarm: None,
             cluster_alarm: InternalProposal::default(),
         }
     }
@@ -213,10 +212,10 @@ impl Comparison {
 
     /// Returns whether this member has confirmed an active alarm, and found that no quorum agrees.
     pub(crate) fn own_hash_differs(&self) -> bool {
-        self.own_alarm == OwnAlarm::Confirmed
+        self.own_alarm.is_some_and(|alarm| alarm.is_confirmed)
     }
 
-    /// Compares this member with its peers once for each alarm that concerns it. Returns `None` while that is running,
+    /// Compares this member with its peers if an alarm concerns it. Returns `None` until all have been compared,
     /// and the reason to halt if it differs from a quorum.
     pub(crate) fn verify_alarm(
         &mut self,
@@ -226,18 +225,27 @@ impl Comparison {
     ) -> Option<Result<(), HaltReason>> {
         let names = |member| store.state.as_view().has_alarm(etcd::AlarmType::Corrupt, member);
         let is_active = names(ctx.config.node_id) || names(NodeId(0));
-        if is_active != (self.own_alarm != OwnAlarm::Inactive) {
-            self.own_alarm = if is_active { OwnAlarm::Verifying } else { OwnAlarm::Inactive };
+        if is_active != self.own_alarm.is_some() {
+            self.own_alarm = is_active.then_some(OwnAlarm { check_at: ctx.now, is_confirmed: false });
             self.round = None;
         }
-        if self.own_alarm == OwnAlarm::Verifying {
-            self.own_alarm = match self.compare_itself(ctx, store, out)? {
-                Ok(()) => OwnAlarm::Unconfirmed,
-                Err(HaltReason::Inconsistent { is_outvoted: false, .. }) => OwnAlarm::Confirmed,
-                outvoted => return Some(outvoted),
-            };
+        let Some(alarm) = self.own_alarm else { return Some(Ok(())) };
+        if alarm.check_at == Instant::NEVER {
+            return Some(Ok(()));
+        } else if ctx.now < alarm.check_at {
+            return None;
         }
-        Some(Ok(()))
+        let replies = self.round.as_ref().map_or(0, |round| round.replies.len());
+        let count = members(store.state.as_view()).count();
+        let is_complete = replies >= count || !can_compare(store.state.as_view());
+        let is_confirmed = match self.compare_itself(ctx, store, out)? {
+            Ok(()) => alarm.is_confirmed && !is_complete && replies <= count / 2,
+            Err(HaltReason::Inconsistent { is_outvoted: false, .. }) => true,
+            outvoted => return Some(outvoted),
+        };
+        let check_at = if is_complete { Instant::NEVER } else { ctx.now + HASH_REPLY_TIMEOUT };
+        self.own_alarm = Some(OwnAlarm { check_at, is_confirmed });
+        None
     }
 
     /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns

@@ -28,6 +28,7 @@ use crate::node::member::Member;
 use crate::node_status::{PeerRejection, Role};
 use crate::peer::{Body, Speaker};
 use crate::proto::detcdpeer::{self as pb, HistoryPoint};
+use crate::proto::etcdserverpb::AlarmType;
 use crate::types::{LogIndex, NodeId, Term};
 use crate::voters::{BINDINGS_SINCE, quorum};
 
@@ -35,8 +36,10 @@ use crate::voters::{BINDINGS_SINCE, quorum};
 #[derive(Default)]
 pub(super) struct Histories {
     peers: BTreeMap<NodeId, PeerHistory>,
+    /// Whether this member conflicts with any voter.
+    has_conflicts: bool,
     /// Whether no quorum can have this member's history.
-    pub(super) is_in_minority: bool,
+    is_in_minority: bool,
     /// Whether no quorum can agree on any history.
     lacks_agreement: bool,
 }
@@ -180,7 +183,7 @@ impl Member {
         }
     }
 
-    /// Handles a leader's snapshot that does not contain this member's last revision.
+    /// Handles a leader's snapshot that cannot be a later state of this member's history.
     pub(super) fn on_conflicting_snapshot(&mut self, leader: NodeId, out: &mut Outputs) {
         self.on_leader_lacks_committed(leader, out);
         if let Some(known) = self.histories.peers.get(&leader) {
@@ -197,13 +200,15 @@ impl Member {
         let blocks_quorum = |count: usize| count > 0 && voters.len() - count < quorum(voters.len());
         let known = || voters.iter().filter_map(|voter| self.histories.peers.get(voter));
         let conflicting = || known().filter(|peer| peer.conflict.is_some());
-        let is_in_minority = blocks_quorum(conflicting().count());
+        let conflicts = conflicting().count();
+        let is_in_minority = blocks_quorum(conflicts);
         let own = usize::from(is_in_minority && voters.contains(&self.ctx.config.node_id));
         let lacks_agreement = blocks_quorum(own + conflicting().filter(|peer| peer.is_in_minority).count());
         if is_in_minority && !self.histories.is_in_minority {
             // They must not be answered once the members accept each other again.
             self.clients.calls.expire_all(self.ctx.now);
         }
+        self.histories.has_conflicts = conflicts > 0;
         self.histories.is_in_minority = is_in_minority;
         self.histories.lacks_agreement = is_in_minority && lacks_agreement;
     }
@@ -284,6 +289,10 @@ impl Member {
 
     /// Returns whether this member knows that no quorum has its data.
     pub(super) fn is_known_to_differ(&self) -> bool {
-        self.histories.is_in_minority || self.maintenance.comparison.own_hash_differs()
+        // After a restart, the alarm stands for the conflicts with the peers that are still down.
+        let has_alarm = || self.store.state.as_view().has_alarm(AlarmType::Corrupt, NodeId(0));
+        self.histories.is_in_minority
+            || self.histories.has_conflicts && has_alarm()
+            || self.maintenance.comparison.own_hash_differs()
     }
 }

@@ -90,6 +90,26 @@ fn where_no_quorum_has_the_same_the_whole_cluster_is_corrupt() {
 }
 
 #[test]
+fn a_member_serves_again_once_an_absent_peer_has_confirmed_its_hash() {
+    let mut cluster = Cluster::new(3, |config| {
+        compares_history(config);
+        // Frames then have no digests, which would end the replication to the damaged member.
+        config.version = 5;
+    });
+    let leader = cluster.leader();
+    let [damaged, absent] = [1, 2].map(|next| (leader + next) % 3);
+    cluster.ask(leader, put("k")).expect("put");
+    cluster.kill(absent);
+    spoil(&mut cluster, damaged, "k");
+    cluster.run_ms(15_000);
+    assert_eq!(cluster.ask(leader, read("k")), Err(Status::Corrupt));
+    cluster.open(absent);
+    cluster.run_ms(75_000);
+    assert!(cluster.halted[damaged].is_some());
+    assert!(cluster.ask(leader, read("k")).is_ok());
+}
+
+#[test]
 fn a_member_that_is_removed_during_a_check_is_not_compared() {
     let mut cluster = Cluster::new(3, |_| {});
     cluster.run_ms(9_000);
