@@ -163,6 +163,9 @@ fn exit_result(end: Result<std::convert::Infallible, End>, config: &Config) -> R
         }
         Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {}", advice_for_damage(config)),
         Err(End::Halted(HaltReason::Diverged { .. })) => JoinError::Diverged(config.data_dir.clone()).to_string(),
+        Err(End::Halted(reason @ HaltReason::LostAcknowledged { .. })) => {
+            format!("{reason}. If no quorum is left, force a new cluster from the member that `detcd verify` names")
+        }
         Err(End::Halted(reason)) => reason.to_string(),
         Err(End::NotStarted(error)) => return Err((START_FAILED, error)),
         Err(End::Failed(error)) => error,

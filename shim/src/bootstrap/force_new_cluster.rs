@@ -92,6 +92,12 @@ pub async fn begin(
     }
     let others = force(config, node, encryption, dir, dialer).await?;
     dir.set_forced(true)?;
+    if Marker::RolledBack.is_set(&config.data_dir) {
+        tracing::warn!(
+            hint = "keep the other members' directories, and compare them with `detcd verify`",
+            "the new cluster lacks acknowledged writes, because this member's disk was rolled back"
+        );
+    }
     if others.is_empty() && Marker::Displaced.is_set(&config.data_dir) {
         tracing::warn!(hint = "remove --force-new-cluster", "keeping this member's own cluster");
     } else if others.is_empty() {

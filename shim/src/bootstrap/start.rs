@@ -262,7 +262,8 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
          members, and empty their data directories, including member/unusable",
     );
     let hint = hint.or((rule == Rule::NoLeader).then_some(
-        "start the other members, or use --force-new-cluster; after a force or restore, move this data away",
+        "if no quorum is left, stop all members, and start the one that `detcd verify DIR...` names with \
+         --force-new-cluster; if the cluster was forced or restored, move this data away",
     ));
     match is_usual {
         true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),

@@ -67,9 +67,10 @@ impl ReadOnlyDir {
     pub(crate) fn marked_as(&self) -> Option<&'static str> {
         let is_set = |marker: Marker| marker.is_set(&self.path);
         if is_set(Marker::Diverged) {
-            return Some("its history differs from that of a quorum");
+            return Some("its history differs from that of a quorum, so its member starts only by force");
         }
-        (is_set(Marker::RolledBack) && is_set(Marker::Unusable)).then_some("it was rolled back")
+        (is_set(Marker::RolledBack) && is_set(Marker::Unusable))
+            .then_some("it was rolled back, so its member starts only by force")
     }
 
     /// Returns whether the directory contains a WAL segment or a checkpoint.
