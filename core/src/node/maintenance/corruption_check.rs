@@ -235,11 +235,9 @@ impl Comparison {
         } else if ctx.now < alarm.check_at {
             return None;
         }
-        let replies = self.round.as_ref().map_or(0, |round| round.replies.len());
-        let count = members(store.state.as_view()).count();
-        let is_complete = replies >= count || !can_compare(store.state.as_view());
-        let is_confirmed = match self.compare_itself(ctx, store, out)? {
-            Ok(()) => alarm.is_confirmed && !is_complete && replies <= count / 2,
+        let SelfComparison { verdict, is_complete, has_quorum } = self.compare_itself(ctx, store, out)?;
+        let is_confirmed = match verdict {
+            Ok(()) => alarm.is_confirmed && !has_quorum,
             Err(HaltReason::Inconsistent { is_outvoted: false, .. }) => true,
             outvoted => return Some(outvoted),
         };
@@ -249,16 +247,16 @@ impl Comparison {
     }
 
     /// Advances the initial corruption check, which compares this member with all peers that reply in time. Returns
-    /// `None` while it is running, and the reason to halt if this member differs from a quorum or no quorum agrees.
+    /// `None` while it is running.
     pub(crate) fn compare_itself(
         &mut self,
         ctx: &NodeContext,
         store: &mut Store,
         out: &mut Outputs,
-    ) -> Option<Result<(), HaltReason>> {
+    ) -> Option<SelfComparison> {
         let view = store.state.as_view();
         if !can_compare(view) {
-            return Some(Ok(()));
+            return Some(SelfComparison { verdict: Ok(()), is_complete: true, has_quorum: true });
         }
         let round = self.round.get_or_insert_with(|| {
             store.hashes.request(HashRequester::Member(ctx.config.node_id), view.revision());
@@ -269,13 +267,30 @@ impl Comparison {
             return None;
         }
         let revision = round.revision;
-        let verdict = round.finish(ctx.config.node_id, view, out);
+        let replies = round.replies.len();
+        let verdict = match round.finish(ctx.config.node_id, view, out) {
+            CheckResult::Corrupt(corrupt) if corrupt.contains(&ctx.config.node_id) => {
+                Err(HaltReason::Inconsistent { revision, is_outvoted: true })
+            }
+            CheckResult::Corrupt(corrupt) if corrupt == [NodeId(0)] => {
+                Err(HaltReason::Inconsistent { revision, is_outvoted: false })
+            }
+            _ => Ok(()),
+        };
         self.round = None;
-        let CheckResult::Corrupt(corrupt) = verdict else { return Some(Ok(())) };
-        let is_outvoted = corrupt.contains(&ctx.config.node_id);
-        let is_wrong = is_outvoted || corrupt == [NodeId(0)];
-        Some(if is_wrong { Err(HaltReason::Inconsistent { revision, is_outvoted }) } else { Ok(()) })
+        let count = members(view).count();
+        Some(SelfComparison { verdict, is_complete: replies >= count, has_quorum: replies > count / 2 })
     }
+}
+
+/// The result of comparing this member with its peers.
+pub(crate) struct SelfComparison {
+    /// The reason to halt, if this member differs from a quorum or no quorum agrees.
+    pub(crate) verdict: Result<(), HaltReason>,
+    /// Whether all members have replied.
+    is_complete: bool,
+    /// Whether a quorum has replied.
+    has_quorum: bool,
 }
 
 impl HashRound {

@@ -53,7 +53,7 @@ impl Member {
         if !self.clients.deferred.wants_comparison() {
             return;
         }
-        match self.maintenance.comparison.compare_itself(&self.ctx, &mut self.store, out) {
+        match self.maintenance.comparison.compare_itself(&self.ctx, &mut self.store, out).map(|it| it.verdict) {
             None => {}
             Some(Ok(())) => self.clients.deferred.set_compared(),
             Some(Err(reason)) => self.halt(reason),
