@@ -132,6 +132,7 @@ impl<'a> Report<'a> {
     fn verdict(&self, line: &mut dyn FnMut(&str, String)) {
         let dir = self.dir.display();
         match &self.problem {
+            None if self.doubt.is_some() => line("ok", "no damage found".to_owned()),
             None => {
                 line("ok", "no damage found; a member started on this directory recovers all of the above".to_owned())
             }
