@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use detcd_core::archive::{Archive, Fetched, History, Objects};
 use detcd_core::encryption::Keyring;
-use detcd_core::types::Revision;
 use tokio::sync::oneshot;
 
 use super::directory::UNFINISHED;
@@ -48,14 +47,6 @@ impl<'a> ArchiveReader<'a> {
             return Err(format!("there is no archive at {location}"));
         }
         Ok(ArchiveReader { blocking, store, root, all, histories })
-    }
-
-    /// Returns the highest revision in any history of the archive, also in those that were not named.
-    pub fn highest_revision(&self) -> Result<Revision, String> {
-        let newest =
-            |history| Ok(Archive::open(self, history, &Keyring::default())?.newest().unwrap_or_default().revision);
-        let all = self.all.iter().copied().map(newest);
-        Ok(all.collect::<Result<Vec<_>, String>>()?.into_iter().max().unwrap_or(0))
     }
 
     /// Opens the newest branch of the only history. Of several, the newest need not be the right one: a cluster that

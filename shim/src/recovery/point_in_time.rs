@@ -10,6 +10,7 @@ use detcd_core::types::{NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use sha2::{Digest as _, Sha256};
 
+use super::source_term::{SourceTerm, highest_in_archive};
 use crate::archive::{ArchiveReader, format_time};
 use crate::config::backups::PointInTime;
 use crate::logging::progress::Progress;
@@ -97,17 +98,17 @@ pub(crate) fn ends_earlier(archive: &Archive<'_>, target: Target) -> Option<Stri
         .then(|| format!("the archive ends earlier, at {}; later writes, if any, are lost", format_time(end_ms)))
 }
 
-/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision.
+/// Reads the state for a new cluster from an archive. Also returns the adjustment of its revision, and the term.
 pub(crate) fn for_new_cluster(
     reader: &ArchiveReader<'_>,
     keyring: &Keyring,
     point: PointInTime,
-) -> Result<(Archived, Revisions), String> {
+) -> Result<(Archived, Revisions, SourceTerm), String> {
     let mut archive = reader.open_only(keyring)?;
     let Archived { view, selected, mut warnings } = from_archive(&mut archive, point.target)?;
     warnings.extend(ends_earlier(&archive, point.target));
     let mut revisions = point.revisions_of_archive();
-    let highest = reader.highest_revision()?;
+    let (highest, term) = highest_in_archive(reader, keyring)?;
     // The cluster of an earlier restore may have got further than its archive.
     let margin = if point.bump.is_none() { ARCHIVE_BUMP / 2 } else { 0 };
     let is_reused = view.revision().saturating_add(revisions.bump - margin) < highest;
@@ -119,7 +120,7 @@ pub(crate) fn for_new_cluster(
             highest.saturating_add(ARCHIVE_BUMP)
         ));
     }
-    Ok((Archived { view, selected, warnings }, revisions))
+    Ok((Archived { view, selected, warnings }, revisions, term))
 }
 
 /// Returns the settings of a cluster with the members of `view`, for a state that is only saved.

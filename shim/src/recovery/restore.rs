@@ -188,12 +188,11 @@ fn cannot_restore<E: ToString>(source: &Path) -> impl Fn(E) -> String {
 fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
     let blocking = Blocking::new()?;
     let reader = ArchiveReader::new(&blocking, location)?;
-    let (Archived { view, selected, warnings }, revisions) = for_new_cluster(&reader, keyring, args.point)?;
+    let (Archived { view, selected, warnings }, revisions, term) = for_new_cluster(&reader, keyring, args.point)?;
     let restored =
         backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
     let bump = describe_bump(revisions, restored.state.view().revision());
     let remark = format!("; it is the archive's {}{bump}", describe_selected(&selected));
-    let term = SourceTerm::of_archive(&reader, keyring);
     Ok(Loaded { restored, members: view.members().cloned().collect(), term, remark, warnings })
 }
 

@@ -3,7 +3,7 @@
 
 use detcd_core::archive::{Archive, Objects};
 use detcd_core::encryption::Keyring;
-use detcd_core::types::Term;
+use detcd_core::types::{Revision, Term};
 
 use crate::archive::ArchiveReader;
 
@@ -23,12 +23,20 @@ impl SourceTerm {
     pub fn at_least(highest: Term) -> SourceTerm {
         SourceTerm { highest, is_complete: false }
     }
+}
 
-    /// Reads the terms of all histories in an archive. One that cannot be read must not fail the restore of another.
-    pub fn of_archive(reader: &ArchiveReader<'_>, keyring: &Keyring) -> SourceTerm {
-        let read = |history| Archive::open(reader, history, keyring).ok()?.highest_term().ok()?;
-        let terms: Vec<Option<Term>> = Objects::histories(reader).into_iter().map(read).collect();
-        let highest = terms.iter().flatten().copied().max().unwrap_or_default();
-        SourceTerm { highest, is_complete: terms.iter().all(Option::is_some) }
+/// Returns the highest revision and term in any history of an archive, also in those that were not named.
+pub(crate) fn highest_in_archive(reader: &ArchiveReader<'_>, keys: &Keyring) -> Result<(Revision, SourceTerm), String> {
+    let mut revision = 0;
+    let mut term = SourceTerm { highest: Term(0), is_complete: true };
+    for history in Objects::histories(reader) {
+        let mut archive = Archive::open(reader, history, keys)?;
+        revision = revision.max(archive.newest().unwrap_or_default().revision);
+        // An object that cannot be read must not fail the restore of another history.
+        match archive.highest_term() {
+            Ok(Some(highest)) => term.highest = term.highest.max(highest),
+            Ok(None) | Err(_) => term.is_complete = false,
+        }
     }
+    Ok((revision, term))
 }

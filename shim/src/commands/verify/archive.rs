@@ -15,7 +15,6 @@ use crate::config::location::Location;
 use crate::os::blocking::Blocking;
 use crate::os::fs::fs;
 use crate::recovery::point_in_time::{Archived, describe_bump, describe_selected, for_new_cluster, same_cluster, save};
-use crate::recovery::source_term::SourceTerm;
 
 const RETRIES: u32 = 3;
 
@@ -85,10 +84,9 @@ fn save_state(args: &Verify, file: &Path, reader: &ArchiveReader<'_>, keyring: &
     if fs().exists(file) {
         return Err(format!("--save: {} exists", file.display()));
     }
-    let (Archived { view, selected, warnings }, revisions) = for_new_cluster(reader, keyring, args.point)?;
+    let (Archived { view, selected, warnings }, revisions, term) = for_new_cluster(reader, keyring, args.point)?;
     let saved = restore_view(&view, &same_cluster(&view), revisions).map_err(|error| error.to_string())?.view();
-    let term = SourceTerm::of_archive(reader, keyring).highest;
-    save(file, &saved, term).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
+    save(file, &saved, term.highest).map_err(|error| format!("--save: cannot write {}: {error}", file.display()))?;
     let (revision, new) = (view.revision(), saved.revision());
     let text = match args.as_json {
         true => {
