@@ -152,11 +152,11 @@ impl WatchMessage {
         })
     }
 
-    /// Appends the response to `batch`, split at event boundaries into fragments shorter than `bytes_max` where
+    /// Passes the response to `send`, split at event boundaries into fragments shorter than `bytes_max` where
     /// possible. All but the last fragment have the `fragment` flag set (contract, section 1.2).
-    pub(super) fn cut(self, bytes_max: usize, batch: &mut Vec<WatchMessage>) {
+    pub(super) fn cut(self, bytes_max: usize, mut send: impl FnMut(WatchMessage)) {
         if self.events.len() < 2 || self.encoded_len() < bytes_max {
-            batch.push(self);
+            send(self);
             return;
         }
         let piece =
@@ -167,12 +167,12 @@ impl WatchMessage {
             len += event.field_len();
             if !filling.events.is_empty() && len >= bytes_max {
                 len = head_len + event.field_len();
-                batch.push(std::mem::replace(&mut filling, piece(true)));
+                send(std::mem::replace(&mut filling, piece(true)));
             }
             filling.events.push(event);
         }
         filling.head.fragment = false;
-        batch.push(filling);
+        send(filling);
     }
 }
 

@@ -25,6 +25,11 @@ impl Budget {
         self.events >= self.events_max || self.bytes == 0
     }
 
+    /// Returns how many more responses the slice may produce. Each costs a watcher and an event.
+    pub fn responses_left(&self) -> usize {
+        self.events_max.saturating_sub(self.events).div_ceil(2)
+    }
+
     /// Charges the budget for examined events or watchers.
     pub fn spend_events(&mut self, events: usize) {
         self.events += events;

@@ -24,7 +24,7 @@ const SEEK_EVENTS: usize = 4;
 /// A watcher of a range scans the shared history as long as it wants at least one in this many events.
 const SPARSE_RATIO: usize = 8;
 
-/// The events of one response.
+/// The events of one turn of a watcher.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
     pub events: Vec<SharedEvent>,
@@ -43,6 +43,25 @@ pub(super) struct Unfinished {
     rest: Position,
     /// Whether the events have previous values. If a compaction removes those, the response is started again.
     has_previous: bool,
+}
+
+/// The responses of one turn of a stream.
+struct Batch {
+    messages: Vec<WatchMessage>,
+    bytes: usize,
+    /// No response is started from this size on.
+    bytes_max: usize,
+}
+
+impl Batch {
+    fn push(&mut self, message: WatchMessage) {
+        self.bytes += message.encoded_len();
+        self.messages.push(message);
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= self.bytes_max
+    }
 }
 
 impl WatchHub {
@@ -66,11 +85,12 @@ impl WatchHub {
         let mut idle = 0;
         while !budget.is_spent() && idle < self.ready.len() {
             let stream = self.ready.turn().expect("somebody is ready");
-            let mut batch = Vec::new();
+            let credit = usize::try_from(self.streams[&stream].credit).unwrap_or(0);
+            let mut batch = Batch { messages: Vec::new(), bytes: 0, bytes_max: self.batch_bytes.min(credit) };
             let moved = self.serve(stream, view, header, budget, out, &mut batch);
             idle = if moved { 0 } else { idle + 1 };
-            if !batch.is_empty() {
-                out.effects.push(Effect::Push { stream, batch });
+            if !batch.messages.is_empty() {
+                out.effects.push(Effect::Push { stream, batch: batch.messages });
             }
             self.refresh(stream);
         }
@@ -84,14 +104,13 @@ impl WatchHub {
         header: &ResponseHeader,
         budget: &mut Budget,
         out: &mut Outputs,
-        batch: &mut Vec<WatchMessage>,
+        batch: &mut Batch,
     ) -> bool {
         let has_arrived = self.has_arrived();
         let unmatched = self.first_unmatched();
-        let mut turn_bytes = 0;
         let mut moved = false;
-        while turn_bytes < self.batch_bytes && !budget.is_spent() && self.streams[&stream].credit > 0 {
-            let old = batch.len();
+        while !batch.is_full() && !budget.is_spent() {
+            let old_bytes = batch.bytes;
             let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
             if let Some(reply) = state.control.pop_front() {
                 batch.push(reply.into());
@@ -108,8 +127,7 @@ impl WatchHub {
                 break;
             }
             moved = true;
-            let bytes: usize = batch[old..].iter().map(Message::encoded_len).sum();
-            turn_bytes += bytes;
+            let bytes = batch.bytes - old_bytes;
             budget.spend_bytes(bytes);
             let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
             state.credit = state.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
@@ -133,7 +151,7 @@ impl WatchHub {
         header: &ResponseHeader,
         budget: &mut Budget,
         out: &mut Outputs,
-        batch: &mut Vec<WatchMessage>,
+        batch: &mut Batch,
     ) {
         let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
         assert!(watcher.lagging && watcher.next <= self.cursor, "a laggard is behind the cursor");
@@ -148,25 +166,35 @@ impl WatchHub {
             batch.push(canceled.into());
             return;
         }
+        let responses_max = budget.responses_left();
         let Some(gathered) = self.collect(key, view, budget, out) else { return };
         let watcher = self.watchers.get_mut(&key).expect("a laggard exists");
         assert!(gathered.through >= watcher.next, "a turn moves a laggard");
         assert!(gathered.through <= self.cursor, "nobody overtakes the cursor");
         watcher.next = gathered.through + 1;
-        let is_synced = watcher.next > self.cursor;
         if !gathered.events.is_empty() {
             watcher.quiet = false;
-            let whole = WatchMessage::new(response(header, gathered.through, key.id), gathered.events);
+            let stream = self.streams.get_mut(&key.stream).expect("the stream is open");
+            stream.progress_due.remove(&key.id);
+            let backlog_end = watcher.created_at.max(stream.backlog_end).min(gathered.through);
             let limit = if watcher.fragment { self.fragment_bytes } else { usize::MAX };
-            whole.cut(limit, batch);
-            self.streams.get_mut(&key.stream).expect("the stream is open").progress_due.remove(&key.id);
+            for (number, (revision, events)) in split_responses(gathered.events, backlog_end).enumerate() {
+                if number == responses_max || batch.is_full() {
+                    watcher.next = revision;
+                    break;
+                }
+                // `collect` has charged for the first.
+                budget.spend_events(number.min(1));
+                let whole = WatchMessage::new(response(header, revision, key.id), events);
+                whole.cut(limit, |fragment| batch.push(fragment));
+            }
         }
-        if is_synced {
+        if watcher.next > self.cursor {
             self.catch_up(key);
         }
     }
 
-    /// Collects a lagging watcher's next response. Returns `None` if its revision needs further turns.
+    /// Collects a lagging watcher's next events. Returns `None` if its revision needs further turns.
     fn collect(
         &mut self,
         key: WatcherKey,
@@ -222,7 +250,8 @@ impl WatchHub {
         let bytes_max = self.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(0));
         let before = gathered.events.len();
         let last = last_of(window);
-        gathered.through = last.clamp(from.revision, matched);
+        // A revision that has taken several turns is sent alone, because splitting it off would copy it.
+        gathered.through = if before > 0 { from.revision } else { last.clamp(from.revision, matched) };
         let examined = gather(watcher, window, from..end, bytes_max, view, &mut gathered);
         budget.spend_events(1 + examined.max(before.min(1)));
         let passed = examined.max(usize::try_from(gathered.through.min(end.revision) - from.revision).unwrap_or(0));
@@ -237,7 +266,7 @@ impl WatchHub {
     }
 
     /// Sends one progress notification, for a watcher or for the whole stream. No watcher of the stream may be lagging.
-    fn send_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Vec<WatchMessage>) {
+    fn send_progress(&mut self, stream: StreamId, header: &ResponseHeader, batch: &mut Batch) {
         assert!(self.has_arrived(), "progress is sent only when the cursor has reached the store");
         let state = self.streams.get_mut(&stream).expect("a stream with a turn is open");
         assert!(state.control.is_empty() && state.lagging.is_empty(), "progress is sent after all other responses");
@@ -254,6 +283,25 @@ impl WatchHub {
             }
         }
     }
+}
+
+/// Splits events into one response for those up to `backlog_end`, and one for each later revision. Yields each with the
+/// revision for its header.
+fn split_responses(
+    events: Vec<SharedEvent>,
+    backlog_end: Revision,
+) -> impl Iterator<Item = (Revision, Vec<SharedEvent>)> {
+    let mut events = events.into_iter();
+    std::iter::from_fn(move || {
+        let rest = events.as_slice();
+        let revision = rest.first()?.revision().max(backlog_end);
+        // This takes O(1) for a revision that was collected over many slices, because it keeps its allocation.
+        if rest.last()?.revision() <= revision {
+            return Some((revision, std::mem::take(&mut events).collect()));
+        }
+        let count = rest.iter().take_while(|event| event.revision() <= revision).count();
+        Some((revision, events.by_ref().take(count).collect()))
+    })
 }
 
 /// Returns the most keys whose versions a watcher may follow, instead of scanning the shared history.

@@ -16,9 +16,10 @@
 //!
 //! Where the contract leaves a choice, clients see the following:
 //!
-//! - The header revision of an event response is the revision up to which the watcher is complete: at least that of the
-//!   last event, at most the store's, and equal to the store's once the watcher has caught up. etcd sends the store's
-//!   revision even if more batches follow, so a client that resumes from the header's revision can miss events.
+//! - Each revision has a response of its own, with that revision in the header. Only a *backlog* is sent in batches:
+//!   the history from before the watcher's creation, and what has piled up while its client was not reading.
+//! - The header of a batch has the revision up to which the watcher is complete. etcd sends the store's revision even
+//!   if more batches follow, so a client that resumes from the header's revision can miss events.
 //! - A progress response is built when it is sent, and only if none of the watchers that it covers lags. Progress
 //!   requests that arrive while events wait for credit get a single response after those events; etcd responds after
 //!   the events that it has queued, or not at all. There is no response if the stream has no watchers, or has one that
@@ -214,7 +215,7 @@ impl WatchHub {
         out: &mut Outputs,
     ) -> bool {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.credit = state.credit.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX));
+            state.add_credit(bytes, self.head);
             self.refresh(stream);
         }
         self.pump_unless_behind(view, header, now, out)
@@ -483,6 +484,7 @@ impl WatchHub {
         let watcher = Watcher {
             range,
             start,
+            created_at: revision,
             compacted: view.compacted(),
             next,
             lagging,

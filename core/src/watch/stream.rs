@@ -20,11 +20,16 @@ const REPLIES_PER_WATCHER: u64 = 3;
 /// How many watchers that a compaction canceled are remembered per stream.
 const COMPACTED_MAX: usize = 1_024;
 
+/// A client is up to date until this many revisions wait for its credit. etcd buffers as many responses for a stream.
+const WAITING_REVISIONS_MAX: Revision = 128;
+
 /// A client's watch stream.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     /// How many more bytes of responses the driver accepts. It is negative after a batch that exceeded it.
     pub credit: i64,
+    /// The revisions up to this one have waited so long for the client that they may share responses.
+    pub backlog_end: Revision,
     /// The queued `created` and `canceled` responses. They are sent before any further events.
     pub control: VecDeque<WatchResponse>,
     /// The lowest ID to try for the next watcher whose client chooses none.
@@ -52,6 +57,14 @@ pub(super) struct Stream {
 }
 
 impl Stream {
+    /// Adds credit, while the store is at `revision`.
+    pub fn add_credit(&mut self, bytes: u64, revision: Revision) {
+        if self.credit <= 0 {
+            self.backlog_end = revision - WAITING_REVISIONS_MAX;
+        }
+        self.credit = self.credit.saturating_add_unsigned(bytes);
+    }
+
     /// Returns whether more replies wait than creating and canceling all its watchers at once can explain.
     pub fn has_excess_replies(&self) -> bool {
         self.control.len() as u64 > super::CONTROL_REPLIES_MAX as u64 + REPLIES_PER_WATCHER * self.watchers_peak
@@ -105,6 +118,8 @@ pub(super) struct Watcher {
     pub range: KeyRange,
     /// The `start_revision` of its creation; 0 for "from now on".
     pub start: Revision,
+    /// The store's revision when the watcher was created. The history up to it is replayed in batches.
+    pub created_at: Revision,
     /// The store's compacted revision when the watcher was created. It has no claim to the history before that.
     pub compacted: Revision,
     /// For a lagging watcher, the first revision that is not sent yet. A synced watcher has everything up to the hub's

@@ -72,7 +72,7 @@ impl Run {
     /// Starts a run on two fresh servers.
     pub async fn new(etcd: Server, detcd: Server, settings: &Settings) -> Result<Run, Found> {
         let Settings { seed, members, .. } = *settings;
-        let open = |place| open(&etcd, &detcd, place, members);
+        let open = |place| open(&etcd, &detcd, place);
         let (mut observer, streams) = (open(0), (0..STREAMS).map(|stream| open(stream % members)).collect());
         let everything = Bytes::from_static(b"\0");
         let create = pb::WatchCreateRequest {
@@ -126,7 +126,7 @@ impl Run {
             Step::Watch { stream, request } => self.watch(*stream, request).await,
             Step::Reopen { stream } => {
                 self.settle().await?;
-                self.streams[*stream] = open(&self.etcd, &self.detcd, self.place, self.members);
+                self.streams[*stream] = open(&self.etcd, &self.detcd, self.place);
                 self.world.watchers[*stream].clear();
                 Ok(())
             }
@@ -165,8 +165,7 @@ impl Run {
     pub async fn settle(&mut self) -> Result<(), Found> {
         let seen = self.history.last().map_or(1, super::stream::mod_revision);
         if seen < self.world.head {
-            let (events, counts) = self.observer.observe(self.world.head).await.map_err(Found::Divergence)?;
-            add(&mut self.known, counts);
+            let events = self.observer.observe(self.world.head).await.map_err(Found::Divergence)?;
             for event in &events {
                 self.world.observe(event);
                 let watchers = self.streams.iter_mut().flat_map(|stream| stream.watchers.values_mut());
@@ -423,9 +422,9 @@ impl Run {
     }
 }
 
-/// Opens a watch stream to the member at `place` in both clusters, which have `members` members each.
-fn open(etcd: &Server, detcd: &Server, place: usize, members: usize) -> Stream {
-    Stream::new(etcd.open_watch(place), detcd.open_watch(place), members == 1)
+/// Opens a watch stream to the member at `place` in both clusters.
+fn open(etcd: &Server, detcd: &Server, place: usize) -> Stream {
+    Stream::new(etcd.open_watch(place), detcd.open_watch(place))
 }
 
 fn add(known: &mut Counts, more: Counts) {

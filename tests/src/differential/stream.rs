@@ -109,23 +109,13 @@ pub(super) fn mod_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-/// Removes a known difference in the header revision of an event: [`Known::HeaderOfHistory`] if the watcher `lags`, and
-/// [`Known::HeaderOfBatch`] if its member `follows` another.
-fn reconcile_header(etcd: &mut Received, detcd: &Received, lags: bool, follows: bool, counts: &mut Counts) {
+/// Removes [`Known::HeaderOfHistory`] from an event of a watcher that lags.
+fn reconcile_header(etcd: &mut Received, detcd: &Received, counts: &mut Counts) {
     let at = mod_revision(&etcd.event);
-    let (theirs, ours) = (etcd.header_revision, detcd.header_revision);
-    if at != mod_revision(&detcd.event) || at > theirs.min(ours) {
-        return;
+    if at == mod_revision(&detcd.event) && (at..etcd.header_revision).contains(&detcd.header_revision) {
+        *counts.entry(Known::HeaderOfHistory).or_default() += 1;
+        etcd.header_revision = detcd.header_revision;
     }
-    let known = if lags && ours < theirs {
-        Known::HeaderOfHistory
-    } else if follows && ours > theirs {
-        Known::HeaderOfBatch
-    } else {
-        return;
-    };
-    *counts.entry(known).or_default() += 1;
-    etcd.header_revision = ours;
 }
 
 /// A pair of watch streams, one to etcd and one to detcd, that get the same requests.
@@ -133,16 +123,14 @@ fn reconcile_header(etcd: &mut Received, detcd: &Received, lags: bool, follows: 
 pub(super) struct Stream {
     etcd: Feed,
     detcd: Feed,
-    /// Whether the cluster has several members, so that this one may be a follower.
-    follows: bool,
     /// The stream's watchers, by watch ID.
     pub watchers: BTreeMap<i64, Watcher>,
 }
 
 impl Stream {
-    /// Creates a stream without watchers. `alone` is whether the clusters have a single member.
-    pub fn new(etcd: Feed, detcd: Feed, alone: bool) -> Stream {
-        Stream { etcd, detcd, follows: !alone, watchers: BTreeMap::new() }
+    /// Creates a stream without watchers.
+    pub fn new(etcd: Feed, detcd: Feed) -> Stream {
+        Stream { etcd, detcd, watchers: BTreeMap::new() }
     }
 
     /// Sends `request` to both servers.
@@ -191,24 +179,21 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the servers' events differ, or do not reach `head` in time.
-    pub async fn observe(&mut self, head: i64) -> Result<(Vec<Event>, Counts), String> {
+    pub async fn observe(&mut self, head: i64) -> Result<Vec<Event>, String> {
         let reached = |feed: &Feed| {
             let events = feed.events.get(&0).and_then(VecDeque::back);
             events.is_some_and(|received| mod_revision(&received.event) >= head)
         };
         let is_there = self.wait(RECEIVED_WITHIN, |stream| reached(&stream.etcd) && reached(&stream.detcd)).await;
-        let (mut etcd, detcd) = (self.etcd.events_of(0), self.detcd.events_of(0));
-        let mut counts = Counts::new();
-        for (etcd, detcd) in etcd.iter_mut().zip(&detcd) {
-            reconcile_header(etcd, detcd, false, self.follows, &mut counts);
-        }
+        let etcd = self.etcd.events_of(0);
+        let detcd = self.detcd.events_of(0);
         if let Some(text) = difference(&etcd, &detcd) {
             return Err(format!("the events of the observer differ:\n{text}"));
         }
         if !is_there {
             return Err(format!("the observer receives no event of revision {head} within {RECEIVED_WITHIN:?}"));
         }
-        Ok((etcd.into_iter().map(|received| received.event).collect(), counts))
+        Ok(etcd.into_iter().map(|received| received.event).collect())
     }
 
     /// Waits until no watcher on this member lags. It creates a probe that starts at `head`, which must have events:
@@ -274,10 +259,9 @@ impl Stream {
             return Err(format!("detcd replies without being asked: {}", pretty(&reply)));
         }
         let mut counts = Counts::new();
-        let follows = self.follows;
         for (id, watcher) in &mut self.watchers {
             let (mut etcd, detcd) = (self.etcd.events_of(*id), self.detcd.events_of(*id));
-            watcher.reconcile(&mut etcd, &detcd, follows, &mut counts);
+            watcher.reconcile(&mut etcd, &detcd, &mut counts);
             if let Some(text) = difference(&etcd, &detcd) {
                 return Err(format!("the events of watcher {id} ({:?}) differ:\n{text}", watcher.create));
             }
@@ -294,10 +278,11 @@ impl Stream {
 
 impl Watcher {
     /// Applies [`reconcile_header`] to each pair of events.
-    fn reconcile(&self, etcd: &mut [Received], detcd: &[Received], follows: bool, counts: &mut Counts) {
+    fn reconcile(&self, etcd: &mut [Received], detcd: &[Received], counts: &mut Counts) {
         for (etcd, detcd) in etcd.iter_mut().zip(detcd) {
-            let lags = self.lags || mod_revision(&etcd.event) <= self.created_at;
-            reconcile_header(etcd, detcd, lags, follows, counts);
+            if self.lags || mod_revision(&etcd.event) <= self.created_at {
+                reconcile_header(etcd, detcd, counts);
+            }
         }
     }
 
@@ -355,19 +340,17 @@ mod tests {
     }
 
     #[test]
-    fn headers_differ_only_for_those_who_lag_or_follow() {
+    fn a_header_may_be_between_its_event_and_that_of_etcd() {
         let received = |header_revision| Received { event: event("a", 5, EventType::Put), header_revision };
-        let known = |theirs, ours, lags, follows| {
+        let known = |theirs, ours| {
             let (mut etcd, detcd, mut counts) = (received(theirs), received(ours), Counts::new());
-            reconcile_header(&mut etcd, &detcd, lags, follows, &mut counts);
+            reconcile_header(&mut etcd, &detcd, &mut counts);
             assert_eq!(etcd == detcd, theirs == ours || !counts.is_empty());
             counts.into_keys().next()
         };
-        assert_eq!(known(9, 5, true, false), Some(Known::HeaderOfHistory));
-        assert_eq!(known(9, 5, false, true), None);
-        assert_eq!(known(5, 6, false, true), Some(Known::HeaderOfBatch));
-        assert_eq!(known(5, 6, true, false), None);
-        assert_eq!(known(9, 4, true, true), None, "a header is not before its events");
-        assert_eq!(known(5, 5, true, true), None);
+        assert_eq!(known(9, 5), Some(Known::HeaderOfHistory));
+        assert_eq!(known(5, 6), None);
+        assert_eq!(known(9, 4), None, "a header is not before its events");
+        assert_eq!(known(5, 5), None);
     }
 }

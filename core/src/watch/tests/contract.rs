@@ -448,3 +448,30 @@ fn a_closed_stream_leaves_nothing_behind() {
     assert_eq!(bench.hub.next_wakeup(), None);
     assert!(!bench.hub.has_work());
 }
+
+/// Returns the header revision and the number of events of each response that has events.
+fn batches(bench: &mut Bench) -> Vec<(Revision, usize)> {
+    bench.settle();
+    let with_events = bench.responses().into_iter().filter(|response| !response.events.is_empty());
+    with_events.map(|response| (response.header.expect("a header").revision, response.events.len())).collect()
+}
+
+#[test]
+fn a_watcher_that_is_up_to_date_gets_a_response_for_each_revision_however_many_are_applied_at_once() {
+    let mut bench = Bench::with_stream();
+    bench.create(watch_span("a", "c"));
+    (0..3_000).for_each(|_| bench.put_together_silently(&["a", "b"], "v"));
+    bench.put("other", "v");
+    assert_eq!(batches(&mut bench), Vec::from_iter((2..3_002).map(|revision| (revision, 2))));
+}
+
+#[test]
+fn a_client_that_has_not_read_gets_all_but_the_last_revisions_in_a_batch() {
+    let mut bench = Bench::new();
+    bench.open(STREAM, 1);
+    bench.create(watch("a"));
+    (0..300).for_each(|_| bench.put("a", "v"));
+    bench.credit(STREAM, PLENTY);
+    let singles = (174..=301).map(|revision| (revision, 1));
+    assert_eq!(batches(&mut bench), Vec::from_iter([(173, 172)].into_iter().chain(singles)));
+}

@@ -167,6 +167,17 @@ fn streams(table: &mut Table) {
         response.cancel_reason = "etcdserver: mvcc: required revision has been compacted".into();
         only(response.compact_revision > 0)
     });
+    table.forbids("1.2 Events", "An up-to-date watcher gets a response that covers two revisions.").observation(
+        |facts, what, show| {
+            let Observation::Io { machine, event: IoEvent::Pushed { stream, batch, now } } = *what else { return None };
+            let [message] = batch else { return None };
+            only(message.events().first()?.revision() >= facts.view.revision())?;
+            let mut head = message.head().clone();
+            head.header.as_mut()?.revision += 1;
+            let batch = &[WatchMessage::new(head, message.events().to_vec())];
+            show(Observation::Io { machine, event: IoEvent::Pushed { stream, batch, now } })
+        },
+    );
     table.requires("1.2 fragment", "Two fragments are sent as one.").batch(|batch| {
         let place = batch.iter().position(|message| message.head().fragment)?;
         let first = batch.remove(place);

@@ -9,6 +9,8 @@
 //!   watcher that asked for it, and has had no events for an interval. Both carry the member's current revision.
 //! * A response needs credit, and exceeds the credit and the batch size only by its last revision. It is split into
 //!   fragments exactly where it reaches the fragment size.
+//! * A response has one revision, which is also in its header, unless it is a backlog: older than its watcher, or 128
+//!   revisions old when the stream had no credit.
 //! * `prev_kv` is absent only if this member has compacted it.
 //! * A step sends no more event responses than its slices of work allow.
 
@@ -32,6 +34,7 @@ use crate::observe::{IoEvent, StepEnd};
 
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RESPONSE_REVISIONS_MAX: usize = 1_000;
+const WAITING_REVISIONS_MAX: Revision = 128;
 /// A step does a slice of work for its input, its timers, an installed snapshot and at its end, and at most one more
 /// for each entry that it applies.
 const SLICES_PER_STEP: usize = 4;
@@ -96,6 +99,8 @@ struct Member {
 #[derive(Debug, Default)]
 struct Stream {
     credit: i64,
+    /// The member's last revision at which the stream had no credit.
+    stalled_at: Revision,
     unanswered: VecDeque<Request>,
     watchers: BTreeMap<i64, Watcher>,
     /// The watchers that a compaction ended. A request to cancel one of them is still answered.
@@ -117,6 +122,8 @@ enum Request {
 struct Watcher {
     request: WatchCreateRequest,
     range: KeyRange,
+    /// The revision of its `created` response.
+    created_at: Revision,
     /// The first revision of which it may lack events.
     next: Revision,
     last_events_at: Option<Instant>,
@@ -143,7 +150,12 @@ impl Member {
         match (op, self.streams.get_mut(&id)) {
             (StreamOp::Open, _) => drop(self.streams.insert(id, Stream::default())),
             (StreamOp::Close, _) => drop(self.streams.remove(&id)),
-            (StreamOp::Credit(bytes), Some(stream)) => stream.credit = stream.credit.saturating_add_unsigned(*bytes),
+            (StreamOp::Credit(bytes), Some(stream)) => {
+                if stream.credit <= 0 {
+                    stream.stalled_at = self.revision;
+                }
+                stream.credit = stream.credit.saturating_add_unsigned(*bytes);
+            }
             (StreamOp::Request(request) | StreamOp::RequestBy(_, request), Some(stream)) => {
                 match &request.request_union {
                     Some(RequestUnion::CreateRequest(create)) => {
@@ -182,6 +194,7 @@ impl Member {
                 let bytes_max = self.limits.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(usize::MAX));
                 check_size(fragments, bytes_max)?;
                 let watcher = stream.watchers.get_mut(&head.watch_id).ok_or("events for a watcher that it lacks")?;
+                check_batching(fragments, watcher.created_at.max(stream.stalled_at - WAITING_REVISIONS_MAX))?;
                 if watcher.request.fragment {
                     check_fragments(fragments, self.limits.fragment_bytes)?;
                 }
@@ -341,7 +354,15 @@ impl Stream {
         if !head.canceled {
             let next = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
             let range = watched_range(&request);
-            let watcher = Watcher { request, range, next, last_events_at: None, ticks_left: 1, tick_by: None };
+            let watcher = Watcher {
+                request,
+                range,
+                created_at: revision,
+                next,
+                last_events_at: None,
+                ticks_left: 1,
+                tick_by: None,
+            };
             self.watchers.insert(id, watcher);
             self.compacted.remove(&id);
         }
@@ -420,6 +441,18 @@ fn check_size(fragments: &[WatchMessage], bytes_max: usize) -> Result<(), Findin
             (current, revisions) = (revision, revisions + 1);
         }
         bytes += event.field_len();
+    }
+    Ok(())
+}
+
+/// Checks that a response that reaches beyond `backlog_end` has only the revision of its header.
+fn check_batching(fragments: &[WatchMessage], backlog_end: Revision) -> Result<(), Finding> {
+    let header = fragments[0].head().header.as_ref().map_or(0, |header| header.revision);
+    let first = fragments[0].events()[0].revision();
+    if header > backlog_end && first < header {
+        return Err(finding!("revisions {first} to {header} in one response")
+            .although(Source::State, "its watcher is up to date")
+            .about_revision(header));
     }
     Ok(())
 }

@@ -60,8 +60,6 @@ known! {
     /// Only for events from before the watcher was created or while it caught up. The headers of synced watchers are
     /// equal.
     HeaderOfHistory => "Header revision during catch-up";
-    /// Only with several members: the header has the last revision of the batch that is sent together.
-    HeaderOfBatch => "Event batching";
     /// Only the hash may differ, and only after a compaction.
     HashOfEmpty => "Hash of an empty history";
     /// Which of the two applicable errors is returned.
