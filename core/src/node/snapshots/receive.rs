@@ -23,7 +23,7 @@ use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
-use crate::node::snapshots::window::CHUNKS_IN_FLIGHT_MAX;
+use crate::node::snapshots::window::{CHUNKS_IN_FLIGHT_MIN, chunks_in_flight_max};
 use crate::node::store::Store;
 use crate::node::store::compression::Compression;
 use crate::node::store::recent_digests::RecentDigests;
@@ -38,9 +38,8 @@ use crate::types::{DiskOp, NodeId, Term, WriteId};
 /// timeout, because continuing is cheaper than restarting while the sender still has the snapshot.
 const IDLE_ELECTION_TIMEOUTS: u32 = send::IDLE_ELECTION_TIMEOUTS + 1;
 
-/// The maximum number of chunks that wait for the disk. It lets a full window arrive at once without stalling the
-/// sender.
-const CHUNKS_WAITING_MAX: usize = 2 * CHUNKS_IN_FLIGHT_MAX;
+/// The maximum number of chunks in one write. A write takes two round trips through the driver, whatever its size.
+const CHUNKS_PER_WRITE_MAX: usize = 8;
 
 /// The state of an incoming snapshot transfer.
 #[derive(Default)]
@@ -99,12 +98,14 @@ enum Stage {
 #[derive(Default)]
 struct Arriving {
     loader: Box<SnapshotLoader>,
+    /// The maximum number of chunks in flight.
+    window: usize,
     /// Chunks that arrived ahead of the next one that is needed.
     out_of_order: BTreeMap<u64, pb::SnapshotChunk>,
     /// Chunks that the sender has cut before a checksum.
     unverified: Vec<Bytes>,
-    /// Verified chunks that wait for the disk.
-    waiting: VecDeque<Bytes>,
+    /// Verified chunks that wait for the disk, in groups that end with a checksum.
+    waiting: VecDeque<Vec<Bytes>>,
 }
 
 impl Receiving {
@@ -125,14 +126,26 @@ impl Receiving {
 }
 
 impl Arriving {
+    /// The chunks that wait for the disk shrink the window, except for the first few.
     fn capacity(&self) -> usize {
-        (CHUNKS_WAITING_MAX - self.waiting.len()).min(CHUNKS_IN_FLIGHT_MAX)
+        let waiting: usize = self.waiting.iter().map(Vec::len).sum();
+        self.window.saturating_sub(waiting.saturating_sub(CHUNKS_IN_FLIGHT_MIN))
+    }
+
+    /// Takes the bytes of the next write.
+    fn take_write(&mut self) -> Option<Bytes> {
+        let mut chunks = self.waiting.pop_front()?;
+        while let Some(group) = self.waiting.pop_front_if(|group| chunks.len() + group.len() <= CHUNKS_PER_WRITE_MAX) {
+            chunks.extend(group);
+        }
+        Some(<[Bytes; 1]>::try_from(chunks).map_or_else(|chunks| chunks.concat().into(), |[whole]| whole))
     }
 }
 
 impl Stage {
     fn begun(ctx: &NodeContext) -> Stage {
-        Stage::Fetching(Arriving { loader: Box::new(SnapshotLoader::for_member(&ctx.config)), ..Arriving::default() })
+        let loader = Box::new(SnapshotLoader::for_member(&ctx.config));
+        Stage::Fetching(Arriving { loader, window: chunks_in_flight_max(&ctx.config), ..Arriving::default() })
     }
 
     /// Passes the loaded state to the driver to drop, since it may be large.
@@ -172,8 +185,7 @@ impl Fetch {
             arriving.loader.feed_shared(chunk.data.clone(), jobs)?;
             arriving.unverified.push(chunk.data);
             if arriving.loader.has_verified_all() {
-                let verified = <[Bytes; 1]>::try_from(std::mem::take(&mut arriving.unverified));
-                arriving.waiting.push_back(verified.map_or_else(|parts| parts.concat().into(), |[whole]| whole));
+                arriving.waiting.push_back(std::mem::take(&mut arriving.unverified));
             } else if chunk.last {
                 return Err(SnapshotError::Incomplete);
             }
@@ -184,11 +196,11 @@ impl Fetch {
         Ok(taken)
     }
 
-    /// Starts writing the next buffered chunk if the file is idle.
+    /// Starts writing the next buffered chunks if the file is idle.
     fn write_waiting(&mut self, log: &mut Log) {
         if self.file.is_idle()
             && let Stage::Fetching(arriving) = &mut self.stage
-            && let Some(chunk) = arriving.waiting.pop_front()
+            && let Some(chunk) = arriving.take_write()
         {
             self.file.push(chunk, &mut log.jobs, &mut log.disk);
         }
@@ -348,9 +360,8 @@ impl Snapshots {
                 self.receiving_abandon(log, out)
             };
         }
-        let expected = fetch.next..fetch.next + CHUNKS_IN_FLIGHT_MAX as u64;
         if let Stage::Fetching(arriving) = &mut fetch.stage
-            && expected.contains(&chunk.chunk)
+            && (fetch.next..fetch.next + arriving.window as u64).contains(&chunk.chunk)
         {
             arriving.out_of_order.insert(chunk.chunk, chunk);
             self.receiving_take(ctx, log, out);
@@ -565,18 +576,18 @@ mod tests {
             announced: Announced { from: NodeId(1), leads_in: Term(1), meta, message: Bytes::new() },
             next: 0,
             is_whole: false,
-            stage: Stage::Fetching(Arriving::default()),
+            stage: Stage::Fetching(Arriving { window: 4, ..Arriving::default() }),
             give_up_at: Instant::NEVER,
         };
         let mut take = |data: Bytes, last| {
             let Stage::Fetching(arriving) = &mut fetch.stage else { unreachable!() };
             arriving.out_of_order.insert(fetch.next, pb::SnapshotChunk { data, last, ..Default::default() });
             fetch.take_arrived(&mut Vec::new())?;
-            let Stage::Fetching(arriving) = &fetch.stage else { unreachable!() };
-            Ok(Vec::from(arriving.waiting.clone()))
+            let Stage::Fetching(arriving) = &mut fetch.stage else { unreachable!() };
+            Ok(arriving.take_write())
         };
-        assert_eq!(take(whole.slice(..5), false), Ok(vec![]));
-        assert_eq!(take(whole.slice(5..), false), Ok(vec![whole.clone()]));
+        assert_eq!(take(whole.slice(..5), false), Ok(None));
+        assert_eq!(take(whole.slice(5..), false), Ok(Some(whole.clone())));
         assert_eq!(take(whole.slice(..2), true), Err(SnapshotError::Incomplete));
     }
 }

@@ -14,7 +14,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
-use crate::node::snapshots::window::{Window, WindowAction};
+use crate::node::snapshots::window::{Window, WindowAction, chunks_in_flight_max};
 use crate::node::store::Store;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
@@ -128,7 +128,8 @@ impl Snapshots {
             attempt.until = until;
             return;
         }
-        match attempt.window.acknowledge(fetch.chunk, fetch.room, ctx.now, out) {
+        let capacity = fetch.room.min(chunks_in_flight_max(&ctx.config) as u32);
+        match attempt.window.acknowledge(fetch.chunk, capacity, ctx.now, out) {
             WindowAction::Overtaken => {}
             WindowAction::Send(numbers) => {
                 attempt.until = until;

@@ -1,5 +1,7 @@
-//! The sliding window of a snapshot transfer. Several chunks are in flight at once, so that throughput is not limited
-//! by the round-trip time. Their size follows the link's rate, so that heartbeats do not queue behind them for long.
+//! The sliding window of a snapshot transfer.
+//!
+//! Heartbeats queue behind the chunks, so the window holds only what keeps the link busy: four chunks, and twice the
+//! bandwidth-delay product. On a slow link the chunks shrink, too.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,12 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::config::NodeConfig;
 use crate::effect::{Effect, Garbage, Outputs};
 use crate::snapshot::SnapshotWriter;
 use crate::time::{Instant, nanos};
 
-/// The maximum number of chunks in flight to a follower, not counting resent ones. Raft messages queue behind them.
-pub(crate) const CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// This many chunks may always be in flight. One step sends no more, and neither does a window of release 0.4.0.
+pub(crate) const CHUNKS_IN_FLIGHT_MIN: usize = 4;
+
+/// With chunks of the default size this is 16 MiB, four times Linux's default limit on a socket's send buffer.
+const CHUNKS_IN_FLIGHT_MAX: usize = 64;
 
 /// The size of the chunks on a slow link, and at the start of a transfer.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
@@ -21,6 +27,12 @@ const CHUNK_BYTES_MIN: usize = 16 << 10;
 const DELAY_PARTS: u32 = 4;
 
 const NANOS_PER_S: u64 = 1_000_000_000;
+
+/// Returns the largest window, in chunks. It takes half as much memory as the log, whose budget follows the memory limit.
+pub(crate) fn chunks_in_flight_max(config: &NodeConfig) -> usize {
+    let chunks = config.log_bytes_max / 2 / config.checkpoint_chunk_bytes.max(1) as u64;
+    chunks.clamp(CHUNKS_IN_FLIGHT_MIN as u64, CHUNKS_IN_FLIGHT_MAX as u64) as usize
+}
 
 /// The buffered chunks of a snapshot, from the first unacknowledged one to one past the last that was sent.
 pub(crate) struct Window {
@@ -32,11 +44,13 @@ pub(crate) struct Window {
     made: VecDeque<Chunk>,
     /// The number of the first chunk in `made`.
     first: u64,
-    /// All chunks before this number have been sent.
+    /// All chunks before this number have been sent, and do not count as lost.
     sent: u64,
     election_timeout: Duration,
     /// The size to which further chunks are cut.
     chunk_bytes: usize,
+    /// The limit on the bytes in flight, once they exceed [`CHUNKS_IN_FLIGHT_MIN`] chunks.
+    flight_bytes: usize,
     /// The shortest time from sending a chunk to its acknowledgement.
     delay_min: Duration,
     /// The highest rate so far, which lost chunks do not affect. It is 0 before the first acknowledgement.
@@ -75,6 +89,7 @@ impl Window {
             sent: 0,
             election_timeout,
             chunk_bytes: CHUNK_BYTES_MIN,
+            flight_bytes: 0,
             delay_min: Duration::MAX,
             bytes_per_s_max: 0,
             progressed_at: now,
@@ -89,24 +104,32 @@ impl Window {
         if confirmed > self.made.len() as u64 {
             return WindowAction::Ahead;
         }
-        let capacity = (capacity as usize).min(CHUNKS_IN_FLIGHT_MAX);
+        let capacity = capacity as usize;
         let again = confirmed == 0 && self.sent > first;
         let newest = self.made.drain(..confirmed as usize).next_back();
         if let Some(Chunk { sent, .. }) = newest {
             self.progressed_at = now;
             // A follower with less capacity waits for its disk, which says nothing about the link.
-            if let Some((at, bytes)) = sent.filter(|_| capacity == CHUNKS_IN_FLIGHT_MAX) {
+            if let Some((at, bytes)) = sent
+                && capacity >= CHUNKS_IN_FLIGHT_MIN
+            {
                 self.adapt(bytes, now - at);
             }
         }
         self.first = first;
-        self.make(capacity + 1, out);
-        let end = first + capacity.min(self.made.len()) as u64;
+        if again && (now - self.progressed_at).saturating_sub(self.delay_min) >= self.election_timeout / 2 {
+            // A broken connection loses the whole window. Resending it chunk by chunk would take a timeout for each.
+            self.sent = self.sent.min(first + CHUNKS_IN_FLIGHT_MIN as u64);
+        }
         let begin = self.sent.max(first);
+        // Only progress lets the window grow.
+        let in_flight = if again { 0 } else { (begin - first) as usize };
+        let count = self.fill(capacity.min(in_flight + CHUNKS_IN_FLIGHT_MIN), out);
+        let end = first + count as u64;
         if begin < end {
             self.sent = end;
             let mut bytes = 0;
-            for chunk in self.made.iter_mut().take(capacity) {
+            for chunk in self.made.iter_mut().take(count) {
                 bytes += chunk.data.len();
                 chunk.sent.get_or_insert((now, bytes));
             }
@@ -127,14 +150,18 @@ impl Window {
         now - since >= wait.min(self.election_timeout / 2)
     }
 
-    /// Sizes the chunks for a link that has delivered `bytes` within `delay`.
+    /// Sizes the window and its chunks for a link that has delivered `bytes` within `delay`.
     fn adapt(&mut self, bytes: usize, delay: Duration) {
         let bytes_per_s = (bytes as u64).saturating_mul(NANOS_PER_S) / nanos(delay).max(1);
-        (self.delay_min, self.bytes_per_s_max) = (self.delay_min.min(delay), self.bytes_per_s_max.max(bytes_per_s));
+        self.delay_min = self.delay_min.min(delay);
+        self.bytes_per_s_max = self.bytes_per_s_max.max(bytes_per_s);
         let target = self.delay_min + self.election_timeout / DELAY_PARTS;
         let window_bytes = (bytes as u64).saturating_mul(nanos(target)) / nanos(delay).max(1);
-        let chunk_bytes = usize::try_from(window_bytes).unwrap_or(usize::MAX) / CHUNKS_IN_FLIGHT_MAX;
-        self.chunk_bytes = chunk_bytes.min(self.write_bytes).max(CHUNK_BYTES_MIN);
+        // The factor doubles the window in each round trip, until the link is full.
+        let link_bytes = 2 * (self.bytes_per_s_max.saturating_mul(nanos(self.delay_min)) / NANOS_PER_S);
+        let flight_bytes = window_bytes.min(link_bytes + (CHUNKS_IN_FLIGHT_MIN * self.write_bytes) as u64);
+        self.flight_bytes = usize::try_from(flight_bytes).unwrap_or(usize::MAX);
+        self.chunk_bytes = (self.flight_bytes / CHUNKS_IN_FLIGHT_MIN).min(self.write_bytes).max(CHUNK_BYTES_MIN);
     }
 
     /// Returns a chunk that [`WindowAction::Send`] named, and whether it is the last of the snapshot.
@@ -145,7 +172,23 @@ impl Window {
 
     /// Returns whether every chunk of the snapshot has been sent at least once.
     pub(crate) fn is_all_sent(&self) -> bool {
-        self.writer.is_none() && self.sent >= self.first + self.made.len() as u64
+        self.writer.is_none() && self.made.back().is_none_or(|last| last.sent.is_some())
+    }
+
+    /// Returns how many chunks may be in flight, at most `count_max`. Produces them and one more, which shows whether
+    /// the snapshot ends with them.
+    fn fill(&mut self, count_max: usize, out: &mut Outputs) -> usize {
+        let mut count = 0;
+        let mut bytes = 0;
+        loop {
+            self.make(count + 1, out);
+            let Some(chunk) = self.made.get(count) else { return count };
+            bytes += chunk.data.len();
+            if count == count_max || count >= CHUNKS_IN_FLIGHT_MIN && bytes > self.flight_bytes {
+                return count;
+            }
+            count += 1;
+        }
     }
 
     /// Produces chunks until `count` are buffered or the snapshot ends.
@@ -251,6 +294,80 @@ mod tests {
             assert!(expected.contains(&length), "{length} bytes at {bytes_per_ms} bytes/ms");
             assert_eq!(window.acknowledge(17, 4, now + Duration::from_secs(2), out), WindowAction::Send(17..18));
         }
+    }
+
+    /// Sends 40 MB over a link that loses what is in flight at `breaks_at_ms`. Returns the duration, and the longest
+    /// wait behind chunks, both in milliseconds.
+    fn transfer(bytes_per_us: u64, round_trip_ms: u64, capacity: u32, mut breaks_at_ms: u128) -> (u128, u128) {
+        let mut state = StateMachine::default();
+        for index in 1..=400 {
+            let put = pb::PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..Default::default() };
+            let put = pb::InternalRaftRequest { put: Some(put), ..Default::default() };
+            state.apply(LogIndex(index), &Command::from(put));
+        }
+        let meta = SnapshotMeta { index: state.applied(), ..Default::default() };
+        let writer = SnapshotWriter::new(state.view(), meta, ClusterId(0));
+        let start = Instant::default();
+        let mut window = Window::new(writer, 256 << 10, Duration::from_secs(1), start);
+        let mut now = start;
+        let mut link_free_at = start;
+        let mut wait_max = Duration::ZERO;
+        let mut in_flight = VecDeque::new();
+        let mut received = std::collections::BTreeSet::new();
+        let mut next = 0;
+        while !window.is_all_sent() || !window.made.is_empty() {
+            let WindowAction::Send(numbers) = window.acknowledge(next, capacity, now, &mut Outputs::default()) else {
+                panic!("the acknowledgements are in order");
+            };
+            assert!(numbers.clone().count() <= CHUNKS_IN_FLIGHT_MIN && numbers.end <= next + u64::from(capacity));
+            for number in numbers {
+                let takes = Duration::from_micros(window.chunk(number).0.len() as u64 / bytes_per_us);
+                link_free_at = link_free_at.max(now) + takes;
+                in_flight.push_back((link_free_at + Duration::from_millis(round_trip_ms), number));
+            }
+            wait_max = wait_max.max(link_free_at.since(now));
+            if (now - start).as_millis() >= breaks_at_ms {
+                breaks_at_ms = u128::MAX;
+                in_flight.clear();
+            }
+            // The follower asks again when it has the next chunk, or after a timeout.
+            let retry_at = now + Duration::from_millis(600);
+            while !received.contains(&next)
+                && let Some((at, number)) = in_flight.pop_front()
+            {
+                now = at;
+                received.insert(number);
+            }
+            if !received.contains(&next) {
+                now = now.max(retry_at);
+            }
+            while received.contains(&next) {
+                next += 1;
+            }
+        }
+        ((window.progressed_at - start).as_millis(), wait_max.as_millis())
+    }
+
+    #[test]
+    fn the_window_fills_a_long_link_if_the_follower_has_the_memory() {
+        let (small_ms, _) = transfer(125, 100, 4, u128::MAX);
+        let (large_ms, _) = transfer(125, 100, 64, u128::MAX);
+        assert!(small_ms > 3_000 && large_ms < 1_200, "{small_ms} and {large_ms} ms");
+    }
+
+    #[test]
+    fn a_large_window_delays_heartbeats_by_about_one_more_round_trip() {
+        for (bytes_per_us, round_trip_ms) in [(125, 1), (12, 1), (125, 30), (12, 60), (2, 100)] {
+            let (_, small_ms) = transfer(bytes_per_us, 0, 4, u128::MAX);
+            let (_, large_ms) = transfer(bytes_per_us, round_trip_ms, 64, u128::MAX);
+            assert!(large_ms <= small_ms + u128::from(round_trip_ms) * 5 / 4 + 2, "{small_ms} and {large_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_lost_window_does_not_take_a_timeout_for_each_chunk() {
+        let (took_ms, _) = transfer(125, 100, 64, 750);
+        assert!((2_000..7_000).contains(&took_ms), "{took_ms} ms");
     }
 
     #[test]
