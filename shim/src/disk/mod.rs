@@ -14,6 +14,7 @@ pub(crate) mod marks_link;
 pub(crate) mod own_directories;
 mod read_only;
 mod reclaim;
+mod sync_pace;
 pub mod wal_dir;
 mod wal_reserve;
 mod worker;

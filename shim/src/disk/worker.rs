@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError, DiskReply};
 
 use super::reclaim::SpaceReclaimer;
+use super::sync_pace::SyncPace;
 use super::{DataDir, wal_reserve};
 use crate::os::durable;
 use crate::os::fs::{File, OpenMode, fs};
@@ -17,18 +17,13 @@ use crate::os::host::Host;
 
 /// How many files a worker keeps open. Files with unsynced writes stay open beyond that.
 const OPEN_FILES_MAX: usize = 16;
-/// The range of the threshold at which a file's unsynced writes are fsynced early. One fsync of a large file would
-/// stall the fsyncs of all others.
-const UNSYNCED_BYTES: (u64, u64) = (256 << 10, 4 << 20);
-/// If an early fsync takes longer than this, the threshold grows: on a disk with slow fsyncs, frequent ones cost
-/// throughput.
-const SYNC_IS_SLOW: Duration = Duration::from_millis(20);
 
 struct Opened {
     file: File,
     contents: Contents,
     /// The bytes written since the last fsync.
     unsynced_bytes: u64,
+    pace: SyncPace,
 }
 
 /// Whether an open file has unsynced writes.
@@ -47,8 +42,6 @@ pub struct Worker {
     host: Host,
     dir: Arc<DataDir>,
     reclaimer: SpaceReclaimer,
-    /// The current threshold of unsynced bytes at which a file is fsynced early.
-    unsynced_bytes_max: u64,
     opened: BTreeMap<FileName, Opened>,
     /// The size of the allocation that found the disk full, until one at least as large succeeds.
     lacked_bytes: Option<u64>,
@@ -57,8 +50,7 @@ pub struct Worker {
 impl Worker {
     /// Creates a worker for `dir` with no open files.
     pub fn new(host: Host, dir: Arc<DataDir>, reclaimer: SpaceReclaimer) -> Worker {
-        let (unsynced_bytes_max, _) = UNSYNCED_BYTES;
-        Worker { host, dir, reclaimer, unsynced_bytes_max, opened: BTreeMap::new(), lacked_bytes: None }
+        Worker { host, dir, reclaimer, opened: BTreeMap::new(), lacked_bytes: None }
     }
 
     /// Performs one disk action, blocking until it is done.
@@ -148,18 +140,15 @@ impl Worker {
     }
 
     fn append(&mut self, name: &FileName, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let (begun, unsynced_bytes_max) = (self.host.now(), self.unsynced_bytes_max);
         let opened = self.open(name)?;
         opened.contents = Contents::Written;
         opened.file.write_all_at(bytes, offset)?;
         opened.unsynced_bytes += bytes.len() as u64;
-        if opened.unsynced_bytes >= unsynced_bytes_max {
-            opened.file.sync_data()?;
-            (opened.unsynced_bytes, opened.contents) = (0, Contents::Synced);
-            let (least, most) = UNSYNCED_BYTES;
-            let is_slow = self.host.now() - begun > SYNC_IS_SLOW;
-            let fitting = if is_slow { unsynced_bytes_max * 2 } else { unsynced_bytes_max / 2 };
-            self.unsynced_bytes_max = fitting.clamp(least, most);
+        if opened.unsynced_bytes >= opened.pace.interval_bytes {
+            let begun = self.host.now();
+            self.sync(name)?;
+            let took = self.host.now() - begun;
+            self.open(name)?.pace.record(took);
         }
         Ok(())
     }
@@ -215,7 +204,8 @@ impl Worker {
             // Keep files with unsynced writes open: after a close, a writeback error might never be reported.
             self.opened.retain(|_, opened| opened.contents == Contents::Written);
         }
-        self.opened.insert(name, Opened { file, contents: Contents::Unknown, unsynced_bytes: 0 });
+        self.opened
+            .insert(name, Opened { file, contents: Contents::Unknown, unsynced_bytes: 0, pace: SyncPace::new() });
     }
 }
 
