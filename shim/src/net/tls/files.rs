@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, NamedGroup, ServerConfig};
 
 use super::TlsError;
 use super::verifier::{TrustedCas, Verifier};
@@ -105,8 +105,8 @@ impl Contents {
 /// The rustls configurations built from the TLS files.
 #[derive(Clone)]
 pub struct Loaded {
-    /// The configuration for incoming connections, if a certificate is configured.
-    pub server: Option<Arc<ServerConfig>>,
+    /// The configurations for incoming connections, one for each key exchange group. Empty without a certificate.
+    servers: Vec<(NamedGroup, Arc<ServerConfig>)>,
     /// The configuration for outgoing connections.
     pub client: Arc<ClientConfig>,
 }
@@ -115,7 +115,6 @@ impl Loaded {
     /// Builds the configurations. Every configured file must have been loaded into `contents` at least once.
     pub fn new(config: &TlsConfig, contents: &Contents) -> Result<Loaded, TlsError> {
         let provider = Arc::new(CryptoProvider { cipher_suites: config.suites.all.clone(), ..provider() });
-        let (identity, client_identity) = (contents.identity.clone(), contents.client_identity.clone());
         let verifier = Arc::new(contents.verifier(config));
         let versions = config.versions.all();
         let unfit = |why: rustls::Error| TlsError { flag: "cipher-suites", what: why.to_string() };
@@ -123,22 +122,33 @@ impl Loaded {
         let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(WallClock))
             .with_protocol_versions(&versions);
         let client = client.map_err(unfit)?.dangerous().with_custom_certificate_verifier(verifier.clone());
-        let mut client = match client_identity.or(identity.clone()) {
+        let mut client = match contents.client_identity.clone().or(contents.identity.clone()) {
             Some(identity) => client.with_client_cert_resolver(identity),
             None => client.with_no_client_auth(),
         };
         client.resumption = Resumption::disabled();
 
-        let server = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
-        let server = server.with_protocol_versions(&versions).map_err(unfit)?;
-        let server = identity.map(|identity| {
-            let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(identity);
+        let mut servers = Vec::new();
+        for group in &provider.kx_groups {
+            let Some(identity) = contents.identity.clone() else { break };
+            let provider = CryptoProvider { kx_groups: vec![*group], ..CryptoProvider::clone(&provider) };
+            let server = ServerConfig::builder_with_details(provider.into(), Arc::new(WallClock));
+            let server = server.with_protocol_versions(&versions).map_err(unfit)?;
+            let mut server = server.with_client_cert_verifier(verifier.clone()).with_cert_resolver(identity);
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
-            Arc::new(server)
-        });
-        Ok(Loaded { server, client: Arc::new(client) })
+            servers.push((group.name(), Arc::new(server)));
+        }
+        Ok(Loaded { servers, client: Arc::new(client) })
+    }
+
+    /// Returns the configuration for the first of a client's groups that is supported, for which it will have sent a
+    /// key share. Given several groups, rustls ignores both sides' order, and asks for a second hello with P-384.
+    pub fn server_for(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
+        let chosen = offered.iter().find_map(|wanted| self.servers.iter().find(|(group, _)| group == wanted));
+        let (_, server) = chosen.or(self.servers.first()).expect("checked: a port with TLS has a certificate");
+        Arc::clone(server)
     }
 }
 

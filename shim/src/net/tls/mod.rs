@@ -19,7 +19,7 @@ use bytes::Bytes;
 use detcd_wire::Peer;
 use rustls::pki_types::ServerName;
 use tokio::sync::Mutex;
-use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 use tokio_util::either::Either;
 
 pub(crate) use self::certificate::common_name;
@@ -131,11 +131,13 @@ impl Tls {
         address: Option<SocketAddr>,
         preferred: Http,
     ) -> io::Result<(server::TlsStream<Stream>, Peer)> {
-        let mut server = self.current().await.server.expect("checked: a port with TLS has a certificate");
+        let loaded = self.current().await;
+        let hello = LazyConfigAcceptor::new(Default::default(), stream).await.map_err(describe_error)?;
+        let mut server = loaded.server_for(hello.client_hello().named_groups().unwrap_or_default());
         if preferred == Http::One {
             Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|name| name == b"h2");
         }
-        let stream = verifier::with_cause(TlsAcceptor::from(server).accept(stream)).await.map_err(describe_error)?;
+        let stream = verifier::with_cause(hello.into_stream(server)).await.map_err(describe_error)?;
         let identity = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = identity.map(|first| Bytes::copy_from_slice(first));
         if let (Some(certificate), Some(from), true) = (&certificate, address, self.config.checks_client_san) {
@@ -205,6 +207,35 @@ mod tests {
     use rustix::fs::{CWD, Mode, mkfifoat};
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_key_share_of_the_first_hello_is_used_whatever_else_the_client_supports() {
+        let folder = tempfile::tempdir().unwrap();
+        let own = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
+        let file = |flag, text: String| {
+            std::fs::write(folder.path().join(flag), text).unwrap();
+            FlagFile { flag, path: folder.path().join(flag) }
+        };
+        let certificate = file("cert-file", own.cert.pem());
+        let identity = Some(Pair { certificate, key: file("key-file", own.signing_key.serialize_pem()) });
+        let tls = Tls::new(Host::start(), TlsConfig { identity, ..TlsConfig::default() }).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+        for first in 0..provider().kx_groups.len() {
+            let mut provider = provider();
+            provider.kx_groups.rotate_left(first);
+            let client = rustls::ClientConfig::builder_with_provider(provider.into());
+            let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots.clone());
+            let connector = TlsConnector::from(Arc::new(client.with_no_client_auth()));
+            let (near, far) = tokio::net::UnixStream::pair().unwrap();
+            let (connected, _accepted) = tokio::join!(
+                biased;
+                connector.connect("localhost".try_into().unwrap(), near),
+                tls.accept(Stream::Right(Either::Left(far)), None, Http::Two)
+            );
+            assert_eq!(connected.unwrap().get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        }
+    }
 
     /// Reading a FIFO blocks until it is written, which a task on the same thread does here.
     #[tokio::test]
