@@ -54,7 +54,7 @@ pub use released::*;
 #[doc(hidden)]
 pub mod usual_limits {
     pub use crate::driver::budgets::{
-        CONNECTION_BYTES_MAX as MEMORY_BYTES_MAX, CONNECTION_BYTES_MAX as TEXT_BYTES_MAX,
+        CONNECTION_BYTES_DEFAULT as MEMORY_BYTES_MAX, CONNECTION_BYTES_DEFAULT as TEXT_BYTES_MAX,
     };
     pub use crate::driver::calls::CHUNKED_RANGES_MAX;
     pub use crate::grpc::SHORT_BYTES_MAX;

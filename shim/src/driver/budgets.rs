@@ -3,14 +3,15 @@
 use crate::os::environment::Limit;
 use crate::os::host::Host;
 
-/// The largest budget of the client connections, and of the gateway's JSON.
-pub const CONNECTION_BYTES_MAX: usize = 512 << 20;
-/// The largest budget of waiting requests, and of the credit of watch streams.
-pub(super) const QUEUE_BYTES_MAX: usize = 128 << 20;
+/// The budget of the client connections, and of the gateway's JSON, if no memory limit is known.
+pub const CONNECTION_BYTES_DEFAULT: usize = 512 << 20;
+/// More credit would not make watch streams faster.
+const WATCH_CREDIT_BYTES_MAX: usize = 128 << 20;
 /// About twice the memory of an idle watch stream.
-const BYTES_PER_WATCH_STREAM: usize = 8 << 10;
+const BYTES_PER_WATCH_STREAM: u64 = 8 << 10;
+const WATCH_STREAMS_MAX: u64 = 1 << 28;
 /// The limit that is assumed if there is none.
-const UNLIMITED_BYTES: u64 = 128 << 30;
+const ASSUMED_LIMIT_BYTES: u64 = 8 * CONNECTION_BYTES_DEFAULT as u64;
 
 /// What a member may hold for its clients and followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +31,16 @@ pub struct Budgets {
 impl Budgets {
     /// Divides the limit. Each budget for requests holds a few of the largest size, however small the limit is.
     pub fn of(host: &Host, limit_bytes: Option<u64>, message_bytes_max: usize) -> Budgets {
-        let limit_bytes = limit_bytes.unwrap_or(UNLIMITED_BYTES);
+        let streams = limit_bytes.map_or(WATCH_STREAMS_MAX, |bytes| bytes / BYTES_PER_WATCH_STREAM);
+        let limit_bytes = limit_bytes.unwrap_or(ASSUMED_LIMIT_BYTES);
         let share = |parts: usize| usize::try_from(limit_bytes / parts as u64).unwrap_or(usize::MAX);
-        let bounded = |parts, bytes_max: usize| share(parts).max(4 * message_bytes_max).min(bytes_max);
+        let for_requests = |parts| share(parts).max(4 * message_bytes_max);
         Budgets {
             log_bytes: share(16).max(1 << 20) as u64,
-            connection_bytes: host.limit(Limit::ConnectionMemory, bounded(8, CONNECTION_BYTES_MAX)),
-            queue_bytes: bounded(16, QUEUE_BYTES_MAX),
-            watch_credit_bytes: share(32).clamp(1 << 20, QUEUE_BYTES_MAX) as u64,
-            watch_streams: host.limit(Limit::WatchStreams, share(BYTES_PER_WATCH_STREAM).clamp(1 << 10, 1 << 28)),
+            connection_bytes: host.limit(Limit::ConnectionMemory, for_requests(8)),
+            queue_bytes: for_requests(16),
+            watch_credit_bytes: share(32).clamp(1 << 20, WATCH_CREDIT_BYTES_MAX) as u64,
+            watch_streams: host.limit(Limit::WatchStreams, streams.clamp(1 << 10, WATCH_STREAMS_MAX) as usize),
         }
     }
 }
@@ -46,6 +48,12 @@ impl Budgets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_machine_holds_a_thousand_large_requests() {
+        let budgets = Budgets::of(&Host::start(), Some(16 << 30), 2 << 20);
+        assert!(budgets.connection_bytes.min(budgets.queue_bytes) >= 1_000 << 20, "{budgets:?}");
+    }
 
     #[test]
     fn the_budgets_together_stay_below_half_of_the_limit() {

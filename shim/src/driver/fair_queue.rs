@@ -20,7 +20,6 @@ use detcd_core::{Instant, MemoryUse};
 use prost::Message;
 
 use self::window::Window;
-use super::budgets::QUEUE_BYTES_MAX;
 
 /// Waiting requests never take the use of memory beyond this share of the limit, except within their own budget.
 const SPARE_BELOW_PERCENT: u64 = 70;
@@ -245,7 +244,7 @@ impl<T> FairQueue<T> {
     pub fn set_memory(&mut self, memory: MemoryUse) {
         let others = memory.used_bytes.saturating_sub(self.bytes as u64);
         let free = memory.share_bytes(SPARE_BELOW_PERCENT).saturating_sub(others);
-        self.spare_bytes = (free / 2).min(QUEUE_BYTES_MAX as u64) as usize;
+        self.spare_bytes = usize::try_from(free / 2).unwrap_or(usize::MAX);
     }
 
     /// Opens the window fully while puts wait in the node for the quota. They take no CPU, and deletions must pass.

@@ -244,7 +244,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::driver::budgets::CONNECTION_BYTES_MAX as TEXT_BYTES_MAX;
+    use crate::driver::budgets::CONNECTION_BYTES_DEFAULT as TEXT_BYTES_MAX;
     use crate::driver::fake_node::FakeNode;
 
     const ANSWER_BYTES: usize = 1 << 20;
