@@ -38,6 +38,8 @@ mod key_range;
 pub mod locks;
 pub mod log;
 mod mark;
+#[doc(hidden)]
+pub mod memory_probe;
 mod node;
 mod node_status;
 #[doc(hidden)]

@@ -43,7 +43,7 @@ const FLOORS: [&[&str]; 10] = [
     &["config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
     &["contract", "peer"],
     &["accounts", "input", "state_machine"],
-    &["activity", "job", "watch_message"],
+    &["activity", "job", "memory_probe", "watch_message"],
     &["effect"],
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],
