@@ -205,7 +205,7 @@ pub struct ShrinkArgs {
     /// Stop after this time, or on Ctrl-C, and keep the smallest failing run found so far
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub for_time: Duration,
-    /// Number of candidate runs to simulate in parallel (default: the number of CPUs)
+    /// Number of candidate runs to simulate in parallel (default: one for each CPU and 512 MiB of memory)
     #[arg(long, value_name = "N", value_parser = parse_jobs)]
     pub jobs: Option<usize>,
     /// Print the result as one JSON object

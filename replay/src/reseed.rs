@@ -17,7 +17,7 @@ use crate::origin::{Simulated, warn};
 /// How often the wait for a run checks the time limit and Ctrl-C.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Runs the simulation once for each `--reseed` seed, on all CPUs, and prints the number of failures and the first
+/// Runs the simulation once for each `--reseed` seed, in parallel, and prints the number of failures and the first
 /// failure for each checker. Without `--reseed`, runs it once and prints the verdict. Returns the exit status of the
 /// most severe verdict.
 ///
@@ -41,7 +41,7 @@ pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     Ok(failed.values().map(|ending| ending.kind).max().unwrap_or_default().exit_status())
 }
 
-/// Reseeds the run at the time `at` with each of `seeds`, on all CPUs. Returns the violations by seed, or `None` as
+/// Reseeds the run at the time `at` with each of `seeds`, in parallel. Returns the violations by seed, or `None` as
 /// soon as `is_over`. The threads are detached, because a bug may make a run go on for ever.
 pub(crate) fn failures(
     run: &Simulated,
@@ -49,7 +49,7 @@ pub(crate) fn failures(
     seeds: Range<u64>,
     is_over: &dyn Fn() -> bool,
 ) -> Option<BTreeMap<u64, Ending>> {
-    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+    let jobs = detcd_scenarios::jobs::default_jobs();
     let (sender, endings) = mpsc::channel();
     for job in (0..jobs).take_while(|_| !is_over()) {
         let (run, sender, mut seeds) = (run.clone(), sender.clone(), seeds.clone().skip(job).step_by(jobs));

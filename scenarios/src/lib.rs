@@ -28,6 +28,8 @@ pub mod failure;
 #[doc(hidden)]
 pub mod interrupt;
 #[doc(hidden)]
+pub mod jobs;
+#[doc(hidden)]
 pub mod output_file;
 mod released;
 mod sibling;

@@ -112,7 +112,7 @@ fn begin(Simulated { source, seed, options, .. }: &Simulated, time: Duration, jo
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed}  {msg}").expect("the template is right"));
     bar.enable_steady_tick(Duration::from_millis(200));
-    let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let jobs = jobs.unwrap_or_else(detcd_scenarios::jobs::default_jobs);
     Search {
         best: Case::drawn(&source.scenario, *seed, options),
         report,

@@ -37,7 +37,7 @@ struct Cli {
     /// First seed of each search (default: random)
     #[arg(long, value_name = "N", conflicts_with = "resume")]
     seed: Option<u64>,
-    /// Number of runs to execute in parallel (default: number of CPUs)
+    /// Number of runs to execute in parallel (default: one for each CPU and 512 MiB of memory)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     jobs: Option<u64>,
     /// Plant this patch file instead of the known bugs; any checker may catch it. Paths under raft/ refer to raft-rs

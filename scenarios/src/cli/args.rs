@@ -92,7 +92,7 @@ pub struct CrashPointsArgs {
     /// spaced sample
     #[arg(long, value_name = "RUNS", default_value_t = 1_000, value_parser = parse_runs, allow_hyphen_values = true)]
     pub max: usize,
-    /// Number of runs to execute in parallel (default: number of CPUs)
+    /// Number of runs to execute in parallel (default: one for each CPU and 512 MiB of memory)
     #[arg(long, value_name = "N", value_parser = parse_jobs, allow_hyphen_values = true)]
     pub jobs: Option<usize>,
     /// Print the summary as one JSON object
@@ -122,7 +122,7 @@ pub struct SweepArgs {
     /// Print one line of JSON for each variant
     #[arg(long)]
     pub json: bool,
-    /// Number of runs to execute in parallel (default: number of CPUs)
+    /// Number of runs to execute in parallel (default: one for each CPU and 512 MiB of memory)
     #[arg(long, value_name = "N", value_parser = parse_jobs, allow_hyphen_values = true)]
     pub jobs: Option<usize>,
     /// Directory for the failure files from which detcd-replay reproduces failed runs
@@ -254,7 +254,7 @@ pub struct RunArgs {
     /// Stop starting new runs after this much wall-clock time, such as 500ms, 60s, 10m or 2h
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub for_time: Option<Duration>,
-    /// Number of runs to execute in parallel (default: number of CPUs)
+    /// Number of runs to execute in parallel (default: one for each CPU and 512 MiB of memory)
     #[arg(long, value_name = "N", value_parser = parse_jobs, allow_hyphen_values = true)]
     pub jobs: Option<usize>,
     /// Split the seeds into N shards, for example one per machine, and run only shard I (from 1 to N)

@@ -5,7 +5,6 @@
 //! message.
 
 use std::io::{self, Write};
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use detcd_sim::disk::{Image, images};
@@ -131,13 +130,12 @@ fn run_sweep(source: &Source, args: &CrashPointsArgs, sweep: &Sweep, out: &Path)
             let _ = writeln!(io::stderr(), "{notice}");
         }
     };
-    let cores = || std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let plan = Plan {
         scenarios: 1,
         seeds: Seeds::Range(SeedRange { start: 0, end: sweep.points.len() as u64 }),
         shard: Shard::WHOLE,
         for_time: None,
-        jobs: args.jobs.unwrap_or_else(cores),
+        jobs: args.jobs.unwrap_or_else(crate::jobs::default_jobs),
         begin: 0,
     };
     plan.execute(strike, collect);

@@ -137,7 +137,6 @@ fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, Us
         None => Seeds::From(seed),
     };
     let named = args.seed.map(one).or_else(|| args.seeds.map(Seeds::Range));
-    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let (mut seeds, mut shard) = (named.unwrap_or_else(|| Seeds::From(fresh_seed())), args.shard);
     if let Some(head) = past.head() {
         if named.is_some_and(|named| named != head.seeds())
@@ -156,7 +155,7 @@ fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, Us
         seeds,
         shard: shard.unwrap_or(Shard::WHOLE),
         for_time,
-        jobs: args.jobs.unwrap_or_else(cores),
+        jobs: args.jobs.unwrap_or_else(crate::jobs::default_jobs),
         begin: past.runs().count() as u64,
     };
     if plan.runs() == Some(0) {

@@ -42,7 +42,7 @@ pub struct Hunt {
     pub until_first: bool,
     /// The first seed.
     pub seed: u64,
-    /// The number of parallel runs, or `None` for the number of CPUs.
+    /// The number of parallel runs, or `None` for the default.
     pub jobs: Option<u64>,
 }
 

@@ -51,7 +51,7 @@ pub fn sweep(args: &SweepArgs, mut to: impl Write) -> Result<u8, UsageError> {
 
 /// Runs all variants on all seeds, prints the first failure of each, and returns the worst verdict.
 fn run(args: &SweepArgs, variants: &mut [Variant]) -> Verdict {
-    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let jobs = args.jobs.unwrap_or_else(crate::jobs::default_jobs);
     let seeds = Seeds::Range(args.seeds);
     let plan = Plan { scenarios: variants.len(), seeds, shard: Shard::WHOLE, for_time: None, jobs, begin: 0 };
     let sources: Vec<_> = variants.iter().map(|variant| variant.source.clone()).collect();
