@@ -17,16 +17,15 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use super::Error;
-use super::draw::{Call, Group, OPEN_LOOP_MS, WatchOption, Watchers};
+use super::draw::{Call, Group, KEYS, OPEN_LOOP_MS, PAGE_KEYS, WatchOption, Watchers};
 use crate::operation::put;
 
 /// All keys begin with this, which is `c2hh` in base64.
 const PREFIX: &str = "sha";
 const PREFIX_END: &str = "shb";
-const KEYS: usize = 1_000;
 /// The keys of a group that exist from the start.
 const STORED_KEYS: usize = 10;
 const LEASES_PER_STREAM: usize = 100;
@@ -131,12 +130,48 @@ impl Client {
                 let request = pb::DeleteRangeRequest { key: stored, prev_kv: true, ..Default::default() };
                 self.kv().delete_range(self.request(request)).await.map(drop)
             }
+            Call::PagedList => self.list_in_pages(group).await,
             Call::Get | Call::List => {
                 let range_end = if call == Call::List { key(group, KEYS) } else { Bytes::new() };
                 let request = pb::RangeRequest { key: stored, range_end, ..Default::default() };
                 self.kv().range(self.request(request)).await.map(drop)
             }
         }
+    }
+
+    async fn list_in_pages(&self, group: usize) -> Result<(), Status> {
+        let mut page = pb::RangeRequest { range_end: key(group, KEYS), limit: PAGE_KEYS as i64, ..Default::default() };
+        for first in (0..KEYS).step_by(PAGE_KEYS) {
+            page.key = key(group, first);
+            let response = match self.kv().range(self.request(page.clone())).await {
+                // The load's compaction has overtaken the list.
+                Err(error) if error.code() == Code::OutOfRange && error.message().ends_with("compacted") => break,
+                result => result?.into_inner(),
+            };
+            if first == 0 {
+                page.revision = response.header.unwrap_or_default().revision;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes `count` keys that nobody watches, each in a log entry of its own.
+    pub async fn fill(&self, count: usize, value_bytes: usize) {
+        const PIPELINE: usize = 1_000;
+        let value = value(value_bytes);
+        let write = async move |client: Client, first: usize, value: Bytes| {
+            for number in (first..count).step_by(PIPELINE) {
+                let request = client.request(put(format!("fill/{number}").into(), value.clone()));
+                client.count("fill", client.kv().put(request).await);
+            }
+        };
+        let mut writers = JoinSet::new();
+        for first in 0..PIPELINE {
+            let client = self.clone();
+            let value = value.clone();
+            writers.spawn(async move { write(client, first, value).await });
+        }
+        writers.join_all().await;
     }
 
     async fn gateway_put(&self, number: usize, value: &[u8]) -> Result<(), Status> {
@@ -229,16 +264,18 @@ pub async fn prepare(users: &[Client], number: usize, group: Group) -> Result<im
         clients.push(Client { channel: Client::connect(user.port).await?.channel, ..user.clone() });
     }
     let value = value(group.value_bytes);
-    if matches!(group.call, Call::IgnoreValue | Call::Delete | Call::Get | Call::List) {
-        let store = async move |client: Client, at, value: Bytes| client.call(Call::Put, number, at, &value).await;
-        let mut stores = JoinSet::new();
-        for at in 0..STORED_KEYS {
-            let client = clients[0].clone();
-            let value = value.clone();
-            stores.spawn(async move { store(client, at, value).await });
-        }
-        stores.join_all().await.into_iter().collect::<Result<(), _>>()?;
+    let (store, count) = match group.call {
+        Call::IgnoreValue | Call::Delete | Call::Get | Call::List => (Call::Put, STORED_KEYS),
+        Call::PagedList => (Call::Txn { puts: PAGE_KEYS }, KEYS / PAGE_KEYS),
+        Call::Put | Call::GatewayPut | Call::Txn { .. } => (Call::Put, 0),
+    };
+    let mut stores = JoinSet::new();
+    for at in 0..count {
+        let client = clients[0].clone();
+        let value = value.clone();
+        stores.spawn(async move { client.call(store, number, at, &value).await });
     }
+    stores.join_all().await.into_iter().collect::<Result<(), _>>()?;
     Ok(async move {
         let workers = group.pipeline.map_or(group.calls, |depth| depth * group.connections);
         let mut tasks = JoinSet::new();

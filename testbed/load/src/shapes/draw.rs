@@ -1,4 +1,4 @@
-//! Draws a load from a seed. The amount of work is fixed, so that two servers' CPU times can be compared.
+//! Draws a load and a machine from a seed. The amount of work is fixed, so that two servers' CPU times can be compared.
 
 use detcd_core::seed::draw_below;
 
@@ -8,13 +8,16 @@ const BYTES_MAX: usize = 24 << 20;
 /// The watchers get at most this many events and bytes.
 const EVENTS_MAX: usize = 400_000;
 const EVENT_BYTES_MAX: usize = 200 << 20;
+/// The number of keys that a group uses.
+pub const KEYS: usize = 1_000;
+pub const PAGE_KEYS: usize = 125;
 /// The duration of an open loop.
 pub const OPEN_LOOP_MS: usize = 1_500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
     pub members: usize,
-    pub disk: Disk,
+    pub machine: Machine,
     /// With 0, authentication is off.
     pub users: usize,
     pub groups: Vec<Group>,
@@ -22,6 +25,17 @@ pub struct Load {
     pub leases: usize,
     pub watchers: Watchers,
     pub event: Option<Event>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Machine {
+    /// The number of CPUs that the servers are told of.
+    pub cpus: usize,
+    /// Only detcd acts on it.
+    pub memory_limit_mib: Option<u64>,
+    /// The round trip between members.
+    pub round_trip_ms: usize,
+    pub disk: Disk,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +54,8 @@ pub enum Event {
     Compaction,
     /// The leader gets SIGTERM.
     Election,
+    /// A follower returns, and needs a snapshot.
+    Snapshot,
 }
 
 /// Clients that make the same kind of call.
@@ -57,11 +73,15 @@ pub struct Group {
 pub enum Call {
     Put,
     GatewayPut,
-    Txn { puts: usize },
+    Txn {
+        puts: usize,
+    },
     IgnoreValue,
     Delete,
     Get,
     List,
+    /// All keys of the group, in pages at one revision.
+    PagedList,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +121,7 @@ impl Call {
         match self {
             Call::Txn { puts } => puts,
             Call::List => 10,
+            Call::PagedList => PAGE_KEYS,
             _ => 1,
         }
     }
@@ -110,28 +131,50 @@ impl Load {
     pub fn of(seed: u64) -> Load {
         let draws = &mut Draws { seed, count: 0 };
         let members = draws.pick(&[1, 3]);
-        let slow = |delay_ms, every| Disk::Slow { delay_ms, every };
-        let disk = draws.pick(&[slow(20, 1), slow(100, 5), slow(300, 2)]);
-        let disk = draws.pick(&[Disk::Fast, Disk::Fast, disk]);
-        let groups: Vec<Group> = (0..draws.pick(&[1, 2, 3])).map(|_| Group::draw(draws, disk)).collect();
+        let machine = Machine::draw(draws, members);
+        let groups: Vec<Group> = (0..draws.pick(&[1, 2, 3])).map(|_| Group::draw(draws, machine)).collect();
+        let compaction = Some(Event::Compaction);
         let election = (members > 1).then_some(Event::Election);
+        let snapshot = (members > 1).then_some(Event::Snapshot);
         Load {
             members,
-            disk,
-            users: if disk == Disk::Fast { draws.pick(&[0, 0, 0, 1, 4]) } else { 0 },
+            machine,
+            users: if machine.write_ms() < 10 { draws.pick(&[0, 0, 0, 1, 4]) } else { 0 },
             leases: draws.pick(&[0, 0, 0, 100, 4_000]),
             watchers: Watchers::draw(draws, &groups),
-            event: draws.pick(&[None, None, None, None, Some(Event::Compaction), Some(Event::Compaction), election]),
+            event: draws.pick(&[None, None, None, compaction, compaction, election, snapshot, snapshot]),
             groups,
         }
     }
 }
 
+impl Machine {
+    fn draw(draws: &mut Draws, members: usize) -> Machine {
+        let slow = |delay_ms, every| Disk::Slow { delay_ms, every };
+        let disk = draws.pick(&[slow(20, 1), slow(100, 5), slow(300, 2)]);
+        Machine {
+            disk: draws.pick(&[Disk::Fast, Disk::Fast, disk]),
+            cpus: draws.pick(&[2, 2, 4, 8, 64]),
+            memory_limit_mib: draws.pick(&[None, None, Some(512), Some(1_024), Some(2_048)]),
+            round_trip_ms: if members > 1 { draws.pick(&[0, 0, 2, 30, 100]) } else { 0 },
+        }
+    }
+
+    /// Returns about how much longer a write through a follower takes on this machine.
+    fn write_ms(self) -> usize {
+        let fsync_ms = match self.disk {
+            Disk::Fast => 0,
+            Disk::Slow { delay_ms, every } => delay_ms / every,
+        };
+        fsync_ms + self.round_trip_ms
+    }
+}
+
 impl Group {
-    fn draw(draws: &mut Draws, disk: Disk) -> Group {
-        use Call::{Delete, GatewayPut, Get, IgnoreValue, List, Put, Txn};
+    fn draw(draws: &mut Draws, machine: Machine) -> Group {
+        use Call::{Delete, GatewayPut, Get, IgnoreValue, List, PagedList, Put, Txn};
         let txn = Txn { puts: draws.pick(&[10, 100]) };
-        let call = draws.pick(&[Put, Put, Put, txn, txn, GatewayPut, IgnoreValue, Delete, Get, List]);
+        let call = draws.pick(&[Put, Put, Put, txn, txn, GatewayPut, IgnoreValue, Delete, Get, List, PagedList]);
         let value_bytes = draws.pick(&[8, 256, 1_000, 10_000, 10_000, 100_000, 1_000_000]).min(1_000_000 / call.keys());
         // Each call of the gateway has a connection of its own.
         let calls_max = if call == GatewayPut { 400 } else { 4_000 };
@@ -139,10 +182,8 @@ impl Group {
         let connections = draws.pick(&[1, 1, 10, 200]).min(calls_max);
         let pipeline = draws.pick(&[None, None, Some(1), Some(8), Some(500), Some(4_000)]);
         let pipeline = pipeline.map(|depth: usize| depth.min(calls_max / connections));
-        let rounds = match disk {
-            Disk::Fast => 100,
-            Disk::Slow { delay_ms, every } => 500 * every / delay_ms,
-        };
+        let requests = if call == PagedList { KEYS / PAGE_KEYS } else { 1 };
+        let rounds = (500 / machine.write_ms().max(5)).div_ceil(requests);
         let calls = pipeline.map_or(calls_max, |depth| calls_max.min(connections * depth * rounds));
         Group { call, value_bytes, connections, pipeline, calls }
     }
@@ -153,7 +194,7 @@ impl Watchers {
         use WatchOption::*;
         let option =
             draws.pick(&[Prefix, OneKey, NoPut, NoDelete, PrevKv, Fragment, ProgressNotify, FromStart, FromFuture]);
-        let keys = |group: &Group| group.calls * group.call.keys();
+        let keys = |group: &Group| if group.call == Call::PagedList { KEYS } else { group.calls * group.call.keys() };
         let events: usize = groups.iter().map(keys).sum();
         let bytes: usize = groups.iter().map(|group| keys(group) * group.value_bytes).sum();
         let count_max = match option {

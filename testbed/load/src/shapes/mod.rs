@@ -1,8 +1,9 @@
-//! `detcd-load shapes`: runs loads that are drawn from seeds on detcd and on etcd. It is a fault if detcd returns an
-//! error where etcd returns none, or takes more CPU time, in two runs in a row.
+//! `detcd-load shapes`: runs loads and machines that are drawn from seeds on detcd and on etcd. It is a fault if detcd
+//! returns an error where etcd returns none, or takes more CPU time or far more memory, in two runs in a row.
 
 mod clients;
 mod draw;
+mod machine;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,9 @@ use detcd_harness::cluster::{Cluster, ClusterOptions};
 use tokio::task::JoinSet;
 
 use self::clients::{Client, Errors};
-use self::draw::{Disk, Event, Load};
+use self::draw::{Event, Load};
 use crate::CpuMeter;
+use crate::memory::Memory;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -25,6 +27,11 @@ const EVENT_DELAY: Duration = Duration::from_millis(300);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The kernel counts a member's user and system time in ticks of 10 ms.
 const CPU_RESOLUTION: Duration = Duration::from_millis(20);
+/// A member of detcd may take twice the peak memory of one of etcd, and this much more.
+const MEMORY_SLACK_BYTES: u64 = 100_000_000;
+/// A follower that misses this many entries needs a snapshot: the log is cut to 5,000 after every 500.
+const MISSED_ENTRIES: usize = 6_000;
+const MISSED_VALUE_BYTES: usize = 4_000;
 
 /// The options of `detcd-load shapes`.
 #[derive(Clone, Debug, clap::Args)]
@@ -50,6 +57,14 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 struct Outcome {
     errors: Errors,
     cpu: Duration,
+    /// The highest peak RSS of a member.
+    peak_bytes: u64,
+}
+
+impl Outcome {
+    fn describe(&self) -> String {
+        format!("{:.2} CPU s, {} MB, errors {:?}", self.cpu.as_secs_f64(), self.peak_bytes / 1_000_000, self.errors)
+    }
 }
 
 fn fault(members: usize, detcd: &Outcome, etcd: &Outcome) -> Option<&'static str> {
@@ -58,6 +73,8 @@ fn fault(members: usize, detcd: &Outcome, etcd: &Outcome) -> Option<&'static str
         None
     } else if !detcd.errors.is_empty() {
         Some("errors")
+    } else if detcd.peak_bytes > 2 * etcd.peak_bytes + MEMORY_SLACK_BYTES {
+        Some("more memory")
     } else {
         (detcd.cpu > etcd.cpu + CPU_RESOLUTION * members as u32).then_some("more CPU time")
     }
@@ -81,8 +98,7 @@ pub fn run(options: &ShapesOptions, print: &mut dyn FnMut(String)) -> Result<(),
             let fault = fault(load.members, &detcd, &etcd);
             unjudged += usize::from(!etcd.errors.is_empty());
             let verdict = fault.unwrap_or(if etcd.errors.is_empty() { "ok" } else { "etcd has errors" });
-            let describe = |it: Outcome| format!("{:.2} CPU s, errors {:?}", it.cpu.as_secs_f64(), it.errors);
-            print(format!("seed {seed}: {verdict}; detcd {}; etcd {}", describe(detcd), describe(etcd)));
+            print(format!("seed {seed}: {verdict}; detcd {}; etcd {}", detcd.describe(), etcd.describe()));
             Ok(fault.is_some())
         };
         if has_fault()? && has_fault()? {
@@ -96,16 +112,14 @@ pub fn run(options: &ShapesOptions, print: &mut dyn FnMut(String)) -> Result<(),
 }
 
 fn apply(load: &Load, program: &Path) -> Result<Outcome, Error> {
-    let flags = vec!["--bcrypt-cost=4".into()];
-    let mut cluster = Cluster::prepare(&ClusterOptions { program: program.into(), members: load.members, flags })?;
-    if let Disk::Slow { delay_ms, every } = load.disk {
-        // With -D the server stays in the process that was started.
-        let inject = format!("inject=fdatasync:delay_exit={delay_ms}ms:when={every}+{every}");
-        let strace = format!("strace -D -f --seccomp-bpf -o /dev/null -e trace=fdatasync -e {inject}");
-        cluster.set_wrapper(strace.split(' ').map(String::from).collect());
+    let mut flags = vec!["--bcrypt-cost=4".into()];
+    if load.event == Some(Event::Snapshot) {
+        flags.push("--snapshot-count=500".into());
     }
+    let mut cluster = Cluster::prepare(&ClusterOptions { program: program.into(), members: load.members, flags })?;
+    let _links = machine::emulate(load.machine, &mut cluster)?;
     cluster.start_all()?;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(load, &cluster))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(load, &mut cluster))
 }
 
 async fn find_leader(cluster: &Cluster) -> Result<usize, Error> {
@@ -121,18 +135,23 @@ async fn find_leader(cluster: &Cluster) -> Result<usize, Error> {
 }
 
 /// Applies a load through a follower, if there is one.
-async fn measure(load: &Load, cluster: &Cluster) -> Result<Outcome, Error> {
+async fn measure(load: &Load, cluster: &mut Cluster) -> Result<Outcome, Error> {
     let leader = find_leader(cluster).await?;
     let port = cluster.members()[(leader + 1) % load.members].client_port();
     let users = Client::connect(port).await?.with_users(load.users).await?;
     let root = &users[0];
+    let laggard = (leader + 2) % load.members;
+    if load.event == Some(Event::Snapshot) {
+        cluster.kill(laggard);
+        root.fill(MISSED_ENTRIES, MISSED_VALUE_BYTES).await;
+    }
     let mut groups = Vec::new();
     for (number, group) in load.groups.iter().enumerate() {
         groups.push(clients::prepare(&users, number, *group).await?);
     }
     // A member that has exited keeps its counters until the cluster is dropped.
-    let cpu = || CpuMeter::new(cluster.pids()).read().ok_or("cannot read the members' CPU time");
-    let before = cpu()?;
+    let cpu = |cluster: &Cluster| CpuMeter::new(cluster.pids()).read().ok_or("cannot read the members' CPU time");
+    let before = cpu(cluster)?;
     let calls = async {
         let _watchers = root.watch(load.watchers).await?;
         let mut tasks = JoinSet::from_iter(groups);
@@ -143,6 +162,12 @@ async fn measure(load: &Load, cluster: &Cluster) -> Result<Outcome, Error> {
                 tokio::time::sleep(EVENT_DELAY).await;
                 cluster.request_stop(leader);
             }
+            Some(Event::Snapshot) => {
+                cluster.launch(laggard).map_err(|error| tonic::Status::unknown(error.to_string()))?;
+                while !cluster.members()[laggard].log().contains("received and saved database snapshot") {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
             None => {}
         }
         tasks.join_all().await;
@@ -150,7 +175,9 @@ async fn measure(load: &Load, cluster: &Cluster) -> Result<Outcome, Error> {
     };
     let finished = tokio::time::timeout(LOAD_TIMEOUT, calls).await;
     root.count("load", finished.unwrap_or(Err(tonic::Status::deadline_exceeded("it has not finished"))));
-    Ok(Outcome { errors: root.errors(), cpu: cpu()? - before })
+    let peaks = cluster.pids().into_iter().filter_map(Memory::of).map(|memory| memory.peak_bytes);
+    let peak_bytes = peaks.max().ok_or("cannot read the members' memory")?;
+    Ok(Outcome { errors: root.errors(), cpu: cpu(cluster)? - before, peak_bytes })
 }
 
 #[cfg(test)]
@@ -162,7 +189,11 @@ mod tests {
         let outcome = |has_error: bool, cpu_ms| Outcome {
             errors: has_error.then(|| ("too many requests".into(), 1)).into_iter().collect(),
             cpu: Duration::from_millis(cpu_ms),
+            peak_bytes: 50_000_000,
         };
+        for (peak_bytes, expected) in [(200_000_000, None), (200_000_001, Some("more memory"))] {
+            assert_eq!(fault(1, &Outcome { peak_bytes, ..outcome(false, 10) }, &outcome(false, 100)), expected);
+        }
         assert_eq!(fault(1, &outcome(true, 10), &outcome(false, 100)), Some("errors"));
         assert_eq!(fault(1, &outcome(false, 130), &outcome(false, 100)), Some("more CPU time"));
         assert_eq!(fault(1, &outcome(false, 110), &outcome(false, 100)), None);
