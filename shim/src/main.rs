@@ -115,8 +115,10 @@ fn run(config: Config, given: &FlagValues) -> ExitCode {
     }
     process::log_warnings(&config, given);
     allow_many_files();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(Host::start().worker_threads()).enable_all().build();
+    #[cfg(target_os = "linux")]
+    disable_huge_pages();
+    let workers = Host::start().fitted(config.cpus, config.memory_limit_bytes).worker_threads();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return fatal(START_FAILED, &format!("cannot start the async runtime: {error}"), EXIT_FAILED),
@@ -160,6 +162,17 @@ fn allow_many_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+/// Disables transparent huge pages, unless the operator has configured them for the allocator. Each thread's heap keeps
+/// some partly used, which doubles the memory of a small member.
+#[cfg(target_os = "linux")]
+fn disable_huge_pages() {
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none()
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::warn!(%error, "failed to disable transparent huge pages");
     }
 }
 

@@ -69,6 +69,9 @@ flags! {
     "memory-limit-bytes", "0",
         "Raise the NOMEMORY alarm when the member uses 90% of this many bytes. 0 means the limit of its cgroup, or \
          else the physical memory; a negative value disables the alarm";
+    "cpus", "0",
+        "Size the thread pools for this many CPUs. 0 means as many as the process may use. At most 8 count, and fewer \
+         with a memory limit below 2 GiB";
 
     "initial-advertise-peer-urls", "http://localhost:2380",
         "Comma-separated list of this member's peer URLs to advertise to the rest of the cluster";

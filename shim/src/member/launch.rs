@@ -29,7 +29,6 @@ use crate::metrics::Metrics;
 use crate::observe::node::NodeObserver;
 use crate::os::environment::Limit;
 use crate::os::host::Task;
-use crate::os::tasks::Runtime;
 use crate::peers::Outboxes;
 
 const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
@@ -159,7 +158,7 @@ impl Launch {
         let (garbage, mut discarded) = mpsc::unbounded_channel();
         host.dedicated("garbage", async move { while discarded.recv().await.is_some() {} })?;
         let (hashes, hash_queue) = mpsc::unbounded_channel();
-        let shared = Some(host.runtime()).filter(Runtime::has_one_worker);
+        let shared = host.has_one_worker().then(|| host.runtime());
         let backend = RealBackend {
             host: host.clone(),
             inbox: Arc::clone(&inbox),

@@ -50,9 +50,7 @@ use crate::peers::{Dialer, Links, Outboxes, probe_other_cluster};
 use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
 
-/// More threads would not load a checkpoint faster than the node can index it.
-const BACKGROUND_THREADS_MAX: usize = 8;
-/// Smaller reads would not keep those threads busy.
+/// Smaller reads would not keep the background threads busy.
 const STARTUP_READ_BYTES: usize = 2 << 20;
 
 /// How long the node may take to stop cleanly: shorter than orchestrators' grace period, but long enough for a slow
@@ -90,7 +88,8 @@ impl Member {
     /// directory is opened only after the ports are bound and any join has succeeded. This does not wait for other
     /// initial members; a failure after such a wait is [`End::NotStarted`].
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
-        startup::log_start(&config);
+        let host = host.fitted(config.cpus, config.memory_limit_bytes);
+        startup::log_start(&config, &host);
         let config = initial_cluster::resolve(config, &host).await?;
         config.warn_of_tls();
         let tls = client_tls(&config, &host)?;
@@ -104,7 +103,7 @@ impl Member {
         let client_addresses = client_ports.iter().filter_map(|port| port.listener.address()).collect();
         let recorder = config.record.as_ref().map(RecordConfig::begin).transpose().map_err(StartError::Recording)?;
         let mut node_config = config.node_config(host.seed()?);
-        node_config.background_threads = host.processors().min(BACKGROUND_THREADS_MAX);
+        node_config.background_threads = host.threads().jobs;
         node_config.batches_calls = true;
         let budgets = fit_to_limit(&mut node_config, &config, &host);
         if node_config.background_threads > 0 {

@@ -58,7 +58,7 @@ impl IoBackend for RealBackend {
     }
 
     fn shares_thread(&self) -> bool {
-        self.turns.is_some() || self.host.simulated().is_some()
+        self.turns.is_some()
     }
 
     async fn end_batch(&mut self) {
@@ -71,11 +71,13 @@ impl IoBackend for RealBackend {
     async fn take(&mut self, timeout: Duration, into: &mut Vec<Item>) {
         if let Some(turns) = &mut self.turns {
             turns.wait(&self.host, &self.inbox, timeout).await;
-            return self.inbox.take(Duration::ZERO, into);
+        } else if self.host.simulated().is_some() {
+            self.host.within(timeout, self.inbox.filled()).await;
+        } else {
+            return self.inbox.take(timeout, into);
         }
-        let Some(environment) = self.host.simulated() else { return self.inbox.take(timeout, into) };
-        self.host.within(timeout, self.inbox.filled()).await;
         self.inbox.take(Duration::ZERO, into);
+        let Some(environment) = self.host.simulated() else { return };
         for item in into {
             if let Item::Input { input, .. } = item {
                 environment.observe_input(input);

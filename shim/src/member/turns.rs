@@ -48,7 +48,7 @@ impl Turns {
             }
         }
         let yielded_at = host.now();
-        tokio::task::yield_now().await;
+        host.yield_now().await;
         let now = host.now();
         self.ends_at = now + (2 * now.since(yielded_at)).min(TURN_TIME_MAX);
     }

@@ -2,11 +2,12 @@
 
 use crate::config::Config;
 use crate::disk::DataDir;
+use crate::os::host::Host;
 use crate::os::urls::Url;
 use crate::version;
 
 /// Logs the program's version, the data directory and the main settings. Call it before anything can fail.
-pub fn log_start(config: &Config) {
+pub fn log_start(config: &Config, host: &Host) {
     let list = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
     let initial_cluster = config.initial_cluster.iter().map(|(name, urls)| format!("{name}={}", list(urls)));
     tracing::info!(
@@ -28,6 +29,10 @@ pub fn log_start(config: &Config) {
         "initial-cluster-state" = if config.joins { "existing" } else { "new" },
         "quota-backend-bytes" = config.quota_bytes,
         "max-request-bytes" = config.request_bytes_max,
+        cpus = host.threads().cpus,
+        "worker-threads" = host.threads().workers,
+        "job-threads" = host.threads().jobs,
+        "node-thread" = if host.has_one_worker() { "shared" } else { "own" },
         "starting an etcd server"
     );
 }

@@ -23,6 +23,7 @@ pub use super::socket::{Listener, Stream};
 use super::dns::{NameService, Resolver, System};
 use super::environment::{self, Environment, Limit};
 pub use super::tasks::Task;
+use super::threads::Threads;
 use super::urls::Url;
 
 /// The TCP keepalive idle time, and the interval between probes, as in etcd.
@@ -41,6 +42,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 pub struct Host {
     start: std::time::Instant,
     resolver: Arc<Resolver>,
+    /// `None` until [`Host::fitted`].
+    threads: Option<Threads>,
     pub(super) simulated: Option<Arc<dyn Environment>>,
 }
 
@@ -62,7 +65,12 @@ impl Host {
     }
 
     pub(crate) fn with_name_service(service: Arc<dyn NameService>) -> Host {
-        Host { start: std::time::Instant::now(), resolver: Arc::new(Resolver::new(service)), simulated: None }
+        Host {
+            start: std::time::Instant::now(),
+            resolver: Arc::new(Resolver::new(service)),
+            threads: None,
+            simulated: None,
+        }
     }
 
     /// Returns the time on this host's monotonic clock.
@@ -119,15 +127,25 @@ impl Host {
         self.simulated.as_ref().map_or(duration, |environment| environment.true_duration(duration))
     }
 
-    /// Returns the number of threads for one kind of CPU-bound work: half the CPUs, because the node and disk threads
-    /// need the rest.
+    /// Returns the number of threads for one kind of CPU-bound work: half the CPUs, and at most four.
     pub fn worker_threads(&self) -> usize {
-        self.processors().div_ceil(2)
+        self.threads().workers
+    }
+
+    /// Sizes the thread pools for the values of `--cpus` and `--memory-limit-bytes`.
+    #[doc(hidden)]
+    pub fn fitted(self, cpus: usize, memory_limit_bytes: i64) -> Host {
+        let cpus = if cpus == 0 { self.cpus() } else { cpus };
+        Host { threads: Some(Threads::new(cpus, super::memory::limit_bytes(memory_limit_bytes))), ..self }
+    }
+
+    pub(crate) fn threads(&self) -> Threads {
+        self.threads.unwrap_or_else(|| Threads::new(self.cpus(), None))
     }
 
     /// Returns the number of CPUs that the process may use.
-    pub(crate) fn processors(&self) -> usize {
-        std::thread::available_parallelism().ok().filter(|_| self.simulated.is_none()).map_or(1, usize::from)
+    fn cpus(&self) -> usize {
+        if self.simulated.is_some() { 1 } else { std::thread::available_parallelism().map_or(1, usize::from) }
     }
 
     /// Lowers the CPU priority of the calling thread. Only Linux has a priority for each thread.

@@ -15,4 +15,5 @@ pub(crate) mod socket;
 pub mod systemd;
 pub(crate) mod tasks;
 pub(crate) mod terminal;
+pub(crate) mod threads;
 pub mod urls;

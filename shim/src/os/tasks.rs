@@ -65,12 +65,6 @@ impl Runtime {
         }
     }
 
-    /// Returns whether exactly one thread runs all tasks, and does nothing else.
-    pub(crate) fn has_one_worker(&self) -> bool {
-        let Runtime::Real(handle) = self else { return false };
-        handle.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread && handle.metrics().num_workers() == 1
-    }
-
     /// Runs `future` as a task. Returns `None` if it panics or the runtime shuts down.
     pub(crate) async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Option<T> {
         match self {
@@ -128,6 +122,28 @@ impl Host {
             Some(environment) => Runtime::Simulated(Arc::clone(environment)),
             None => Runtime::Real(tokio::runtime::Handle::current()),
         }
+    }
+
+    /// Returns whether exactly one thread runs all tasks, and does nothing else.
+    pub(crate) fn has_one_worker(&self) -> bool {
+        let Runtime::Real(handle) = self.runtime() else { return self.worker_threads() == 1 };
+        handle.runtime_flavor() == tokio::runtime::RuntimeFlavor::MultiThread && handle.metrics().num_workers() == 1
+    }
+
+    /// Lets the other ready tasks run. In a simulation, the seed decides which of them do.
+    pub(crate) async fn yield_now(&self) {
+        if self.simulated.is_none() {
+            return tokio::task::yield_now().await;
+        }
+        let mut has_yielded = false;
+        let once = std::future::poll_fn(|context| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        once.await
     }
 
     /// Runs a future on a thread of its own, which it may block. There is no tokio runtime on that thread, so the

@@ -111,7 +111,9 @@ fn optional(world: &World, machine: MachineId) -> Vec<String> {
     let has = |number, odds| world.settings.has(machine, number, odds);
     let mut flags = vec!["--cors=http://console.sim".into(), format!("--host-whitelist={}", host_name(machine))];
     let requires_encryption = world.lock().machines[machine].keys.as_ref().is_some_and(|keys| keys.is_required);
-    let choices: [(bool, &[&str]); 8] = [
+    let choices: [(bool, &[&str]); 9] = [
+        // The node then has a thread of its own.
+        (has(13, 500), &["cpus=4"]),
         (has(3, 300), &["warning-unary-request-duration=20ms"]),
         (has(7, 200), &["warning-apply-duration=0s"]),
         (has(8, 200), &["log-level=warn", "log-outputs=/detcd.log", "enable-log-rotation", ROTATION]),

@@ -30,9 +30,6 @@ const WATCHER_BYTES: u64 = 512;
 const STREAM_BYTES: u64 = 8 << 10;
 /// An allocation of this size gets one of mimalloc's pages to itself.
 const PURGE_BYTES: usize = 1 << 20;
-/// Below this limit, a member does without transparent huge pages and background jobs. The threads' partly used huge
-/// pages add about 40 MB in all, and the jobs' buffers as much again.
-const SMALL_LIMIT_BYTES: u64 = 512 << 20;
 
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. Returns the budgets.
@@ -40,16 +37,6 @@ pub fn fit_to_limit(node: &mut NodeConfig, config: &Config, host: &Host) -> Budg
     let limit_bytes = limit_bytes(config.memory_limit_bytes);
     let budgets = Budgets::of(host, limit_bytes, config.grpc_receive_bytes_max());
     node.log_bytes_max = node.log_bytes_max.min(budgets.log_bytes);
-    let is_small = limit_bytes.is_some_and(|bytes| bytes < SMALL_LIMIT_BYTES);
-    if is_small {
-        node.background_threads = 0;
-    }
-    if is_small
-        && host.simulated().is_none()
-        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
-    {
-        tracing::warn!(%error, "failed to disable transparent huge pages");
-    }
     budgets
 }
 

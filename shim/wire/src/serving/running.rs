@@ -25,8 +25,9 @@ use crate::service::{Beginning, Body, Call, CallResponse, ReplyResult, Report, S
 /// The largest message that gRPC clients accept.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// A longer message is encoded with [`run_blocking`], so that it does not stall other connections.
-const LONG_MESSAGE_BYTES: usize = 1 << 20;
+/// A longer message is encoded with [`run_blocking`], so that it does not stall other connections. That takes
+/// another thread, so an event with two values of the default limit stays below it.
+const LONG_MESSAGE_BYTES: usize = 4 << 20;
 
 /// How the body of a request is consumed.
 pub enum Intake {

@@ -53,3 +53,15 @@ fn fill_and_delete(key_bytes: usize, value_bytes: usize) {
     });
     wait_for("a put", || put("k".into()).is_ok());
 }
+
+#[test]
+fn the_start_log_has_the_threads_that_the_cpus_and_the_memory_limit_allow() {
+    for (cpus, limit_mib, threads) in [
+        (2, 4_096, r#""worker-threads":1,"job-threads":2,"node-thread":"shared""#),
+        (64, 512, r#""worker-threads":1,"job-threads":2,"node-thread":"shared""#),
+        (64, 4_096_u64, r#""worker-threads":4,"job-threads":8,"node-thread":"own""#),
+    ] {
+        let cluster = start(1, &format!("--cpus={cpus} --memory-limit-bytes={}", limit_mib << 20));
+        logged(&cluster, 0, "starting an etcd server", &format!(r#""cpus":{cpus},{threads}"#));
+    }
+}

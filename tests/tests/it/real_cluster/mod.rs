@@ -55,6 +55,15 @@ fn scenario(seconds: u64) -> String {
 
 #[test]
 fn no_acknowledged_write_is_lost_by_members_that_are_killed_and_paused() {
+    kill_and_pause(2);
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_if_the_nodes_have_threads_of_their_own() {
+    kill_and_pause(8);
+}
+
+fn kill_and_pause(cpus: usize) {
     let is_long = std::env::var("DETCD_REAL_CLUSTER").is_ok_and(|value| value == "long");
     let has_etcdctl = etcd::etcdctl("writes and watches by etcdctl on members that are killed").is_some();
     assert!(has_etcdctl || !is_long, "the long run needs etcdctl (`.ci/run packages` builds it)");
@@ -64,7 +73,7 @@ fn no_acknowledged_write_is_lost_by_members_that_are_killed_and_paused() {
     };
     let etcdctls = if has_etcdctl { 4 } else { 0 };
     let load = Load { libraries, etcdctls, ops_per_second: 1_200, history_variable: "DETCD_REAL_CLUSTER_HISTORY" };
-    let run = load.run(&scenario(targets.seconds_max), &[], async |world| {
+    let run = load.run(&scenario(targets.seconds_max), &[format!("--cpus={cpus}")], async |world| {
         let is_done = || {
             let has_counts = world.deaths.get() >= targets.kills && world.acknowledged_writes.get() >= targets.writes;
             has_counts && world.log.now() / 1_000_000_000 >= targets.seconds && world.has_no_process_faults()
