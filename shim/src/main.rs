@@ -159,8 +159,11 @@ fn top(args: &detcd::top::Top) -> ExitCode {
 
 /// Raises the soft limit on open files to the hard limit, as Go programs do. Each connection needs a descriptor.
 fn allow_many_files() {
+    // macOS has no hard limit, but may reject a soft one above this.
+    const OPEN_MAX: u64 = 10_240;
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    let current = limit.maximum.or(limit.current.map(|files| files.max(OPEN_MAX)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
 }

@@ -53,6 +53,12 @@ pub fn log_warnings(config: &Config, given: &FlagValues) {
     for flag in &given.ignored {
         tracing::warn!(flag = flag.name, reason = flag.why, "ignoring a flag that has no effect in detcd");
     }
+    // A simulated member has a simulated Linux, and must behave the same on every machine.
+    if !cfg!(target_os = "linux") && crate::os::environment::current().is_none() {
+        let missing = "the memory limit (--memory-limit-bytes) and its alarm, the process_* metrics, the timeout for \
+                       unacknowledged TCP data, and advertising the default route's address";
+        tracing::warn!(missing, "some features require Linux; use this system only for development");
+    }
 }
 
 /// Runs a member until a signal arrives, and returns that signal or a one-line error. Returns `Ok(None)` if the member

@@ -19,6 +19,7 @@ use detcd_core::config::{CLUSTER_VERSION, RELEASE};
 use detcd_core::types::NodeId;
 use detcd_core::{NodeStatus, Role};
 use prometheus::core::Collector;
+#[cfg(target_os = "linux")]
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{LabelPair, Metric, MetricFamily};
 use prometheus::{
@@ -39,6 +40,9 @@ use crate::config::Config;
 use crate::driver::calls::Calls;
 use crate::os::fs::fs;
 use crate::version;
+
+/// Has an entry for each open file descriptor of this process.
+const DESCRIPTORS_DIR: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
 
 /// All metrics of a member. Cheap to clone.
 #[derive(Clone)]
@@ -199,6 +203,7 @@ impl Metrics {
             self::gauges(&registry, "etcd_server_healthcheck", "Whether a check last passed.", &["type", "name"]),
             counters(&registry, "etcd_server_healthchecks_total", "Results of checks.", &["type", "name", "status"]),
         );
+        #[cfg(target_os = "linux")]
         if fs().exists("/proc/self".as_ref()) {
             let _ = registry.register(Box::new(ProcessCollector::for_self()));
         }
@@ -274,7 +279,7 @@ impl Metrics {
                 &gauges.has_two_histories,
                 i64::from(has_met || crate::driver::member_status::split_brain(&status, &view).is_some()),
             ),
-            (&gauges.files_used, fs().read_dir("/proc/self/fd".as_ref()).map_or(0, |files| number(files.len() as u64))),
+            (&gauges.files_used, fs().read_dir(DESCRIPTORS_DIR.as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {
             gauge.set(value);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use detcd_core::Instant;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use ring::rand::{SecureRandom as _, SystemRandom};
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
@@ -99,17 +100,14 @@ impl Host {
         self.entropy().map(u64::from_ne_bytes)
     }
 
-    /// Returns `N` cryptographically random bytes. `N` must be at most 256.
+    /// Returns `N` cryptographically random bytes.
     pub fn entropy<const N: usize>(&self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         if let Some(environment) = &self.simulated {
             environment.fill_random(&mut bytes);
             return Ok(bytes);
         }
-        let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
-        if length < bytes.len() {
-            return Err(io::Error::other("getrandom returned fewer bytes than requested"));
-        }
+        SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the operating system gave no entropy"))?;
         Ok(bytes)
     }
 
@@ -296,8 +294,8 @@ impl Host {
     }
 
     /// Connects to whichever address of a URL accepts first, from the address `source` if it is of the same family.
-    /// `timeout` applies to each address, and not to the name lookup. Sets `TCP_NODELAY` and a `TCP_USER_TIMEOUT` of 5
-    /// seconds.
+    /// `timeout` applies to each address, and not to the name lookup. Sets `TCP_NODELAY` and, on Linux, a
+    /// `TCP_USER_TIMEOUT` of 5 seconds.
     pub async fn connect_within(&self, url: &Url, timeout: Duration, source: Option<IpAddr>) -> io::Result<Stream> {
         if let Some(path) = url.socket() {
             self.check_unix_sockets()?;
@@ -347,6 +345,7 @@ async fn connect_tcp(address: SocketAddr, source: Option<IpAddr>) -> io::Result<
     }
     let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
+    #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(&stream, USER_TIMEOUT_MS)?;
     Ok(stream)
 }

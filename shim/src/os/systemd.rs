@@ -2,6 +2,7 @@
 //! readiness notification.
 
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -48,7 +49,10 @@ fn send(state: &NotifyState<'_>) -> io::Result<()> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return Ok(()) };
     // sd_notify(3): a leading `@` means the abstract namespace, which the crate's own `notify` does not support.
     let address = match socket.as_bytes() {
+        #[cfg(target_os = "linux")]
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        #[cfg(not(target_os = "linux"))]
+        [b'@', ..] => return Err(io::Error::other("a socket in the abstract namespace requires Linux")),
         _ => SocketAddr::from_pathname(&socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address).map(drop)
