@@ -9,6 +9,8 @@ use std::io;
 use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
 use std::path::Path;
 
+use rustix::io::Errno;
+
 use super::fs::{OpenMode, fs};
 
 /// Makes the names in a directory durable.
@@ -25,6 +27,8 @@ pub fn sync_ancestors(path: &Path) -> io::Result<()> {
     for dir in dirs.collect::<BTreeSet<_>>() {
         sync_dir(dir).or_else(|error| match error.kind() {
             PermissionDenied | InvalidInput | Unsupported | ReadOnlyFilesystem => Ok(()),
+            // How macOS rejects `F_FULLFSYNC`. std has no kind for these.
+            _ if matches!(Errno::from_io_error(&error), Some(Errno::NOTSUP | Errno::NOTTY)) => Ok(()),
             _ => Err(error),
         })?;
     }

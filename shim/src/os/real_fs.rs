@@ -1,4 +1,7 @@
 //! The operating system's file system.
+//!
+//! Every fsync, also that of a directory, goes through std. On macOS that issues `F_FULLFSYNC`, whereas fsync(2) would
+//! leave the data in the drive's cache.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the real environment")]
 
 use std::ffi::OsString;
@@ -132,6 +135,10 @@ impl OpenFile for File {
             && exceeds_free_space(to - from, disk.f_frsize, disk.f_blocks, disk.f_bfree)
         {
             return Err(Errno::NOSPC.into());
+        }
+        // On macOS, rustix reserves all `to` bytes beyond the file's end, so each call would waste `from` bytes.
+        if cfg!(target_vendor = "apple") {
+            return write_zeros(self, from, to);
         }
         loop {
             match rustix::fs::fallocate(self, FallocateFlags::empty(), from, to - from) {
