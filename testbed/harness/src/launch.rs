@@ -24,6 +24,9 @@ type Job = (Command, Sender<io::Result<Child>>);
 pub fn spawn(command: Command) -> io::Result<Child> {
     static JOBS: OnceLock<Mutex<Sender<Job>>> = OnceLock::new();
     let jobs = JOBS.get_or_init(|| {
+        if !cfg!(target_os = "linux") {
+            eprintln!("warning: if this process is killed, its children keep running; ending them requires Linux");
+        }
         let (sender, receiver) = channel::<Job>();
         std::thread::spawn(move || {
             for (mut command, answer) in receiver {

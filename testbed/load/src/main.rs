@@ -79,6 +79,9 @@ fn main() -> ExitCode {
         None => load(&command.load, command.json),
         Some(Action::Bench { options, json }) => bench(&options, json),
         Some(Action::Kube { options, json }) => run_kube(&options, json),
+        Some(Action::Shapes(_)) if !CpuMeter::AVAILABLE => {
+            Err("shapes: CPU time and memory can only be measured on Linux".to_owned())
+        }
         Some(Action::Shapes(options)) => {
             shapes::run(&options, &mut |line| println!("{line}")).map_err(|error| error.to_string())
         }

@@ -77,6 +77,9 @@ fn main() -> ExitCode {
 
 /// Makes the runs one after the other, and returns the exit status of the worst.
 fn run_seeds(args: &RealArgs) -> Result<u8, UsageError> {
+    if !cfg!(target_os = "linux") {
+        return Err(UsageError("`real` requires Linux: its relays find in /proc which member has dialled".into()));
+    }
     let source = catalogue::one_of_core_level(&args.scenario).inspect(catalogue::warn_about)?;
     let is_unmodelled = |flag: &&String| ["-auto-compaction", "-max-txn-ops"].iter().any(|name| flag.contains(name));
     if let Some(flag) = args.flags.iter().find(is_unmodelled) {

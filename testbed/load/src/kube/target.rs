@@ -29,6 +29,9 @@ pub struct Target {
 impl Target {
     /// Starts a cluster of `program`, or else uses the one at `--endpoints`.
     pub fn start(options: &KubeOptions, program: Option<&Path>) -> Result<Target, Error> {
+        if !CpuMeter::AVAILABLE {
+            eprintln!("server CPU time and memory can only be measured on Linux");
+        }
         let Some(program) = program else {
             if CpuMeter::new(options.server_pids.clone()).read().is_none() && !options.server_pids.is_empty() {
                 return Err("--server-pids: a process has exited, or its CPU time cannot be read".into());
