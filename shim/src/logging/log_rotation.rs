@@ -256,6 +256,9 @@ mod tests {
 
     #[test]
     fn a_failed_compression_leaves_no_partial_file_and_stops_neither_deletion_nor_other_compressions() {
+        if detcd_harness::etcd::lacks_linux("compressing a log into /dev/full") {
+            return;
+        }
         let folder = tempfile::tempdir().expect("a folder");
         (1..=4).for_each(|number| fs::write(folder.path().join(day(number)), "text").expect("written"));
         std::os::unix::fs::symlink("/dev/full", folder.path().join(day(4) + ".gz")).expect("a link");

@@ -2,8 +2,6 @@
 
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
@@ -160,13 +158,29 @@ fn the_log_goes_to_every_output_and_a_full_file_is_rotated() {
 
 #[test]
 fn a_log_line_that_a_file_does_not_take_goes_to_stderr() {
+    if detcd_harness::etcd::lacks_linux("logging to /dev/full") {
+        return;
+    }
     let folder = tempfile::tempdir().expect("a folder");
     let mut member = Process::spawn(folder.path(), "", "--log-outputs /dev/full");
     member.wait_until(|member| member.text("stderr").contains(READY));
 }
 
+#[cfg(not(target_os = "linux"))]
+#[test]
+fn a_notification_socket_in_the_abstract_namespace_is_said_to_require_linux() {
+    detcd_harness::etcd::skipped("readiness on an abstract socket: Linux is required");
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut member = Process::spawn(folder.path(), "export NOTIFY_SOCKET=@name", "");
+    member.wait_until(|member| member.text("stderr").contains("abstract namespace requires Linux"));
+}
+
+#[cfg(target_os = "linux")]
 #[test]
 fn readiness_reaches_a_notification_socket_in_the_abstract_namespace() {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
     let folder = tempfile::tempdir().expect("a folder");
     let name = folder.path().display().to_string();
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).expect("a name")).expect("a socket");

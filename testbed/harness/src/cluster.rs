@@ -8,7 +8,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use tempfile::TempDir;
 
 use crate::launch;
@@ -482,6 +482,9 @@ pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
     let mut taken = TAKEN.lock().expect("nobody panics with it");
+    if taken.is_empty() {
+        allow_many_files();
+    }
     // Concurrent test processes start their searches at different ports.
     let own = std::process::id() % u32::from(COUNT) * 97 + u32::try_from(taken.len()).expect("few ports");
     for offset in 0..u32::from(COUNT) {
@@ -495,6 +498,15 @@ pub fn free_port() -> u16 {
         }
     }
     panic!("no port is free between {FIRST} and {}", FIRST + COUNT);
+}
+
+/// Each port that is taken holds a descriptor, and a shell on macOS allows only 256.
+fn allow_many_files() {
+    const FILES_MIN: u64 = 10_240;
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.current.map(|files| files.max(FILES_MIN));
+    // Under a lower hard limit this fails, and the descriptors may still suffice.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, ..limit });
 }
 
 /// Returns the contents of every file under `folder`, keyed by path. Tests compare two such maps to check that a

@@ -100,6 +100,16 @@ pub fn skipped(what: &str) {
     let _ = writeln!(std::io::stderr(), "SKIPPED: {what}");
 }
 
+/// Returns whether this system is not Linux, and then reports `untested` as [`skipped`].
+#[doc(hidden)]
+pub fn lacks_linux(untested: &str) -> bool {
+    let is_linux = cfg!(target_os = "linux");
+    if !is_linux {
+        skipped(&format!("{untested}: Linux is required"));
+    }
+    !is_linux
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,9 @@ struct Repository(TempDir);
 
 impl Repository {
     fn new() -> Option<Repository> {
+        if detcd_tests::etcd::lacks_linux("the record of `.ci/run`") {
+            return None;
+        }
         if Command::new("git").arg("--version").output().is_err() {
             detcd_tests::etcd::skipped("the record of `.ci/run`: git was not found");
             return None;

@@ -204,8 +204,6 @@ pub(crate) fn describe_error(error: io::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::{CWD, Mode, mkfifoat};
-
     use super::*;
 
     #[tokio::test]
@@ -247,7 +245,7 @@ mod tests {
         let trusted_cas = Some(FlagFile { flag: "trusted-ca-file", path: path.clone() });
         let tls = Tls::new(Host::start(), TlsConfig { trusted_cas, ..TlsConfig::default() }).unwrap();
         std::fs::rename(&path, path.with_extension("old")).unwrap();
-        mkfifoat(CWD, &path, Mode::RWXU).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
         let recover = async {
             std::fs::write(&path, &pem).unwrap();
             std::fs::rename(path.with_extension("old"), &path).unwrap();

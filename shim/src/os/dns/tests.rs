@@ -43,6 +43,9 @@ async fn a_slow_lookup_outlives_its_callers_who_share_it_and_serves_the_next_one
 
 #[tokio::test]
 async fn every_address_of_a_name_is_dialled_and_the_lookup_does_not_count_towards_the_timeout() {
+    if detcd_harness::etcd::lacks_linux("dialling several loopback addresses") {
+        return;
+    }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("an address").port();
     // The first address drops packets, because its accept queue is full. The second refuses.

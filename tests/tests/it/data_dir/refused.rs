@@ -136,6 +136,9 @@ fn an_occupied_port_leaves_existing_data_alone() {
 
 #[test]
 fn a_log_that_nobody_takes_stops_no_member() {
+    if detcd_tests::etcd::lacks_linux("/dev/full as stderr") {
+        return;
+    }
     let full = || Stdio::from(OpenOptions::new().write(true).open("/dev/full").expect("every Linux has it"));
     let mut refused = launch::dying_with_us(&launch::detcd()).expect("a command");
     let refused = refused.arg("--no-such-flag").stderr(full()).status().expect("it ends");

@@ -118,6 +118,9 @@ async fn the_lock_goes_on_while_a_member_is_dead() {
 
 /// How many threads a member has; `None` where the system does not say.
 fn threads(cluster: &detcd_tests::cluster::Cluster, member: usize) -> Option<usize> {
+    if detcd_tests::etcd::lacks_linux("the number of threads") {
+        return None;
+    }
     let pid = cluster.members()[member].pid().expect("it runs");
     Some(std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.count())
 }

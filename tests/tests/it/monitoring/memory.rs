@@ -6,6 +6,9 @@ use super::*;
 
 #[test]
 fn a_member_that_is_low_on_memory_says_so_and_rejects_puts_until_it_has_more() {
+    if detcd_tests::etcd::lacks_linux("the memory alarm") {
+        return;
+    }
     let mut cluster = start(1, "--memory-limit-bytes=100000");
     logged(&cluster, 0, "memory is running low", "store-bytes");
     logged(&cluster, 0, "alarm raised", "NOMEMORY");
@@ -37,6 +40,9 @@ fn the_alarm_reserves_memory_for_the_tombstones_of_long_keys() {
 }
 
 fn fill_and_delete(key_bytes: usize, value_bytes: usize) {
+    if detcd_tests::etcd::lacks_linux("the memory alarm") {
+        return;
+    }
     let cluster = start(1, "--memory-limit-bytes=50000000 --compress-values=false");
     let put = |key: String| block_on(async { client(&cluster, 0).await.put(key, vec![7; value_bytes], None).await });
     let key = |n| format!("k{n}{}", "x".repeat(key_bytes));

@@ -67,6 +67,9 @@ fn exercise(cluster: &Cluster) {
 
 #[test]
 fn the_page_lists_what_members_export_and_accounts_for_all_that_etcd_exports() {
+    if etcd::lacks_linux("the list of metrics, which has process_*") {
+        return;
+    }
     let flags = "--metrics extensive --snapshot-count 5 --snapshot-catchup-entries 1";
     let archive = tempfile::tempdir().expect("a folder");
     let mut cluster = start(3, &format!("{flags} --archive-url {}", archive.path().display()));

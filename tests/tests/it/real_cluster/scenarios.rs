@@ -37,6 +37,9 @@ fn wrapped(directory: &Path, first: &str) -> PathBuf {
 
 #[test]
 fn links_and_partitions_apply_to_both_peer_protocols() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     // Each member can receive from the leader, but not answer it.
     let scenario = "nodes = 3\nphases = { warmup_ms = 1000, faults_ms = 2500 }
         workload = { ops_per_second = 30, mix = { put = 5, get = 2, watch = 1, others = 0 } }
@@ -62,6 +65,9 @@ fn links_and_partitions_apply_to_both_peer_protocols() {
 
 #[test]
 fn a_run_without_any_of_its_faults_is_inconclusive() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     let (directory, calm) = (tempdir().expect("a directory"), "nodes = 1\nphases = { warmup_ms = 0, faults_ms = 500 }");
     let scenario = format!("{calm}\nfaults = {{ kind = 'sync-stall', at_ms = 0, duration_ms = 100 }}");
     let run = result(&mut real(directory.path(), &launch::detcd(), &scenario), 4);
@@ -72,6 +78,9 @@ fn a_run_without_any_of_its_faults_is_inconclusive() {
 
 #[test]
 fn faults_are_injected_or_named_and_a_bound_fails_the_run() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     let scenario = "nodes = 1\nphases = { warmup_ms = 200, faults_ms = 3500 }\ndisk = {}
         expect = { write_outage_ms_max = 100 }\nworkload.mix = { put = 9, alarm = 1, others = 0 }
         faults = [
@@ -94,6 +103,9 @@ fn faults_are_injected_or_named_and_a_bound_fails_the_run() {
 
 #[test]
 fn a_server_that_loses_its_data_or_exits_or_hangs_gets_a_report() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     for (at_restart, status, within_ms) in
         [("rm -r \"$4\"", 1, 60_000), ("exec sleep 600", 2, 200), ("exit 9", 3, 60_000)]
     {
@@ -112,6 +124,9 @@ fn a_server_that_loses_its_data_or_exits_or_hangs_gets_a_report() {
 
 #[test]
 fn not_even_a_paused_member_outlives_the_command() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     let scenario = "nodes = 1\nphases = { warmup_ms = 0, faults_ms = 100000 }
         faults = [{ kind = 'pause', at_ms = [0], duration_ms = 100000 }]";
     for (signal, status) in [(Signal::INT, Some(130)), (Signal::TERM, Some(130)), (Signal::KILL, None)] {
@@ -128,6 +143,9 @@ fn not_even_a_paused_member_outlives_the_command() {
 
 #[test]
 fn a_server_that_does_not_start_is_a_usage_error() {
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
     let directory = tempdir().expect("a directory");
     let output = real(directory.path(), Path::new("./absent"), "nodes = 3").output().expect("it starts");
     let error = String::from_utf8_lossy(&output.stderr);

@@ -51,6 +51,9 @@ impl Process {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_ranges_stay_within_the_budget_and_hold_up_nobody() {
+    if detcd_tests::etcd::lacks_linux("the peak memory of large reads") {
+        return;
+    }
     let member = Process::with_values(40).await;
     let (before, all) = (member.peak_bytes(), pb::RangeRequest { range_end: "l".into(), ..get("k") });
     let mut unread = Vec::new();
@@ -75,6 +78,9 @@ async fn unread_ranges_stay_within_the_budget_and_hold_up_nobody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_transaction_with_a_response_of_gigabytes_takes_megabytes() {
+    if detcd_tests::etcd::lacks_linux("the peak memory of large reads") {
+        return;
+    }
     let member = Process::with_values(1).await;
     let before = member.peak_bytes();
     let json = |op: &str, times| format!(r#"{{"success":[{}]}}"#, vec![op; times].join(","));

@@ -266,7 +266,9 @@ async fn metrics_have_etcds_names_and_move_when_they_should() {
     ] {
         assert!(value(&after, name) - value(&before, name) >= least, "{name}");
     }
-    assert!(value(&after, "process_resident_memory_bytes") > 0.0);
+    if !detcd_tests::etcd::lacks_linux("the process_* metrics") {
+        assert!(value(&after, "process_resident_memory_bytes") > 0.0);
+    }
     stop(member).await;
 }
 

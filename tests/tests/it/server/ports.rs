@@ -45,6 +45,9 @@ async fn etcds_dashboard_finds_what_it_reads_and_it_moves() {
     let page = async || http(plan.client_ports[0], "GET", "/metrics").await.1;
     let before = page().await;
     for name in WATCHED {
+        if name.starts_with("process_") && detcd_tests::etcd::lacks_linux(name) {
+            continue;
+        }
         sum(&before, name);
     }
     let mut kv = KvClient::new(plan.channel(0).await);
