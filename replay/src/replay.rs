@@ -65,8 +65,8 @@ impl Recorded {
     /// Returns whether the same checker failed at the same time as in the file. The message must match, too, unless
     /// another build wrote the file.
     fn is_same_end(&self, now: &Ending) -> bool {
-        let (before, found_by) = (&self.failure.verdict, &self.failure.build);
-        let is_reworded = found_by.source != Build::this().source;
+        let before = &self.failure.verdict;
+        let is_reworded = self.failure.build.source != Build::for_scenarios([&self.source.scenario]).source;
         (now.kind, &now.checker, now.at_ns) == (before.kind, &before.checker, before.at_ns)
             && (is_reworded || now.detail == before.detail)
     }
@@ -114,9 +114,10 @@ impl fmt::Display for Recorded {
 /// Returns a message that names both builds if the failure was found by a build from different sources, which can
 /// explain why a replay diverges. Returns `None` if the sources are the same.
 pub fn other_build(failure: &Failure) -> Option<String> {
-    let this = Build::this();
-    (failure.build.source != this.source).then(|| {
-        let (found, now) = (&failure.build, &this);
+    let scenario = detcd_sim::Scenario::parse("", &failure.scenario_toml).ok();
+    let found = &failure.build;
+    let now = Build::for_scenarios(&scenario);
+    (found.source != now.source).then(|| {
         format!(
             "the failure was found by a different build ({} {}, this one is {} {})",
             found.version, found.source, now.version, now.source

@@ -24,11 +24,28 @@ pub struct Extension {
 }
 
 static INSTALLED: OnceLock<Extension> = OnceLock::new();
+/// The source digest of the installed extension. It is no field, because programs write an [`Extension`] as a literal.
+static SOURCE: OnceLock<&str> = OnceLock::new();
 
 impl Extension {
     /// Makes the extension available to this process, which can have only one.
     pub fn install(self) {
         INSTALLED.get_or_init(|| self);
+    }
+
+    /// Like [`Extension::install`], with a digest of all sources that decide how the extension's runs go. Their failure
+    /// files have it instead of the core level's.
+    #[doc(hidden)]
+    pub fn install_with_source(self, digest: &'static str) {
+        INSTALLED.get_or_init(|| {
+            SOURCE.get_or_init(|| digest);
+            self
+        });
+    }
+
+    /// Returns the source digest of the extension that runs `scenario`, if there is one and it has its own.
+    pub(crate) fn source_for(scenario: &Scenario) -> Option<&'static str> {
+        Extension::of(scenario).and(SOURCE.get().copied())
     }
 
     pub(crate) fn installed() -> Option<Extension> {

@@ -9,10 +9,13 @@ use std::path::{Path, PathBuf};
 
 use detcd_core::digest::Digest;
 use detcd_history::{Verdict, input};
+use detcd_sim::Scenario;
 use detcd_sim::run::{CrashPoint, RunOptions};
 use detcd_sim::trail::DigestTrail;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::extension::Extension;
 
 /// The name of the format, which is the first field of every file.
 const FORMAT: &str = "detcd-failure";
@@ -79,7 +82,7 @@ pub struct Build {
 }
 
 impl Build {
-    /// Returns the description of the running build.
+    /// Returns the description of the running build, with the source digest of the core level.
     pub fn this() -> Build {
         Build {
             version: env!("CARGO_PKG_VERSION").to_string(),
@@ -87,6 +90,16 @@ impl Build {
             profile: env!("DETCD_PROFILE").to_string(),
             target: format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH),
         }
+    }
+
+    /// Returns the description of the running build, with a source digest that covers the runs of all `scenarios`.
+    #[doc(hidden)]
+    pub fn for_scenarios<'a>(scenarios: impl IntoIterator<Item = &'a Scenario>) -> Build {
+        let mut build = Build::this();
+        if let Some(source) = scenarios.into_iter().find_map(Extension::source_for) {
+            build.source = source.to_string();
+        }
+        build
     }
 }
 

@@ -91,8 +91,10 @@ impl SessionHeader {
             Seeds::Range(SeedRange { start, end }) => (start, Some(end)),
             Seeds::From(start) => (start, None),
         };
-        let (format, version, commit) = (FORMAT.to_string(), VERSION, commit.to_string());
-        SessionHeader { format, version, commit, build: Build::this(), scenarios, texts, first_seed, end_seed, shard }
+        let format = FORMAT.to_string();
+        let commit = commit.to_string();
+        let build = Build::for_scenarios(sources.iter().map(|source| &source.scenario));
+        SessionHeader { format, version: VERSION, commit, build, scenarios, texts, first_seed, end_seed, shard }
     }
 
     /// Returns whether this session resumes the campaign that began with `first`: same seeds, scenarios and shard.

@@ -201,7 +201,7 @@ pub fn failure_of(source: &Source, report: &RunReport, options: &RunOptions, ver
         removed_ops: options.removed_ops.clone(),
         removed_faults: options.removed_faults.clone(),
         crash: options.crash.clone(),
-        build: Build::this(),
+        build: Build::for_scenarios([&source.scenario]),
         verdict,
         digest: report.digest.to_string(),
         events: report.events,

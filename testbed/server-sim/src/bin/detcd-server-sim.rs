@@ -4,6 +4,6 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    detcd_server_sim::LEVEL.install();
+    detcd_server_sim::LEVEL.install_with_source(env!("DETCD_SOURCE"));
     detcd_scenarios::cli::program::main()
 }

@@ -1,6 +1,7 @@
 //! Tests of the server level, and of users' programs on it.
 
 mod evidence;
+mod failure_files;
 mod following;
 mod operator;
 mod overload;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use crate::tidy::expect_none;
-use crate::tidy::source::root;
+use crate::tidy::source::{CRATES, root};
 
 /// The packages that documented commands select, or that `cargo sim` builds when it delegates.
 const SELECTIONS: [&str; 8] = [
@@ -84,4 +84,16 @@ fn dist_has_one_codegen_unit_for_each_crate_that_release_splits() {
     let is_split = |name: &&String| units("dist", name).or(units("release", name)).is_some_and(|count| count > 1);
     let offences: Vec<_> = packages("release").keys().filter(is_split).cloned().collect();
     expect_none("set `codegen-units = 1` in [profile.dist.package]", &offences);
+}
+
+/// The core level's digest must leave the server out, or each change of it would recompile `scenarios` and `replay`.
+#[test]
+fn only_the_source_digest_of_the_server_level_covers_the_server() {
+    let script = |folder: &str| std::fs::read_to_string(root().join(folder).join("build.rs")).expect("a build script");
+    let of_server_level = script("testbed/server-sim");
+    let is_simulated = |folder: &&str| *folder == "core" || folder.starts_with("shim") || folder.starts_with("sim");
+    let paths = CRATES.into_iter().filter(is_simulated).map(|folder| format!("\"../../{folder}/src\""));
+    let missing = Vec::from_iter(paths.filter(|path| !of_server_level.contains(path)));
+    expect_none("add these to testbed/server-sim/build.rs", &missing);
+    assert!(!script("scenarios").contains("../shim"));
 }
