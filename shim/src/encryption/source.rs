@@ -101,7 +101,12 @@ fn run(words: &[String], timeout: Duration) -> io::Result<Vec<u8>> {
         let result = tokio::time::timeout(timeout, output).await;
         // A child that has been reaped has no ID.
         if let Some(group) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            kill_process_group(group, Signal::KILL)?;
+            // macOS refuses to signal a group whose processes have all exited.
+            if let Err(error) = kill_process_group(group, Signal::KILL)
+                && child.try_wait()?.is_none()
+            {
+                return Err(error.into());
+            }
             child.wait().await?;
         }
         result.unwrap_or_else(|_| Err(io::Error::other(format!("timed out after {timeout:?}"))))
