@@ -37,7 +37,11 @@ fn usual_world() {
     let before_mib = peak_mib();
     let (report, usual_s) = measured(1, || ok(run(&usual, 1, &RunOptions::default())));
     println!("a usual world: {:.0} times real time", report.sim_ms as f64 / 1_000.0 / usual_s);
-    println!("a usual world: {} MiB, of which the program {before_mib} MiB", peak_mib());
+    if cfg!(target_os = "linux") {
+        println!("a usual world: {} MiB, of which the program {before_mib} MiB", peak_mib());
+    } else {
+        println!("a usual world: memory can only be measured on Linux");
+    }
 }
 
 /// The same load for longer and longer: the cost of an operation has to stay what it is. Without watchers, as many of
