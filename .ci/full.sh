@@ -302,7 +302,8 @@ section_integrations() {
     python3 -B tests/procedures/integrations.py target/debug/detcd target/ci/etcd
 }
 
-# The server is cross-built for arm64, and runs under qemu-user.
+# The server is cross-built for arm64, and runs under qemu-user. So does the simulator, whose seeds must have the same
+# digests there.
 section_arm64() {
     needs_etcd
     local missing=()
@@ -311,6 +312,16 @@ section_arm64() {
     apt_install "${missing[@]}"
     programs
     packaging/check-arm64 target/debug/detcd target/ci/etcd
+    heading "arm64: the digests of seeds"
+    local target=aarch64-unknown-linux-gnu
+    # With DETCD_COMMIT set, a new commit alone recompiles nothing.
+    DETCD_COMMIT='' CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+        cargo build --locked --profile unoptimised --target $target --package detcd-server-sim --bin detcd-server-sim
+    tests/seeds/digests target/debug/detcd-server-sim >target/ci/digests-native
+    tests/seeds/digests qemu-aarch64 -L /usr/aarch64-linux-gnu target/$target/unoptimised/detcd-server-sim \
+        >target/ci/digests-arm64
+    diff target/ci/digests-{native,arm64}
+    echo "$(wc -l <target/ci/digests-arm64) seeds have the same digests on arm64 as on $(uname -m)"
 }
 
 # The console's lints, types and committed bundle, and its pages in a browser.
