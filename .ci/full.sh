@@ -324,6 +324,20 @@ section_arm64() {
     echo "$(wc -l <target/ci/digests-arm64) seeds have the same digests on arm64 as on $(uname -m)"
 }
 
+# Every crate and test is type-checked for macOS, and Zig compiles the C libraries. Nothing is linked, because that needs
+# the frameworks of Apple's SDK. It reuses the gate's proc macros and build scripts.
+section_macos() {
+    local target=aarch64-apple-darwin tools=$PWD/target/macos/tools
+    python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3-venv
+    [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
+    "$tools/bin/pip" install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.17.1
+    rustup target add $target
+    # .cargo/protoc needs the crate with this machine's protoc, which a cross build does not download.
+    cargo fetch --locked --target "$(rustc --print host-tuple)"
+    PATH=$tools/bin:$PATH DETCD_COMMIT='' CARGO_INCREMENTAL=0 CFLAGS_aarch64_apple_darwin=-O0 \
+        cargo-zigbuild clippy --locked --workspace --all-targets --target $target -- -D warnings
+}
+
 # The console's lints, types and committed bundle, and its pages in a browser.
 section_console() {
     needs_browser
