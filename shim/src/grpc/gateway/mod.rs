@@ -34,8 +34,8 @@ use crate::logging::audit::AuditEvent;
 use crate::net::cors::is_websocket;
 use crate::os::host::Host;
 
-/// The path prefixes of the gateway. `/v3beta/` is that of etcd 3.3.
-const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
+/// The path prefixes of the gateway. `v3beta/` is that of etcd 3.3.
+const PREFIXES: [&str; 2] = ["v3/", "v3beta/"];
 /// The prefix of the HTTP headers that carry gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
 /// etcd's error text for a gateway client whose certificate has a common name.
@@ -217,7 +217,9 @@ impl Reporting {
 
 /// Returns the method's part of a gateway path, such as `kv/put` for `/v3/kv/put`, or `None` for any other path.
 pub fn call(path: &str) -> Option<&str> {
-    let call = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
+    // Clients join a configured prefix and the method, and may double a slash. etcd redirects them.
+    let path = path.trim_start_matches('/');
+    let call = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?.trim_start_matches('/');
     // Older etcd versions served the lease methods under `kv/lease/`.
     Some(call.strip_prefix("kv/").filter(|call| call.starts_with("lease/")).unwrap_or(call))
 }

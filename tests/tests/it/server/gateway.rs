@@ -26,7 +26,7 @@ async fn calls_and_watches_work_with_json_as_well() {
 
     let (code, answer) = call(port, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     assert_eq!((code, &answer["header"]["revision"]), (200, &json!("2")));
-    for path in ["/v3/kv/range", "/v3beta/kv/range"] {
+    for path in ["/v3/kv/range", "/v3beta/kv/range", "/v3//kv/range", "//v3/kv/range"] {
         let (code, answer) = call(port, path, r#"{"key":"Zm9v"}"#).await;
         assert_eq!((code, &answer["kvs"][0]["value"], &answer["count"]), (200, &json!("YmFy"), &json!("1")));
     }
