@@ -324,8 +324,8 @@ section_arm64() {
     echo "$(wc -l <target/ci/digests-arm64) seeds have the same digests on arm64 as on $(uname -m)"
 }
 
-# Every crate and test is type-checked for macOS, and Zig compiles the C libraries. Nothing is linked, because that needs
-# the frameworks of Apple's SDK. It reuses the gate's proc macros and build scripts.
+# Every crate and test is type-checked for macOS, and Zig compiles the C libraries. Nothing is linked, because that
+# needs the frameworks of Apple's SDK. It reuses the gate's proc macros and build scripts.
 section_macos() {
     local target=aarch64-apple-darwin tools=$PWD/target/macos/tools
     python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3-venv

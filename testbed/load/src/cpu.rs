@@ -49,12 +49,15 @@ fn duration_of_ticks(_ticks: u64) -> Duration {
     Duration::ZERO
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_busy_process_uses_cpu_time() {
+        if detcd_harness::etcd::lacks_linux("a process's CPU time") {
+            return;
+        }
         let meter = CpuMeter::new(vec![std::process::id()]);
         let before = meter.read().expect("Linux tells");
         let used = || meter.read().expect("Linux tells") - before;

@@ -37,9 +37,11 @@ mod tests {
         assert_eq!(parse("Name:\tkthreadd\n"), None, "a thread of the kernel has none");
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn this_process_has_resident_memory_of_at_most_its_peak() {
+        if detcd_harness::etcd::lacks_linux("a process's memory") {
+            return;
+        }
         let memory = Memory::of(std::process::id()).expect("Linux tells");
         assert!(memory.resident_bytes > 100_000, "{memory:?}");
         assert!(memory.peak_bytes >= memory.resident_bytes, "{memory:?}");
