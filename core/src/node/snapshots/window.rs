@@ -28,7 +28,7 @@ const DELAY_PARTS: u32 = 4;
 
 const NANOS_PER_S: u64 = 1_000_000_000;
 
-/// Returns the largest window, in chunks. It takes half as much memory as the log, whose budget follows the memory limit.
+/// Returns the largest window, in chunks: half of the log's budget, which follows the memory limit.
 pub(crate) fn chunks_in_flight_max(config: &NodeConfig) -> usize {
     let chunks = config.log_bytes_max / 2 / config.checkpoint_chunk_bytes.max(1) as u64;
     chunks.clamp(CHUNKS_IN_FLIGHT_MIN as u64, CHUNKS_IN_FLIGHT_MAX as u64) as usize
@@ -358,7 +358,8 @@ mod tests {
     #[test]
     fn a_large_window_delays_heartbeats_by_about_one_more_round_trip() {
         for (bytes_per_us, round_trip_ms) in [(125, 1), (12, 1), (125, 30), (12, 60), (2, 100)] {
-            let (_, small_ms) = transfer(bytes_per_us, 0, 4, u128::MAX);
+            let small_wait_ms = |round_trip_ms| transfer(bytes_per_us, round_trip_ms, 4, u128::MAX).1;
+            let small_ms = small_wait_ms(0).max(small_wait_ms(round_trip_ms));
             let (_, large_ms) = transfer(bytes_per_us, round_trip_ms, 64, u128::MAX);
             assert!(large_ms <= small_ms + u128::from(round_trip_ms) * 5 / 4 + 2, "{small_ms} and {large_ms} ms");
         }

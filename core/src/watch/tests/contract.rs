@@ -212,7 +212,7 @@ fn nothing_is_sent_without_credit_and_one_batch_may_overdraw() {
     bench.credit(STREAM, 1);
     assert_eq!(bench.sent(), [""; 0], "the credit is still overdrawn");
     bench.credit(STREAM, 100);
-    assert_eq!(bench.sent(), ["0@3 2:a=1 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@2 2:a=1", "0@3 3:a=2"]);
 }
 
 /// `scenarios/bugs/slow-watcher-skips-compacted`.
@@ -270,7 +270,7 @@ fn after_a_snapshot_a_watcher_gets_what_it_contains_and_nothing_twice() {
     bench.put_silently("b", "3");
     bench.put_silently("a", "4");
     bench.applied();
-    assert_eq!(bench.sent(), ["0@5 3:a=2 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@3 3:a=2", "0@5 5:a=4"]);
     bench.put("a", "5");
     assert_eq!(bench.sent(), ["0@6 6:a=5"]);
 }
@@ -326,7 +326,7 @@ fn progress_does_not_overtake_events() {
     bench.put("a", "2");
     assert_eq!(bench.sent(), ["0@1 created"]);
     bench.credit(STREAM, PLENTY);
-    assert_eq!(bench.sent(), ["0@3 2:a=1 3:a=2", "-1@3"]);
+    assert_eq!(bench.sent(), ["0@2 2:a=1", "0@3 3:a=2", "-1@3"]);
 }
 
 #[test]
@@ -378,10 +378,12 @@ fn a_long_response_is_fragmented_for_watchers_that_allow_it() {
     let expected = [
         "0@1 created".to_owned(),
         "1@1 created".to_owned(),
-        format!("0@3 fragment 2:a={long}"),
-        format!("0@3 fragment 2:b={long}"),
-        format!("0@3 2:c={long} 3:d="),
-        format!("1@3 2:a={long} 2:b={long} 2:c={long} 3:d="),
+        format!("0@2 fragment 2:a={long}"),
+        format!("0@2 fragment 2:b={long}"),
+        format!("0@2 2:c={long}"),
+        "0@3 3:d=".to_owned(),
+        format!("1@2 2:a={long} 2:b={long} 2:c={long}"),
+        "1@3 3:d=".to_owned(),
     ];
     assert_eq!(bench.sent(), expected);
 }

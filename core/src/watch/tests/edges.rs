@@ -13,7 +13,7 @@ fn a_compaction_at_the_next_revision_cancels_no_watcher() {
     bench.put_silently("a", "2");
     bench.compact_silently(2);
     bench.applied();
-    assert_eq!(bench.sent(), ["0@1 created", "0@3 2:a=1 3:a=2"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@2 2:a=1", "0@3 3:a=2"]);
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn a_watcher_at_the_compacted_revision_gets_it_after_a_snapshot() {
     }
     bench.compact_silently(4);
     bench.applied();
-    assert_eq!(bench.sent(), ["0@1 created", "0@5 4:a=3 5:a=4"]);
+    assert_eq!(bench.sent(), ["0@1 created", "0@4 4:a=3", "0@5 5:a=4"]);
 }
 
 /// Contract, section 1.2: only watchers without events get a progress notification.

@@ -327,7 +327,7 @@ fn retained_history_serves_only_the_watchers_that_existed_at_its_compaction() {
     let all = responses.remove(responses.iter().position(|response| response.watch_id == 0).expect("it is served"));
     assert!(all.events.len() == 2_000 && all.events.iter().all(|event| event.prev_kv.is_some()));
     let lines: BTreeSet<String> = responses.iter().map(line).collect();
-    assert!(lines.iter().eq(["1@4 3:-a1999", "2@0 canceled compacted=4", "2@4 created"]), "{lines:?}");
+    assert!(lines.iter().eq(["1@3 3:-a1999", "2@0 canceled compacted=4", "2@4 created"]), "{lines:?}");
 }
 
 #[test]

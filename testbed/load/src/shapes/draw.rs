@@ -29,7 +29,7 @@ pub struct Load {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Machine {
-    /// The number of CPUs that the servers are told of.
+    /// The number of CPUs for which the servers size their threads.
     pub cpus: usize,
     /// Only detcd acts on it.
     pub memory_limit_mib: Option<u64>,

@@ -62,12 +62,14 @@ fn fill_and_delete(key_bytes: usize, value_bytes: usize) {
 
 #[test]
 fn the_start_log_has_the_threads_that_the_cpus_and_the_memory_limit_allow() {
-    for (cpus, limit_mib, threads) in [
-        (2, 4_096, r#""worker-threads":1,"job-threads":2,"node-thread":"shared""#),
-        (64, 512, r#""worker-threads":1,"job-threads":2,"node-thread":"shared""#),
-        (64, 4_096_u64, r#""worker-threads":4,"job-threads":8,"node-thread":"own""#),
-    ] {
+    if detcd_tests::etcd::lacks_linux("the threads under a memory limit") {
+        return;
+    }
+    let cases = [(2, 4_096_u64, 1, 2, "shared"), (64, 512, 1, 2, "shared"), (64, 4_096, 4, 8, "own")];
+    for (cpus, limit_mib, workers, jobs, node) in cases {
         let cluster = start(1, &format!("--cpus={cpus} --memory-limit-bytes={}", limit_mib << 20));
-        logged(&cluster, 0, "starting an etcd server", &format!(r#""cpus":{cpus},{threads}"#));
+        let line = logged(&cluster, 0, "starting an etcd server", "");
+        assert_eq!(["cpus", "worker-threads", "job-threads"].map(|name| line[name].clone()), [cpus, workers, jobs]);
+        assert_eq!(line["node-thread"], node);
     }
 }
