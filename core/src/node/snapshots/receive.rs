@@ -23,7 +23,7 @@ use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
-use crate::node::snapshots::window::{CHUNKS_IN_FLIGHT_MIN, chunks_in_flight_max};
+use crate::node::snapshots::window::chunks_in_flight_max;
 use crate::node::store::Store;
 use crate::node::store::compression::Compression;
 use crate::node::store::recent_digests::RecentDigests;
@@ -126,10 +126,10 @@ impl Receiving {
 }
 
 impl Arriving {
-    /// The chunks that wait for the disk shrink the window, except for the first few.
+    /// The chunks that wait for the disk shrink the window, once they would fill it.
     fn capacity(&self) -> usize {
         let waiting: usize = self.waiting.iter().map(Vec::len).sum();
-        self.window.saturating_sub(waiting.saturating_sub(CHUNKS_IN_FLIGHT_MIN))
+        self.window.saturating_sub(waiting.saturating_sub(self.window))
     }
 
     /// Takes the bytes of the next write.
