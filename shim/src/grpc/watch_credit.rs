@@ -14,6 +14,16 @@
 const STREAM_BYTES_MAX: u64 = 512 << 10;
 /// Credit is returned in batches of at least 1/N of the window, so that small events do not cost a node input each.
 const PORTION: u64 = 4;
+/// The memory that a queued response takes beyond its encoded size.
+const RESPONSE_OVERHEAD_BYTES: u64 = 192;
+/// About the encoded size of a response with one tiny event.
+pub const RESPONSE_BYTES_MIN: u64 = 64;
+
+/// Returns the total credit with which responses of `response_bytes` take `memory_bytes`.
+pub fn total_credit(memory_bytes: u64, response_bytes: u64) -> u64 {
+    let response_bytes = response_bytes.max(RESPONSE_BYTES_MIN);
+    memory_bytes * response_bytes / (response_bytes + RESPONSE_OVERHEAD_BYTES)
+}
 
 /// Returns the window of one stream in bytes when `streams_open` streams are open, including that one.
 pub fn share_bytes(total_bytes: u64, streams_open: usize) -> u64 {

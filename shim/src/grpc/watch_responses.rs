@@ -15,7 +15,7 @@ use detcd_core::{Input, StreamOp};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::watch_credit::{Credit, share_bytes};
+use super::watch_credit::{Credit, RESPONSE_BYTES_MIN, share_bytes, total_credit};
 use crate::driver::calls::Calls;
 use crate::driver::inbox::{Item, Pushed};
 use crate::load::WatchProgress;
@@ -48,7 +48,8 @@ impl WatchResponses {
         let stream = calls.new_stream();
         let (pushes, pushed) = mpsc::unbounded_channel();
         calls.enqueue(Item::Open { stream, pushes });
-        let share = share_bytes(calls.budgets.watch_credit_bytes, calls.streams_open());
+        let total = total_credit(calls.budgets.watch_credit_bytes, RESPONSE_BYTES_MIN);
+        let share = share_bytes(total, calls.streams_open());
         calls.enqueue(Input::Stream { stream, op: StreamOp::Credit(share) });
         let (calls, credit) = (Arc::clone(calls), Credit::new(share));
         Ok(WatchResponses {
@@ -140,7 +141,8 @@ impl WatchResponses {
             self.busy.get_or_insert_with(|| Arc::clone(&calls.busy_streams));
         }
         let rivals = || self.busy.as_ref().map_or_else(|| calls.streams_open(), |busy| Arc::strong_count(busy) - 1);
-        if let Some(bytes) = self.credit.taken(bytes, || share_bytes(calls.budgets.watch_credit_bytes, rivals())) {
+        let share = || share_bytes(total_credit(calls.budgets.watch_credit_bytes, bytes), rivals());
+        if let Some(bytes) = self.credit.taken(bytes, share) {
             calls.enqueue(Input::Stream { stream: self.stream, op: StreamOp::Credit(bytes) });
         }
     }

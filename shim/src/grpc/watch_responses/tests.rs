@@ -73,3 +73,11 @@ async fn idle_streams_do_not_shrink_the_window_of_a_busy_one() {
     busy.next().await.expect("no error");
     assert!(credits(&fake.take(), busy.stream())[0] >= full);
 }
+
+#[tokio::test]
+async fn the_credit_of_a_new_stream_allows_for_the_memory_of_tiny_responses() {
+    let fake = FakeNode::new(1);
+    let streams = Vec::from_iter((0..1_000).map(|_| open(&fake)));
+    let responses = streams[999].2 / RESPONSE_BYTES_MIN;
+    assert!(1_000 * responses * size_of::<WatchMessage>() as u64 <= fake.calls.budgets.watch_credit_bytes);
+}
