@@ -71,7 +71,7 @@ impl WatchHub {
         assert!(watcher.lagging, "only a lagging watcher catches up");
         watcher.lagging = false;
         self.interests.wait(watcher, key);
-        self.streams.get_mut(&key.stream).expect("a watcher's stream is open").lagging.remove(key.id);
+        self.streams.get_mut(&key.stream).expect("a watcher's stream is open").remove_lagging(key.id);
     }
 
     /// Serves the streams that have credit and pending work, round-robin, until the budget is spent.

@@ -17,7 +17,7 @@
 //! Where the contract leaves a choice, clients see the following:
 //!
 //! - Each revision has a response of its own, with that revision in the header. Only a *backlog* is sent in batches:
-//!   the history from before the watcher's creation, and what has piled up while its client was not reading.
+//!   the history from before the watcher's creation, and what piles up for a client that reads too slowly.
 //! - The header of a batch has the revision up to which the watcher is complete. etcd sends the store's revision even
 //!   if more batches follow, so a client that resumes from the header's revision can miss events.
 //! - A progress response is built when it is sent, and only if none of the watchers that it covers lags. Progress
@@ -215,7 +215,7 @@ impl WatchHub {
         out: &mut Outputs,
     ) -> bool {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.add_credit(bytes, self.head);
+            state.add_credit(bytes, self.head, now);
             self.refresh(stream);
         }
         self.pump_unless_behind(view, header, now, out)

@@ -2,6 +2,7 @@
 //! that a stream is collecting.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::deliver::Unfinished;
 use super::round_robin::RoundRobin;
@@ -20,7 +21,9 @@ const REPLIES_PER_WATCHER: u64 = 3;
 /// How many watchers that a compaction canceled are remembered per stream.
 const COMPACTED_MAX: usize = 1_024;
 
-/// A client is up to date until this many revisions wait for its credit. etcd buffers as many responses for a stream.
+/// A client has a backlog once it has been behind for this long. A burst can use up the credit of a fast client, too.
+const BACKLOG_DELAY: Duration = Duration::from_secs(1);
+/// This many of the newest revisions are never part of that backlog. etcd buffers as many responses for a stream.
 const WAITING_REVISIONS_MAX: Revision = 128;
 
 /// A client's watch stream.
@@ -28,6 +31,8 @@ const WAITING_REVISIONS_MAX: Revision = 128;
 pub(super) struct Stream {
     /// How many more bytes of responses the driver accepts. It is negative after a batch that exceeded it.
     pub credit: i64,
+    /// When events first waited for credit, since no watcher lagged.
+    behind_since: Option<Instant>,
     /// The revisions up to this one have waited so long for the client that they may share responses.
     pub backlog_end: Revision,
     /// The queued `created` and `canceled` responses. They are sent before any further events.
@@ -58,11 +63,20 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Adds credit, while the store is at `revision`.
-    pub fn add_credit(&mut self, bytes: u64, revision: Revision) {
-        if self.credit <= 0 {
+    pub fn add_credit(&mut self, bytes: u64, revision: Revision, now: Instant) {
+        let has_waited = self.credit <= 0 && !self.lagging.is_empty();
+        if has_waited && now.since(*self.behind_since.get_or_insert(now)) >= BACKLOG_DELAY {
             self.backlog_end = revision - WAITING_REVISIONS_MAX;
         }
         self.credit = self.credit.saturating_add_unsigned(bytes);
+    }
+
+    /// Records that a watcher does not lag.
+    pub fn remove_lagging(&mut self, id: WatchId) {
+        self.lagging.remove(id);
+        if self.lagging.is_empty() {
+            self.behind_since = None;
+        }
     }
 
     /// Returns whether more replies wait than creating and canceling all its watchers at once can explain.
@@ -101,7 +115,7 @@ impl Stream {
     /// Removes a watcher from all of the stream's sets.
     pub fn forget(&mut self, id: WatchId, start: Revision) {
         self.watchers -= 1;
-        self.lagging.remove(id);
+        self.remove_lagging(id);
         self.future.remove(&(start, id));
         self.notified.remove(&id);
         self.progress_due.remove(&id);

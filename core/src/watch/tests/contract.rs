@@ -468,12 +468,17 @@ fn a_watcher_that_is_up_to_date_gets_a_response_for_each_revision_however_many_a
 }
 
 #[test]
-fn a_client_that_has_not_read_gets_all_but_the_last_revisions_in_a_batch() {
-    let mut bench = Bench::new();
-    bench.open(STREAM, 1);
-    bench.create(watch("a"));
-    (0..300).for_each(|_| bench.put("a", "v"));
-    bench.credit(STREAM, PLENTY);
-    let singles = (174..=301).map(|revision| (revision, 1));
-    assert_eq!(batches(&mut bench), Vec::from_iter([(173, 172)].into_iter().chain(singles)));
+fn only_a_client_that_stays_behind_for_a_second_gets_batches() {
+    for (behind_ms, batched_through) in [(999, 2), (1_000, 173)] {
+        let mut bench = Bench::new();
+        bench.open(STREAM, 1);
+        bench.create(watch("a"));
+        (0..300).for_each(|_| bench.put("a", "v"));
+        bench.credit(STREAM, 1);
+        bench.pass(Duration::from_millis(behind_ms));
+        bench.credit(STREAM, PLENTY);
+        let mut expected = vec![(batched_through, batched_through as usize - 1)];
+        expected.extend((batched_through + 1..=301).map(|revision| (revision, 1)));
+        assert_eq!(batches(&mut bench), expected);
+    }
 }

@@ -10,7 +10,7 @@
 //! * A response needs credit, and exceeds the credit and the batch size only by its last revision. It is split into
 //!   fragments exactly where it reaches the fragment size.
 //! * A response has one revision, which is also in its header, unless it is a backlog: older than its watcher, or 128
-//!   revisions old when the stream had no credit.
+//!   revisions old when the stream had no credit, if that has been behind for a second.
 //! * `prev_kv` is absent only if this member has compacted it.
 //! * A step sends no more event responses than its slices of work allow.
 
@@ -34,6 +34,7 @@ use crate::observe::{IoEvent, StepEnd};
 
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RESPONSE_REVISIONS_MAX: usize = 1_000;
+const BACKLOG_DELAY: Duration = Duration::from_secs(1);
 const WAITING_REVISIONS_MAX: Revision = 128;
 /// A step does a slice of work for its input, its timers, an installed snapshot and at its end, and at most one more
 /// for each entry that it applies.
@@ -85,6 +86,8 @@ struct Member {
     streams: BTreeMap<StreamId, Stream>,
     /// The store's revision after the last step.
     revision: Revision,
+    /// The time of the last step.
+    now: Instant,
     /// Whether the member has caught up after its start, and so handles each request in the step in which it arrives.
     is_prompt: bool,
     /// The streams were last checked at this revision. They are checked again at another one, or at `check_at`.
@@ -101,6 +104,8 @@ struct Stream {
     credit: i64,
     /// The member's last revision at which the stream had no credit.
     stalled_at: Revision,
+    /// When it first had no credit, since it was last owed nothing.
+    behind_since: Option<Instant>,
     unanswered: VecDeque<Request>,
     watchers: BTreeMap<i64, Watcher>,
     /// The watchers that a compaction ended. A request to cancel one of them is still answered.
@@ -141,8 +146,17 @@ impl Member {
             slice_events: config.watch_slice_events.max(1),
             progress_interval: config.watch_progress_interval.max(PROGRESS_INTERVAL_MIN),
         };
-        let (streams, check_at) = (BTreeMap::new(), Instant::NEVER);
-        Member { limits, streams, revision: 0, is_prompt: false, checked: 0, check_at, responses: 0, lacks_previous: 0 }
+        Member {
+            limits,
+            streams: BTreeMap::new(),
+            revision: 0,
+            now: Instant::default(),
+            is_prompt: false,
+            checked: 0,
+            check_at: Instant::NEVER,
+            responses: 0,
+            lacks_previous: 0,
+        }
     }
 
     fn input(&mut self, id: StreamId, op: &StreamOp) {
@@ -153,6 +167,7 @@ impl Member {
             (StreamOp::Credit(bytes), Some(stream)) => {
                 if stream.credit <= 0 {
                     stream.stalled_at = self.revision;
+                    stream.behind_since.get_or_insert(self.now);
                 }
                 stream.credit = stream.credit.saturating_add_unsigned(*bytes);
             }
@@ -194,7 +209,9 @@ impl Member {
                 let bytes_max = self.limits.batch_bytes.min(usize::try_from(stream.credit).unwrap_or(usize::MAX));
                 check_size(fragments, bytes_max)?;
                 let watcher = stream.watchers.get_mut(&head.watch_id).ok_or("events for a watcher that it lacks")?;
-                check_batching(fragments, watcher.created_at.max(stream.stalled_at - WAITING_REVISIONS_MAX))?;
+                let is_slow = stream.behind_since.is_some_and(|since| now.since(since) >= BACKLOG_DELAY);
+                let backlog_end = if is_slow { stream.stalled_at - WAITING_REVISIONS_MAX } else { 0 };
+                check_batching(fragments, watcher.created_at.max(backlog_end))?;
                 if watcher.request.fragment {
                     check_fragments(fragments, self.limits.fragment_bytes)?;
                 }
@@ -210,6 +227,7 @@ impl Member {
 
     fn finished(&mut self, end: &StepEnd<'_>) -> Result<(), Finding> {
         self.revision = end.view.revision();
+        self.now = end.now;
         if self.responses > 0 {
             self.check_events_of_step(end)?;
         }
@@ -387,6 +405,7 @@ impl Stream {
             }
             watcher.next = watcher.next.max(revision + 1);
         }
+        self.behind_since = None;
         None
     }
 }
