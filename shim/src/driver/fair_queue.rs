@@ -23,6 +23,8 @@ use self::window::Window;
 
 /// Waiting requests never take the use of memory beyond this share of the limit, except within their own budget.
 const SPARE_BELOW_PERCENT: u64 = 70;
+/// More would hardly be written within a request's timeout.
+const SPARE_BYTES_MAX: u64 = 1 << 30;
 /// The cost of a call, in a unit that is about the CPU time of one operation of a transaction, or of a KiB.
 const CALL_COST: u64 = 2;
 /// What a waiting request takes beside its message.
@@ -244,7 +246,7 @@ impl<T> FairQueue<T> {
     pub fn set_memory(&mut self, memory: MemoryUse) {
         let others = memory.used_bytes.saturating_sub(self.bytes as u64);
         let free = memory.share_bytes(SPARE_BELOW_PERCENT).saturating_sub(others);
-        self.spare_bytes = usize::try_from(free / 2).unwrap_or(usize::MAX);
+        self.spare_bytes = (free / 2).min(SPARE_BYTES_MAX) as usize;
     }
 
     /// Opens the window fully while puts wait in the node for the quota. They take no CPU, and deletions must pass.
