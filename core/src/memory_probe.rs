@@ -107,7 +107,8 @@ impl Mount<'_> {
         let unescape = |path: &str| ESCAPES.iter().fold(path.to_string(), |path, (from, to)| path.replace(from, to));
         let (mount, source) = line.split_once(" - ")?;
         let mut paths = mount.split(' ').skip(3).map(unescape).map(PathBuf::from);
-        let (kind, options) = (source.split(' ').next()?, source.rsplit(' ').next()?);
+        let kind = source.split(' ').next()?;
+        let options = source.rsplit(' ').next()?;
         Some(Mount { root: paths.next()?, point: paths.next()?, kind, options })
     }
 }
