@@ -30,7 +30,7 @@ impl Member {
         }
     }
 
-    fn keep_lease_alive(&mut self, call: CallId, request: pb::LeaseKeepAliveRequest, _: &mut Outputs) {
+    fn keep_lease_alive(&mut self, call: CallId, request: pb::LeaseKeepAliveRequest, _out: &mut Outputs) {
         let revision = self.store.state.as_view().revision();
         let op = LeaseOp::KeepAlive { lease: LeaseId(request.id), revision };
         self.clients.reads.enqueue(Waiter::Lease { call, op });
