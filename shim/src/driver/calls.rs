@@ -17,13 +17,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::Published;
 use super::budgets::Budgets;
-use super::fair_queue::{Demand, Origin};
+use super::fair_queue::{Connection, Demand, Origin};
 use super::inbox::{Answer, Inbox, Item, Waiting};
 use crate::os::environment::Limit;
 use crate::os::host::Host;
 
 /// How often a call that [waits for a place](Calls::wait_for_place) looks for one.
 const PLACE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Places for pending requests are scarce once less than one of this many parts is free. That is about half of what the
+/// fair queues leave free, so it takes a node that lags behind its inbox.
+const SCARCE_PARTS: usize = 16;
+
+/// A connection may take one of this many parts of the scarce places that are free.
+const SHARE_PARTS: usize = 64;
 
 /// The maximum number of concurrent reads that may touch many keys. They run on blocking threads, because on the async
 /// workers they could delay peer messages.
@@ -162,7 +169,7 @@ impl Calls {
     /// a stream, which one client can send by the thousand.
     pub async fn wait_for_place(&self) {
         let mut waited = Duration::ZERO;
-        while self.calls_free.available_permits() < self.calls_max / 16 && waited < self.timeout {
+        while self.calls_free.available_permits() < self.calls_max / SCARCE_PARTS && waited < self.timeout {
             self.host.sleep(PLACE_INTERVAL).await;
             waited += PLACE_INTERVAL;
         }
@@ -237,6 +244,9 @@ impl Calls {
     }
 
     fn submit(&self, caller: Caller, origin: Option<Origin>, request: Request) -> Result<PendingCall<'_>, Status> {
+        if origin.is_some_and(|origin| self.exceeds_share(origin.connection)) {
+            return Err(Status::TooManyRequests);
+        }
         let slot = Arc::clone(&self.calls_free).try_acquire_owned().map_err(|_| Status::TooManyRequests)?;
         let call = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let deadline = self.host.now() + self.timeout;
@@ -244,6 +254,13 @@ impl Calls {
         waiting.demand = origin.and_then(|origin| Demand::of(&request, origin));
         self.inbox.enqueue(Item::Call { call, caller, deadline, request, waiting });
         Ok(PendingCall { inbox: &self.inbox, call: Some(call), answered })
+    }
+
+    /// Counts a call against its connection's share while places are scarce. The fair queues can evict only what the
+    /// node has taken from the inbox, and a flood can fill all places before that.
+    fn exceeds_share(&self, connection: Connection) -> bool {
+        let free = self.calls_free.available_permits();
+        free < self.calls_max / SCARCE_PARTS && self.inbox.count_call(connection) > free.div_ceil(SHARE_PARTS)
     }
 
     /// Returns the request timeout (contract, section 1).
@@ -350,6 +367,22 @@ mod tests {
             panic!("{items:?}");
         };
         assert_eq!(call, cancelled);
+    }
+
+    #[tokio::test]
+    async fn a_flood_that_the_node_has_not_seen_leaves_places_for_other_connections() {
+        let fake = FakeNode::new(20_000);
+        let submit = |connection| {
+            let origin = Origin { connection: Connection::Unix(connection), timeout: None };
+            fake.calls.submit(Caller::Nobody, Some(origin), Request::Range(Default::default())).is_ok()
+        };
+        let accepted = |connection, calls| (0..calls).filter(|_| submit(connection)).count();
+        let flood: usize = (0..50).map(|connection| accepted(connection, 5_000)).sum();
+        assert!(flood > 18_750, "only {flood} calls were accepted");
+        assert!((50..150).all(submit), "a connection with one call is refused");
+        assert!(!submit(49));
+        let _in_the_node = fake.take();
+        assert!(submit(49), "the share is not renewed");
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@
 //! released before the node has taken the item, even if its sender has disconnected. The node limits its own disk
 //! actions.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
@@ -18,7 +19,7 @@ use detcd_core::watch::WatchMessage;
 use detcd_core::{StoreView, api::Request};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::fair_queue::Demand;
+use super::fair_queue::{Connection, Demand};
 
 /// The node's answer to a request.
 #[derive(Debug)]
@@ -109,6 +110,8 @@ impl From<Input> for Item {
 #[derive(Debug, Default)]
 struct State {
     items: Vec<Item>,
+    /// See [`Inbox::count_call`].
+    calls: BTreeMap<Connection, usize>,
     /// Whether the consumer is blocked on the condition variable.
     asleep: bool,
     /// The consumer's waker, if it is a task that waits in [`Inbox::filled`].
@@ -141,6 +144,14 @@ impl Inbox {
         }
     }
 
+    /// Counts a call of `connection`, and returns how many were counted since the consumer last took the items.
+    pub(super) fn count_call(&self, connection: Connection) -> usize {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = state.calls.entry(connection).or_default();
+        *count += 1;
+        *count
+    }
+
     /// Moves all items to `into`, which must be empty. Blocks for at most `timeout` if there are none.
     pub fn take(&self, timeout: Duration, into: &mut Vec<Item>) {
         assert!(into.is_empty(), "items of the last round were not all taken");
@@ -151,6 +162,7 @@ impl Inbox {
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
             state.asleep = false;
         }
+        state.calls.clear();
         std::mem::swap(&mut state.items, into);
     }
 
