@@ -10,6 +10,8 @@ const WATCH_CREDIT_BYTES_MAX: usize = 128 << 20;
 /// About twice the memory of an idle watch stream.
 const BYTES_PER_WATCH_STREAM: u64 = 8 << 10;
 const WATCH_STREAMS_MAX: u64 = 1 << 28;
+/// The number of watch streams if no memory limit is known.
+const WATCH_STREAMS_DEFAULT: u64 = 1 << 24;
 /// The limit that is assumed if there is none.
 const ASSUMED_LIMIT_BYTES: u64 = 8 * CONNECTION_BYTES_DEFAULT as u64;
 
@@ -31,7 +33,7 @@ pub struct Budgets {
 impl Budgets {
     /// Divides the limit. Each budget for requests holds a few of the largest size, however small the limit is.
     pub fn of(host: &Host, limit_bytes: Option<u64>, message_bytes_max: usize) -> Budgets {
-        let streams = limit_bytes.map_or(WATCH_STREAMS_MAX, |bytes| bytes / BYTES_PER_WATCH_STREAM);
+        let streams = limit_bytes.map_or(WATCH_STREAMS_DEFAULT, |bytes| bytes / BYTES_PER_WATCH_STREAM);
         let limit_bytes = limit_bytes.unwrap_or(ASSUMED_LIMIT_BYTES);
         let share = |parts: usize| usize::try_from(limit_bytes / parts as u64).unwrap_or(usize::MAX);
         let for_requests = |parts| share(parts).max(4 * message_bytes_max);
