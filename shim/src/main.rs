@@ -117,13 +117,14 @@ fn run(config: Config, given: &FlagValues) -> ExitCode {
     allow_many_files();
     #[cfg(target_os = "linux")]
     disable_huge_pages();
-    let workers = Host::start().fitted(config.cpus, config.memory_limit_bytes).worker_threads();
+    let host = Host::start().fitted(config.cpus, config.memory_limit_bytes);
+    let workers = host.worker_threads();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return fatal(START_FAILED, &format!("cannot start the async runtime: {error}"), EXIT_FAILED),
     };
-    let outcome = runtime.block_on(run_until_signal(config, levels));
+    let outcome = runtime.block_on(run_until_signal(config, host, levels));
     // Do not wait for remaining tasks, such as that of a client that does not read its response.
     runtime.shutdown_background();
     match outcome {
@@ -180,7 +181,7 @@ fn disable_huge_pages() {
 }
 
 /// Registers for signals, and runs a member until one ends it.
-async fn run_until_signal(config: Config, levels: Levels) -> Result<Option<Signal>, Failure> {
+async fn run_until_signal(config: Config, host: Host, levels: Levels) -> Result<Option<Signal>, Failure> {
     let listening =
         |kind| signal(kind).map_err(|error| (START_FAILED, format!("cannot register for signals: {error}")));
     let mut interrupt = listening(SignalKind::interrupt())?;
@@ -188,7 +189,6 @@ async fn run_until_signal(config: Config, levels: Levels) -> Result<Option<Signa
     let (mut more, mut usual) = (listening(SignalKind::user_defined1())?, listening(SignalKind::user_defined2())?);
     // With this signal caught, as in Go, exceeding RLIMIT_FSIZE is a write error that is reported, not a core dump.
     let _file_too_large = listening(SignalKind::from_raw(signal_hook::consts::SIGXFSZ))?;
-    let host = Host::start();
     let _levels = host.spawn(async move {
         loop {
             tokio::select! {

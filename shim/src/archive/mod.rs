@@ -36,7 +36,6 @@ use crate::driver::calls::Calls;
 use crate::metrics::ArchiveMetrics;
 use crate::os::environment::Step;
 use crate::os::host::{Host, wall_clock};
-use crate::os::memory::limit_bytes;
 use crate::peers::Dialer;
 
 pub(crate) use self::demands::{DemandQueue, Progress};
@@ -114,10 +113,10 @@ impl Feed {
 impl Prepared {
     /// Checks the settings and the environment. The store need not be reachable.
     pub(crate) fn of(host: &Host, config: &Config) -> Result<Option<Prepared>, String> {
-        config.backups.archive.as_ref().map(|it| Prepared::new(host, it, config.memory_limit_bytes)).transpose()
+        config.backups.archive.as_ref().map(|it| Prepared::new(host, it)).transpose()
     }
 
-    fn new(host: &Host, settings: &ArchiveSettings, memory_limit_flag: i64) -> Result<Prepared, String> {
+    fn new(host: &Host, settings: &ArchiveSettings) -> Result<Prepared, String> {
         let ArchiveSettings { ref location, lag_max, retention, buffer_bytes } = *settings;
         let store = Store::open(host, location, Duration::ZERO).map_err(|why| format!("--archive-url: {why}"))?;
         let random = host.seed().and_then(|seed| Ok((seed, Entropy::new(host.entropy()?))));
@@ -132,7 +131,7 @@ impl Prepared {
         };
         let archiver = Archiver::new(config, seed, entropy);
         let bytes_max = match buffer_bytes {
-            0 => limit_bytes(memory_limit_flag).map_or(BUFFER_BYTES, |limit| BUFFER_BYTES.min(limit / BUFFER_PARTS)),
+            0 => host.memory_limit_bytes().map_or(BUFFER_BYTES, |limit| BUFFER_BYTES.min(limit / BUFFER_PARTS)),
             given => given,
         };
         tracing::info!(url = %location, "buffer-bytes" = bytes_max, "continuous backup is enabled");

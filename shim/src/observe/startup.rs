@@ -30,7 +30,7 @@ pub fn log_start(config: &Config, host: &Host) {
         "quota-backend-bytes" = config.quota_bytes,
         "max-request-bytes" = config.request_bytes_max,
         cpus = host.threads().cpus,
-        "worker-threads" = host.threads().workers,
+        "worker-threads" = host.runtime_workers(),
         "job-threads" = host.threads().jobs,
         "node-thread" = if host.has_one_worker() { "shared" } else { "own" },
         "starting an etcd server"

@@ -45,6 +45,7 @@ pub struct Host {
     resolver: Arc<Resolver>,
     /// `None` until [`Host::fitted`].
     threads: Option<Threads>,
+    memory_limit_bytes: Option<u64>,
     pub(super) simulated: Option<Arc<dyn Environment>>,
 }
 
@@ -70,6 +71,7 @@ impl Host {
             start: std::time::Instant::now(),
             resolver: Arc::new(Resolver::new(service)),
             threads: None,
+            memory_limit_bytes: None,
             simulated: None,
         }
     }
@@ -130,15 +132,25 @@ impl Host {
         self.threads().workers
     }
 
-    /// Sizes the thread pools for the values of `--cpus` and `--memory-limit-bytes`.
+    /// Reads the memory limit and sizes the thread pools, for the values of `--cpus` and `--memory-limit-bytes`. Only
+    /// the first call has an effect.
     #[doc(hidden)]
     pub fn fitted(self, cpus: usize, memory_limit_bytes: i64) -> Host {
+        if self.threads.is_some() {
+            return self;
+        }
         let cpus = if cpus == 0 { self.cpus() } else { cpus };
-        Host { threads: Some(Threads::new(cpus, super::memory::limit_bytes(memory_limit_bytes))), ..self }
+        let memory_limit_bytes = super::memory::limit_bytes(memory_limit_bytes);
+        Host { threads: Some(Threads::new(cpus, memory_limit_bytes)), memory_limit_bytes, ..self }
     }
 
     pub(crate) fn threads(&self) -> Threads {
         self.threads.unwrap_or_else(|| Threads::new(self.cpus(), None))
+    }
+
+    /// Returns the limit that [`Host::fitted`] has read.
+    pub(crate) fn memory_limit_bytes(&self) -> Option<u64> {
+        self.memory_limit_bytes
     }
 
     /// Returns the number of CPUs that the process may use.

@@ -124,6 +124,14 @@ impl Host {
         }
     }
 
+    /// Returns the number of threads that run tasks. An embedded member has those of the caller's runtime.
+    pub(crate) fn runtime_workers(&self) -> usize {
+        match self.runtime() {
+            Runtime::Real(handle) => handle.metrics().num_workers(),
+            Runtime::Simulated(_) => self.worker_threads(),
+        }
+    }
+
     /// Returns whether exactly one thread runs all tasks, and does nothing else.
     pub(crate) fn has_one_worker(&self) -> bool {
         let Runtime::Real(handle) = self.runtime() else { return self.worker_threads() == 1 };

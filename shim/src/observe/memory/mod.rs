@@ -18,7 +18,7 @@ use crate::driver::member_status::MemoryStatus;
 use crate::logging::advice::FREE_MEMORY;
 use crate::metrics::MemoryMetrics;
 use crate::os::host::Host;
-use crate::os::memory::{Probe, limit_bytes, read_text};
+use crate::os::memory::{Probe, read_text};
 
 /// The next measurement comes before growth at this rate could cross the alarm's threshold.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
@@ -34,8 +34,7 @@ const PURGE_BYTES: usize = 1 << 20;
 /// Shrinks the memory that neither deletion nor compaction frees, so that it cannot keep the alarm active under a small
 /// limit. Returns the budgets.
 pub fn fit_to_limit(node: &mut NodeConfig, config: &Config, host: &Host) -> Budgets {
-    let limit_bytes = limit_bytes(config.memory_limit_bytes);
-    let budgets = Budgets::of(host, limit_bytes, config.grpc_receive_bytes_max());
+    let budgets = Budgets::of(host, host.memory_limit_bytes(), config.grpc_receive_bytes_max());
     node.log_bytes_max = node.log_bytes_max.min(budgets.log_bytes);
     budgets
 }
