@@ -115,7 +115,11 @@ fn what_is_damaged_is_named_and_the_rest_is_saved_and_served() {
     let before = change(&log, |bytes| bytes[used / 10] ^= 1);
     expect(&log, 404..=404, "old-entry.db");
     std::fs::write(&log, &before).expect("it can be written");
-    change(&log, |bytes| bytes[used - 2_000] ^= 1);
+    // In a value, because the loss of a hard state between the entries costs no revision.
+    change(&log, |bytes| {
+        let value = bytes[..used - 2_000].windows(8).rposition(|window| window == b"vvvvvvvv").expect("a value");
+        bytes[value] ^= 1;
+    });
     expect(&log, 300..=403, "late-entry.db");
     std::fs::write(&log, &before).expect("it can be written");
     change(&log, |bytes| bytes.truncate(used * 9 / 10));
