@@ -3,11 +3,11 @@
 //! The probability jumps after the event whose random outcome decided the failure: the fate of a message that it sent,
 //! the latency of an fsync that it started, or what a crash left on a disk.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use detcd_scenarios::interrupt;
 use detcd_scenarios::usage::UsageError;
+use detcd_sim::sorted::SortedMap;
 use serde_json::{Value, json};
 
 use crate::args::{BisectArgs, RunSelector};
@@ -29,7 +29,7 @@ pub(crate) struct Curve {
     /// The times at which a run can branch: its start, and just after each event. In nanoseconds, ascending.
     times: Vec<u64>,
     /// The number of failures at some of those times, by their index.
-    failed: BTreeMap<usize, u64>,
+    failed: SortedMap<usize, u64>,
     is_finished: bool,
     /// Whether omitted events lie between the first two times.
     is_truncated: bool,

@@ -1,7 +1,6 @@
 //! Turns a recorded client history into the events that the views show. The members of its header are `m1`, `m2` and
 //! so on.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead as _, Read as _};
 use std::path::Path;
@@ -20,6 +19,7 @@ use detcd_sim::facts::Facts;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::machine::MachineId;
 use detcd_sim::report::TraceLine;
+use detcd_sim::sorted::SortedMap;
 
 use crate::subjects::{Subject, named_in};
 
@@ -111,7 +111,7 @@ struct Trace {
     members: Vec<u64>,
     lines: Vec<TraceLine>,
     /// The event that invoked each pending operation.
-    invocations: BTreeMap<OpId, u64>,
+    invocations: SortedMap<OpId, u64>,
 }
 
 fn of_kind(kind: &'static str) -> Facts {

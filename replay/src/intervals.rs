@@ -1,8 +1,7 @@
 //! Turns client operations and watchers into time intervals, which the report and the terminal view draw as bars.
 
-use std::collections::BTreeMap;
-
 use detcd_sim::history::{HistoryEvent, Outcome};
+use detcd_sim::sorted::SortedMap;
 
 use crate::evidence::Evidence;
 use crate::subjects::Subject;
@@ -19,7 +18,7 @@ pub(crate) struct Interval {
 
 /// Returns an interval for each operation and watcher, from its first event to its last.
 pub(crate) fn intervals(timeline: &Timeline, evidence: &Evidence) -> Vec<Interval> {
-    let (mut all, mut open) = (Vec::new(), BTreeMap::new());
+    let (mut all, mut open) = (Vec::new(), SortedMap::new());
     let events = timeline.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
     for (at, event) in events {
         let (who, kind, label) = match event {

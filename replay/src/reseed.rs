@@ -1,7 +1,6 @@
 //! `detcd-replay run --from MS --reseed A..B`: reruns a simulation with different randomness after a given time, and
 //! counts the failures. This shows whether the failure was already inevitable at that time.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use detcd_scenarios::campaign::runner;
 use detcd_scenarios::failure::Ending;
 use detcd_scenarios::usage::UsageError;
 use detcd_sim::run::{RunOptions, Turn};
+use detcd_sim::sorted::SortedMap;
 
 use crate::args::RunSelector;
 use crate::origin::{Simulated, warn};
@@ -33,7 +33,7 @@ pub fn run(selector: &RunSelector, print: fn(&str)) -> Result<u8, UsageError> {
     };
     let failed = failures(&run, turn.at, seeds.start..seeds.end, &|| false).expect("there is no time limit");
     print(&format!("{} of {} runs reseeded at {from_ms} ms fail", failed.len(), seeds.end - seeds.start));
-    let firsts: BTreeMap<_, _> = failed.iter().rev().map(|(seed, it)| (&it.checker, (seed, it))).collect();
+    let firsts: SortedMap<_, _> = failed.iter().rev().map(|(seed, it)| (&it.checker, (seed, it))).collect();
     firsts.values().for_each(|(seed, ending)| print(&format!("  --reseed {seed}: {}", runner::describe(ending))));
     if let Some(seed) = (seeds.start..seeds.end).find(|seed| !failed.contains_key(seed)) {
         print(&format!("  --reseed {seed}: all invariants held"));
@@ -48,7 +48,7 @@ pub(crate) fn failures(
     at: u64,
     seeds: Range<u64>,
     is_over: &dyn Fn() -> bool,
-) -> Option<BTreeMap<u64, Ending>> {
+) -> Option<SortedMap<u64, Ending>> {
     let jobs = detcd_scenarios::jobs::default_jobs();
     let (sender, endings) = mpsc::channel();
     for job in (0..jobs).take_while(|_| !is_over()) {
@@ -58,7 +58,7 @@ pub(crate) fn failures(
         std::thread::spawn(move || seeds.try_for_each(|seed| sender.send((seed, ending(seed))).ok()));
     }
     drop(sender);
-    let (mut failed, mut left) = (BTreeMap::new(), seeds.end - seeds.start);
+    let (mut failed, mut left) = (SortedMap::new(), seeds.end - seeds.start);
     while left > 0 && !is_over() {
         match endings.recv_timeout(POLL) {
             Ok((seed, ending)) => {

@@ -57,6 +57,8 @@ pub mod report;
 pub mod run;
 pub mod scenario;
 #[doc(hidden)]
+pub mod sorted;
+#[doc(hidden)]
 pub mod state_copy;
 #[doc(hidden)]
 pub mod tag;

@@ -1,7 +1,6 @@
 //! Hashes every event, its effects and the resulting state into the rolling digest, measures the impact of faults, and
 //! optionally emits trace lines.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
@@ -21,6 +20,7 @@ use crate::members::Members;
 use crate::options::RunOptions;
 use crate::report::{Parting, TraceLine};
 use crate::scenario::FaultKind;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::trail::DigestTrail;
 
 /// The callback that receives trace lines.
@@ -51,7 +51,7 @@ pub struct Record<'a> {
     text: String,
     facts: Facts,
     /// The calls whose proposals were pending after the last step of each member, in a traced run.
-    proposed: BTreeMap<MachineId, BTreeSet<CallId>>,
+    proposed: SortedMap<MachineId, SortedSet<CallId>>,
     /// For each sequence number of the queue, the event that scheduled it. `cause` is that of the next event.
     causes: Vec<Option<u64>>,
     cause: Option<u64>,
@@ -76,7 +76,7 @@ impl<'a> Record<'a> {
             machine: None,
             text: String::new(),
             facts: Facts::default(),
-            proposed: BTreeMap::new(),
+            proposed: SortedMap::new(),
             causes: Vec::new(),
             cause: None,
         }

@@ -1,8 +1,6 @@
 //! Derives the key changes of a recorded cluster: revision by revision where possible, and as one diff of the store
 //! across gaps in the recording.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{ReadRequest, Response, read};
 use detcd_core::proto::etcdserverpb::RangeRequest;
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -12,13 +10,14 @@ use detcd_recording::Step;
 use detcd_sim::facts::Facts;
 use detcd_sim::history::HistoryEvent;
 use detcd_sim::machine::MachineId;
+use detcd_sim::sorted::SortedMap;
 
 #[derive(Default)]
 pub(super) struct Keys {
     /// The store as of the last revision that was emitted as an event.
     emitted: StoreView,
     /// The revision of each member when it was last ready for clients.
-    shown: BTreeMap<MachineId, Revision>,
+    shown: SortedMap<MachineId, Revision>,
 }
 
 /// A member's store as of its last step. It is tracked afresh after a gap in the recording or an installed snapshot.

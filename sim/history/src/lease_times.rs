@@ -5,8 +5,6 @@
 //! renewal, unless a client asks to revoke it (contract, section 1.3). A key was deleted no later than the time at
 //! which the reference watcher reported the deletion.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::mvccpb::event::EventType;
@@ -15,14 +13,15 @@ use detcd_sim::check::{Checker, Interest, KeyRange, Violation, has_effect, heade
 use detcd_sim::finding;
 use detcd_sim::history::{HistoryEvent, Nanos, OpId, Outcome};
 use detcd_sim::observe::{Observation, Observed};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use crate::format::{Header, Part, parts};
 
 #[derive(Debug, Default)]
 struct Lease {
     /// The grants of this lease ID that succeeded or may have.
-    grants: BTreeSet<OpId>,
-    revocations: BTreeMap<OpId, Nanos>,
+    grants: SortedSet<OpId>,
+    revocations: SortedMap<OpId, Nanos>,
     promised: Nanos,
 }
 
@@ -32,14 +31,14 @@ pub(crate) struct LeaseTimes {
     skew_ppm: u64,
     steps: Nanos,
     /// The operations that are pending or have an unknown outcome, with the times of their invocations.
-    unsettled: BTreeMap<OpId, (Nanos, Request)>,
-    leases: BTreeMap<i64, Lease>,
-    attached: BTreeMap<Bytes, i64>,
+    unsettled: SortedMap<OpId, (Nanos, Request)>,
+    leases: SortedMap<i64, Lease>,
+    attached: SortedMap<Bytes, i64>,
     last_reported: Revision,
     /// Revisions of acknowledged writes that the reference watcher has not reported yet.
-    claimed: BTreeSet<Revision>,
+    claimed: SortedSet<Revision>,
     /// The revisions that deleted a leased key and that no acknowledged write explains, with the time, lease and key.
-    ends: BTreeMap<Revision, (Nanos, i64, Bytes)>,
+    ends: SortedMap<Revision, (Nanos, i64, Bytes)>,
     unjudged: u64,
 }
 

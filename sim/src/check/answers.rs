@@ -9,7 +9,7 @@
 
 // `answers` requires: 1 Duration of a write or a linearizable read
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::api::Request;
 use detcd_core::types::{CallId, DiskOp, LogIndex};
@@ -22,6 +22,7 @@ use super::{Source, Standalone, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Conditions, IoEvent, KernelEvent, Observation, Observed, PeerFrame};
+use crate::sorted::SortedMap;
 
 const NAME: &str = "answers";
 
@@ -68,13 +69,13 @@ struct Call {
 #[derive(Debug, Default)]
 struct Member {
     /// The pending calls. Their IDs rise with their arrival.
-    calls: BTreeMap<CallId, Call>,
+    calls: SortedMap<CallId, Call>,
     /// The last obstacle on its path, and until when it lasts.
     obstacle: Option<(Nanos, Excuse)>,
     /// Whether there was one when the path was last examined.
     is_obstructed: bool,
     /// When a leader has sent it the refusals that have not arrived, by the IDs of their requests.
-    refusals: BTreeMap<(u64, u64), Nanos>,
+    refusals: SortedMap<(u64, u64), Nanos>,
     /// The disk operations in flight, oldest first. One that a fault has slowed may outlast the fault.
     disk_ops: VecDeque<(DiskOp, Nanos)>,
 }
@@ -90,7 +91,7 @@ pub(super) struct AnswersCheck {
     /// Until when each member may be waiting for a snapshot, unless it catches up by appends.
     snapshot_until: PerMachine<Nanos>,
     /// The requests that may cause a leadership transfer, and when they time out.
-    transfers: BTreeMap<(MachineId, CallId), Nanos>,
+    transfers: SortedMap<(MachineId, CallId), Nanos>,
     /// The last index of a leader's log at recent times.
     appended: VecDeque<(Nanos, LogIndex)>,
     /// The entries up to this one were appended more than a quarter of the bound ago.
@@ -105,7 +106,7 @@ impl FromConfig for AnswersCheck {
             conditions: Conditions::default(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             snapshot_until: PerMachine::new(config.members.count(), |_| 0),
-            transfers: BTreeMap::new(),
+            transfers: SortedMap::new(),
             appended: VecDeque::new(),
             old: LogIndex(0),
             excuses: Excuses::default(),
@@ -258,7 +259,9 @@ impl ModelChecker for AnswersCheck {
             _ if !self.config.is_core_level => {}
             Observation::Stepped { machine, notes, .. } => {
                 if notes.with_rare().iter().any(|note| matches!(note, Note::Installed { .. })) {
-                    let writes = self.members[machine].calls.extract_if(.., |_, call| call.is_write).count();
+                    let calls = &mut self.members[machine].calls;
+                    let writes = calls.values().filter(|call| call.is_write).count();
+                    calls.retain(|_, call| !call.is_write);
                     self.excuses.add(Excuse::WriteInSnapshot, writes as u64);
                 }
                 // An append may still be in flight when a snapshot is announced.

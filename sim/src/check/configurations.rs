@@ -1,7 +1,7 @@
 //! The history of Raft configurations (voters and learners) by log index, as the members report it.
 
 use super::{Finding, Topic};
-use std::collections::BTreeMap;
+use crate::sorted::SortedMap;
 
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId};
@@ -11,12 +11,12 @@ use detcd_core::types::{LogIndex, NodeId};
 pub(super) struct Configurations {
     /// The configuration that is assumed until a member reports one.
     assumed: ConfState,
-    since: BTreeMap<LogIndex, ConfState>,
+    since: SortedMap<LogIndex, ConfState>,
 }
 
 impl Configurations {
     pub fn new(assumed: ConfState) -> Configurations {
-        Configurations { assumed, since: BTreeMap::new() }
+        Configurations { assumed, since: SortedMap::new() }
     }
 
     /// Records that a member has the configuration `conf` after applying the entry at `index`. Returns whether that is

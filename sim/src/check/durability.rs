@@ -19,8 +19,6 @@
 
 // `durability` requires: 7 Acknowledged writes are durable
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::Request;
 use detcd_core::log::ConfState;
 use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
@@ -38,6 +36,7 @@ use super::{
 use crate::history::{HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "durability";
@@ -71,7 +70,7 @@ pub struct DurabilityCheck {
     /// The logs that were durable on a machine when its disk was corrupted or wiped. They still count.
     lost: Vec<(MachineId, Position)>,
     /// The pending writes of each member that may create no revision, each with the applied index at its arrival.
-    writes: PerMachine<BTreeMap<CallId, (&'static str, LogIndex)>>,
+    writes: PerMachine<SortedMap<CallId, (&'static str, LogIndex)>>,
     /// The steps in which revisions first appeared, keyed by the store's revision after the step.
     reached: Recent<Revision, Reached>,
     /// For a log index, the acknowledged revision that a member must have once it has applied that index.
@@ -90,7 +89,7 @@ impl FromConfig for DurabilityCheck {
         DurabilityCheck {
             durable: PerMachine::new(machines, |_| Position::default()),
             lost: Vec::new(),
-            writes: PerMachine::new(machines, |_| BTreeMap::new()),
+            writes: PerMachine::new(machines, |_| SortedMap::new()),
             reached: Recent::new(WINDOW),
             required_revision: Recent::new(WINDOW),
             newest_leader: Term(0),

@@ -20,8 +20,6 @@
 
 // `elections` forbids: 1.4 One change at a time; 7 Ordering
 
-use std::collections::BTreeMap;
-
 use detcd_core::types::{NodeId, Term};
 use detcd_core::{Note, Role};
 use raft::eraftpb::MessageType;
@@ -32,6 +30,7 @@ use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "elections";
@@ -75,7 +74,7 @@ pub struct ElectionsCheck {
     cluster: Members,
     members: PerMachine<Member>,
     /// The leader of each term that had one.
-    leaders: BTreeMap<Term, MachineId>,
+    leaders: SortedMap<Term, MachineId>,
     /// The votes that were delivered to each member in its incarnation, or `None` if its frames are not observed.
     grants: PerMachine<Option<Vec<(Term, NodeId)>>>,
     excuses: Excuses,
@@ -86,7 +85,7 @@ impl FromConfig for ElectionsCheck {
         ElectionsCheck {
             cluster: config.members.clone(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             grants: PerMachine::new(config.members.count(), |_| None),
             excuses: Excuses::default(),
         }

@@ -17,8 +17,6 @@
 // `errors` requires: 2 FailedPrecondition; 2 Unknown; 2 Unavailable
 // `errors` forbids: 1 Pending requests; 1.4 Learners; 2 Unknown; 4 Signals; 8 Errors that are never returned
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Status, validate};
 use detcd_core::proto::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request as Op};
 use detcd_core::types::CallId;
@@ -28,6 +26,7 @@ use super::cluster_model::{ClusterModel, MemberModel};
 use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "errors";
@@ -84,7 +83,7 @@ pub struct ErrorsCheck {
     /// Whether each member may run the previous release, because the kernel has shown no step of this incarnation.
     may_be_previous: PerMachine<bool>,
     /// The pending calls of each member.
-    calls: PerMachine<BTreeMap<CallId, Call>>,
+    calls: PerMachine<SortedMap<CallId, Call>>,
     has_quota: bool,
     /// Whether the store of each member listed it as a learner, before and after the last change of its member list.
     is_listed_learner: PerMachine<[bool; 2]>,
@@ -99,7 +98,7 @@ impl FromConfig for ErrorsCheck {
             has_users: config.token_ttl.is_some(),
             has_previous_release: config.simulation.has_previous_release,
             may_be_previous: PerMachine::new(config.members.count(), |_| false),
-            calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            calls: PerMachine::new(config.members.count(), |_| SortedMap::new()),
             has_quota: config.has_quota,
             is_listed_learner: PerMachine::new(config.members.count(), |_| [false; 2]),
             busy_steps: 0,

@@ -1,15 +1,14 @@
 //! The entries that a disk has fsynced at any time, including those that were overwritten since.
 
-use std::collections::BTreeMap;
-
 use detcd_core::types::{LogIndex, Term};
 
 use super::lineage::{Lineage, Position};
 use crate::disk::WalRecord;
+use crate::sorted::SortedMap;
 
 /// The highest index that was fsynced in each term.
 #[derive(Debug, Default)]
-pub(super) struct FsyncedTerms(BTreeMap<Term, LogIndex>);
+pub(super) struct FsyncedTerms(SortedMap<Term, LogIndex>);
 
 impl FsyncedTerms {
     /// Adds the entries and snapshot records among `records`.

@@ -3,8 +3,6 @@
 
 // `hashes` requires: 1.5 Hash, HashKV
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::Response;
 use detcd_core::proto::etcdserverpb::HashKvResponse;
 use detcd_core::types::Revision;
@@ -12,6 +10,7 @@ use detcd_core::types::Revision;
 use super::{CheckConfig, Checker, Finding, Interest, Topic, Violation};
 use crate::history::{HistoryEvent, Outcome};
 use crate::observe::{Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "hashes";
@@ -23,13 +22,13 @@ const KNOWN_MAX: usize = 10_000;
 #[derive(Debug)]
 pub struct Hashes {
     /// By revision, and the compacted revision at that time.
-    known: BTreeMap<(Revision, Revision), u32>,
+    known: SortedMap<(Revision, Revision), u32>,
 }
 
 impl Hashes {
     /// Creates the checker.
     pub fn new(_config: &CheckConfig) -> Hashes {
-        Hashes { known: BTreeMap::new() }
+        Hashes { known: SortedMap::new() }
     }
 
     fn check_response(&mut self, response: &HashKvResponse) -> Result<(), Finding> {

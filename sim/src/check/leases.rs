@@ -36,7 +36,7 @@
 mod deadlines;
 mod lifetimes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Response, Status};
@@ -53,6 +53,7 @@ use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "leases";
@@ -94,7 +95,7 @@ struct LeaseIncarnation {
     /// Whether a revocation of it was acknowledged.
     revoked: bool,
     /// Revocations that may still happen: open ones, and those of unknown outcome.
-    revocations: BTreeSet<OpId>,
+    revocations: SortedSet<OpId>,
     gone: Option<Gone>,
 }
 
@@ -123,8 +124,8 @@ pub struct Leases {
     clock_steps: Nanos,
     settle: Nanos,
     message_life: Nanos,
-    open: BTreeMap<OpId, Open>,
-    incarnations: BTreeMap<i64, LeaseIncarnation>,
+    open: SortedMap<OpId, Open>,
+    incarnations: SortedMap<i64, LeaseIncarnation>,
     is_simulated: bool,
     lifetimes: Lifetimes,
     /// The newest entry by which a lease ended.
@@ -132,8 +133,8 @@ pub struct Leases {
     /// Leases in the order of their ends, to be forgotten.
     ended: VecDeque<(i64, LogIndex)>,
     /// When each key was attached, and to which lease.
-    attached: BTreeMap<Bytes, (i64, Nanos)>,
-    keys: BTreeMap<i64, BTreeSet<Bytes>>,
+    attached: SortedMap<Bytes, (i64, Nanos)>,
+    keys: SortedMap<i64, SortedSet<Bytes>>,
     /// The leases that have ended at the current time. Their keys must be gone before time advances.
     ending: Vec<(i64, Nanos)>,
     healed: Option<Nanos>,
@@ -156,14 +157,14 @@ impl Leases {
             clock_steps: config.clock_steps,
             settle: config.settle,
             message_life: config.message_life,
-            open: BTreeMap::new(),
-            incarnations: BTreeMap::new(),
+            open: SortedMap::new(),
+            incarnations: SortedMap::new(),
             is_simulated: config.is_simulated(),
             lifetimes: Lifetimes::default(),
             gone_index: LogIndex(0),
             ended: VecDeque::new(),
-            attached: BTreeMap::new(),
-            keys: BTreeMap::new(),
+            attached: SortedMap::new(),
+            keys: SortedMap::new(),
             ending: Vec::new(),
             healed: None,
             members: config.members.clone(),
@@ -503,7 +504,7 @@ impl Leases {
                     .about(LeaseId(lease))
                     .about(key));
             }
-            if self.keys.get(&lease).is_some_and(BTreeSet::is_empty) {
+            if self.keys.get(&lease).is_some_and(SortedSet::is_empty) {
                 self.keys.remove(&lease);
             }
         }

@@ -3,9 +3,9 @@
 //! By Raft's Log Matching, which [`super::log_matching`] checks, the last entry of a log determines all others. So the
 //! logs form a tree, in which each term branches off from one entry of an earlier term.
 
-use std::collections::BTreeMap;
-
 use detcd_core::types::{LogIndex, Term};
+
+use crate::sorted::SortedMap;
 
 /// The index and term of an entry. It also stands for the log that ends with that entry.
 pub(super) type Position = (LogIndex, Term);
@@ -15,7 +15,7 @@ pub(super) const BOOTSTRAP_TERM: Term = Term(1);
 
 /// For each term, the index of its first entry and the term of the entry before that.
 #[derive(Clone, Debug)]
-pub(super) struct Lineage(BTreeMap<Term, Position>);
+pub(super) struct Lineage(SortedMap<Term, Position>);
 
 impl Default for Lineage {
     fn default() -> Lineage {

@@ -24,8 +24,6 @@
 
 // `progress` requires: 1 Duration of a write or a linearizable read; 1.5 Full disk; 2 Unavailable
 
-use std::collections::BTreeMap;
-
 use detcd_core::effect::FileName;
 use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
@@ -35,6 +33,7 @@ use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, S
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 const NAME: &str = "progress";
 
@@ -73,7 +72,7 @@ pub(super) struct Progress {
     /// When the links will have transmitted the snapshot chunks that had to wait for bandwidth.
     snapshot_sent_at: Nanos,
     /// The segment and the offset at which each member's last WAL write to a full disk ended.
-    wal_ends: BTreeMap<MachineId, (FileName, u64)>,
+    wal_ends: SortedMap<MachineId, (FileName, u64)>,
     excuses: Excuses,
 }
 

@@ -14,8 +14,6 @@
 
 // `raft-messages` forbids: 7 Acknowledged writes are durable
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::activity::Event;
 use detcd_core::log::ConfState;
 use detcd_core::types::{LogIndex, NodeId, Term};
@@ -28,6 +26,7 @@ use super::reports::may_hide_campaign;
 use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader, StepEnd};
+use crate::sorted::{SortedMap, SortedSet};
 
 const NAME: &str = "raft-messages";
 
@@ -45,7 +44,7 @@ struct Tenure {
     /// When it last sent a heartbeat, by its clock.
     heartbeat_at: Option<Instant>,
     /// When each peer last responded to it.
-    responded_at: BTreeMap<NodeId, Instant>,
+    responded_at: SortedMap<NodeId, Instant>,
     /// Whether it has answered a heartbeat, so that its term and vote are durable.
     has_answered: bool,
 }
@@ -63,12 +62,12 @@ struct Step {
 #[derive(Debug, Default)]
 struct Member {
     /// The responses for which it has had a cause, by term and recipient, each with the number of requests.
-    justified: BTreeMap<(Term, NodeId, Response), u64>,
+    justified: SortedMap<(Term, NodeId, Response), u64>,
     /// The terms for which it has campaigned, each with the end of its log.
-    campaigns: BTreeSet<(Term, Position)>,
+    campaigns: SortedSet<(Term, Position)>,
     /// The end of its log after the last step.
     log_end: Position,
-    pre_votes: BTreeSet<NodeId>,
+    pre_votes: SortedSet<NodeId>,
     /// Whether it was offered a snapshot since it last began to install one. It drops all messages while it installs.
     may_install: bool,
     tenure: Tenure,

@@ -21,8 +21,6 @@
 // `read-quorum` forbids: 1.1 serializable, and linearizable by default; 1.1 Read-only transactions; 1.3 KeepAlive
 // `read-quorum` forbids: 1.3 TimeToLive; 1.4 MemberList
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Status};
 use detcd_core::types::{CallId, LogIndex, NodeId, Term};
 use detcd_core::{Effect, Outputs, Role};
@@ -34,6 +32,7 @@ use super::serializability::{is_linearizable, may_write};
 use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "read-quorum";
@@ -46,7 +45,7 @@ type Moment = u64;
 
 /// The moments at which the highest IDs first appeared.
 #[derive(Debug, Default)]
-struct FirstSeen<T = Moment>(BTreeMap<(u64, u64), T>);
+struct FirstSeen<T = Moment>(SortedMap<(u64, u64), T>);
 
 impl<T: Copy> FirstSeen<T> {
     fn record(&mut self, id: (u64, u64), now: T) {
@@ -85,7 +84,7 @@ struct Leadership {
     term: Term,
     rounds: FirstSeen,
     /// For each peer, the latest moment after which it is known to have followed.
-    followed: BTreeMap<NodeId, Moment>,
+    followed: SortedMap<NodeId, Moment>,
 }
 
 /// A member in its current incarnation.
@@ -97,11 +96,11 @@ struct Member {
     /// Reads that arrived up to this moment may be answered.
     confirmed: Moment,
     /// The open reads of its clients, with their arrival and the name of the request.
-    reads: BTreeMap<CallId, (Arrival, &'static str)>,
+    reads: SortedMap<CallId, (Arrival, &'static str)>,
     /// The reads that it forwarded.
     forwarded: FirstSeen,
     /// The reads that each peer forwarded to it.
-    received: BTreeMap<NodeId, FirstSeen<Arrival>>,
+    received: SortedMap<NodeId, FirstSeen<Arrival>>,
 }
 
 impl Member {

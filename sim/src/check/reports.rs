@@ -18,7 +18,7 @@
 
 // `reports` forbids: 7 Corruption is never ignored
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::digest::Digest;
 use detcd_core::types::{LogIndex, NodeId, Term};
@@ -30,6 +30,7 @@ use super::configurations::show;
 use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
+use crate::sorted::{SortedMap, SortedSet};
 
 const NAME: &str = "reports";
 
@@ -39,7 +40,7 @@ struct Member {
     /// The role, term and leader of its last note.
     noted: (Role, Term, NodeId),
     /// The roles that it has reported, each with its term.
-    roles: BTreeSet<(Term, Role)>,
+    roles: SortedSet<(Term, Role)>,
     /// The term in its WAL when it finished recovery.
     recovered_term: Term,
     /// The highest term that it has received, or in which it has campaigned.
@@ -73,7 +74,7 @@ impl Member {
         }
     }
 
-    fn check_role(&self, model: &MemberModel, leaders: &BTreeMap<Term, NodeId>) -> Result<(), Finding> {
+    fn check_role(&self, model: &MemberModel, leaders: &SortedMap<Term, NodeId>) -> Result<(), Finding> {
         let (role, term, leader) = self.noted;
         let status = &model.status;
         if (status.role, status.term, status.leader) != self.noted {
@@ -204,13 +205,13 @@ pub(super) type Reports = Standalone<ReportsCheck>;
 #[derive(Debug)]
 pub(super) struct ReportsCheck {
     members: PerMachine<Member>,
-    leaders: BTreeMap<Term, NodeId>,
+    leaders: SortedMap<Term, NodeId>,
 }
 
 impl FromConfig for ReportsCheck {
     fn new(config: &CheckConfig) -> ReportsCheck {
         let members = PerMachine::new(config.members.count(), |_| Member::default());
-        ReportsCheck { members, leaders: BTreeMap::new() }
+        ReportsCheck { members, leaders: SortedMap::new() }
     }
 }
 

@@ -16,7 +16,6 @@
 // `revisions` requires: 1 Response headers; 1.1 One revision
 // `revisions` forbids: 6 Header revisions never decrease
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use detcd_core::in_order::InOrder;
@@ -32,6 +31,7 @@ use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "revisions";
@@ -107,7 +107,7 @@ pub struct Revisions {
     /// Whose each open operation is, and the position of its invocation.
     open: InOrder<(ClientId, u64), OpId>,
     /// The last header that each client has received from each member.
-    sessions: BTreeMap<ClientId, Vec<Session>>,
+    sessions: SortedMap<ClientId, Vec<Session>>,
 }
 
 impl Revisions {
@@ -121,7 +121,7 @@ impl Revisions {
             crashed: PerMachine::new(config.members.count(), |_| 0),
             contents: Window::new(WINDOW_REVISIONS),
             open: InOrder::default(),
-            sessions: BTreeMap::new(),
+            sessions: SortedMap::new(),
         }
     }
 

@@ -14,8 +14,6 @@
 // `versions` requires: 1.5 Downgrade; 2 FailedPrecondition
 // `versions` forbids: 1.5 Downgrade
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Status};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -30,6 +28,7 @@ use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{IoEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "versions";
@@ -50,7 +49,7 @@ struct Member {
     holds: bool,
     election_timeout: Nanos,
     /// The pending requests to finalize, with their times of arrival.
-    finalizing: BTreeMap<CallId, Nanos>,
+    finalizing: SortedMap<CallId, Nanos>,
 }
 
 /// Checks the changes of the cluster version.

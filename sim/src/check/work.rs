@@ -10,8 +10,6 @@
 
 // `work` forbids: 1.1 Scans; 1.5 NOSPACE
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::proto::mvccpb::Event;
 use detcd_core::types::LogIndex;
@@ -22,6 +20,7 @@ use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, St
 use crate::history::HistoryEvent;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
+use crate::sorted::SortedMap;
 
 const NAME: &str = "work";
 
@@ -91,7 +90,7 @@ impl WorkCheck {
 #[derive(Debug, Default)]
 struct QuotaBound {
     quota_bytes: u64,
-    values: BTreeMap<Bytes, Bytes>,
+    values: SortedMap<Bytes, Bytes>,
     applied: LogIndex,
     /// The size of the values that were stored again since the store was last below the quota.
     kept_bytes: u64,

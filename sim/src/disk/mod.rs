@@ -9,7 +9,6 @@ mod outcome;
 mod rope;
 mod wal;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use detcd_core::effect::FileName;
 use detcd_core::{DiskAction, DiskError, DiskReply, Listing};
 
 use crate::prng::{nth, permille};
+use crate::sorted::SortedMap;
 pub(crate) use damage::MARKS_FILE;
 pub use damage::{Damage, Damaged};
 pub use loss::{Loss, LostChange};
@@ -135,9 +135,9 @@ pub struct Disk {
     issued: u64,
     /// The number of completed fsyncs of files and of directories.
     fsyncs: (u64, u64),
-    inodes: BTreeMap<u64, Inode>,
-    names: BTreeMap<FileName, u64>,
-    durable_names: BTreeMap<FileName, u64>,
+    inodes: SortedMap<u64, Inode>,
+    names: SortedMap<FileName, u64>,
+    durable_names: SortedMap<FileName, u64>,
     unsynced_names: Vec<(u64, FileName, Entry)>,
     failing: Option<Failing>,
     /// The total number of bytes that the member's files may take while the disk is full.

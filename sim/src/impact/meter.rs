@@ -1,6 +1,6 @@
 //! Measures the impact of faults from a client history.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::api::{Code, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{TxnRequest, request_op::Request as Op};
@@ -10,6 +10,7 @@ use super::{FaultImpact, Impact, Percentiles};
 use crate::history::{HistoryEvent, MS, Nanos, OpId, Outcome, PROBES, WatcherId};
 use crate::machine::MachineId;
 use crate::scenario::FaultKind;
+use crate::sorted::SortedMap;
 
 const WRITES: usize = 0;
 const READS: usize = 1;
@@ -21,16 +22,16 @@ const BACKOFF_MAX: Nanos = 1_000 * MS;
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
     started_at: Option<Nanos>,
-    open: BTreeMap<OpId, (Nanos, Call)>,
+    open: SortedMap<OpId, (Nanos, Call)>,
     classes: [Class; 2],
     failed: u64,
     indeterminate: u64,
-    committed_at: BTreeMap<Revision, Nanos>,
-    watchers: BTreeMap<WatcherId, Nanos>,
+    committed_at: SortedMap<Revision, Nanos>,
+    watchers: SortedMap<WatcherId, Nanos>,
     watch_lags_us: Vec<u64>,
-    leases: BTreeMap<i64, Lease>,
+    leases: SortedMap<i64, Lease>,
     leases_lost: u64,
-    faults: BTreeMap<usize, Fault>,
+    faults: SortedMap<usize, Fault>,
 }
 
 #[derive(Clone, Copy, Debug)]

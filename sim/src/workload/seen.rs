@@ -1,13 +1,12 @@
 //! The revisions that a client has seen in responses, on which it bases later requests.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as OpResponse};
 use detcd_core::types::Revision;
 
 use super::below_i64;
 use crate::index_key::IndexKey;
+use crate::sorted::SortedMap;
 
 /// The maximum number of buffered updates.
 const UPDATES_MAX: usize = 256;
@@ -18,7 +17,7 @@ pub struct Seen {
     /// The newest store revision that the client has seen.
     pub revision: Revision,
     /// The last mod revision seen for each key, without the updates that are still in `updates`.
-    modified: BTreeMap<IndexKey, Revision>,
+    modified: SortedMap<IndexKey, Revision>,
     /// Buffered updates to `modified`, oldest first. They are merged lazily, because few requests need them.
     updates: Vec<(IndexKey, Option<Revision>)>,
 }

@@ -1,14 +1,13 @@
 //! Detects information that a recorder omitted. A missing field normally has its default value; if no cluster could
 //! have sent that value (such as revision 0), the field is a gap and the history is incomplete.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as Answer};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 use detcd_sim::check::header_revision;
 use detcd_sim::history::{HistoryEvent, OpId, Outcome, WatcherId};
+use detcd_sim::sorted::SortedMap;
 
 /// One read or write of an operation.
 #[derive(Clone, Copy, Debug)]
@@ -67,9 +66,9 @@ pub(crate) fn parts<'a>(request: &'a Request, response: Option<&'a Response>) ->
 /// Scans a history for omitted fields and omitted watch creation responses.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
-    open: BTreeMap<OpId, Request>,
+    open: SortedMap<OpId, Request>,
     /// The watchers that have received nothing yet, with the watch ID and the start revision that they requested.
-    uncreated: BTreeMap<WatcherId, (i64, Revision)>,
+    uncreated: SortedMap<WatcherId, (i64, Revision)>,
     /// The highest revision that any client has seen.
     pub newest: Revision,
 }

@@ -1,10 +1,10 @@
 //! Reads a history file, and validates each line both by itself and against the lines before it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 
 use detcd_core::api::Response;
 use detcd_sim::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome, WatcherId};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use super::line;
 use super::{BadLine, Header, Line, What};
@@ -91,10 +91,10 @@ fn no_json(error: &serde_json::Error) -> String {
 struct Validator {
     now: Nanos,
     /// The client and the RPC name of each pending operation.
-    open: BTreeMap<OpId, (ClientId, &'static str)>,
-    busy: BTreeMap<ClientId, OpId>,
+    open: SortedMap<OpId, (ClientId, &'static str)>,
+    busy: SortedMap<ClientId, OpId>,
     used_ops: Numbers,
-    watchers: BTreeSet<WatcherId>,
+    watchers: SortedSet<WatcherId>,
     used_watchers: Numbers,
 }
 
@@ -102,7 +102,7 @@ struct Validator {
 #[derive(Debug, Default)]
 struct Numbers {
     /// The first and the last number of each interval.
-    runs: BTreeMap<u64, u64>,
+    runs: SortedMap<u64, u64>,
 }
 
 impl Numbers {
@@ -202,6 +202,6 @@ mod tests {
             assert!(numbers.insert(number), "{number}");
             assert!(!numbers.insert(number), "{number} again");
         }
-        assert_eq!(numbers.runs, BTreeMap::from([(0, 0), (3, 9), (u64::MAX, u64::MAX)]));
+        assert_eq!(numbers.runs, SortedMap::from([(0, 0), (3, 9), (u64::MAX, u64::MAX)]));
     }
 }

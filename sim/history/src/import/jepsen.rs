@@ -1,9 +1,8 @@
 //! Parses Jepsen histories: EDN maps, either in a list or in sequence, or log lines such as `3 :invoke :write 4`.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use clojure_reader::edn::{self, Edn};
+use detcd_sim::sorted::SortedMap;
 
 use crate::format::BadLine;
 use crate::linearizability::{Fact, Operation, Step, Steps};
@@ -34,7 +33,7 @@ const TYPES: [&str; 4] = ["invoke", "ok", "fail", "info"];
 type Entry<'a> = [Edn<'a>; 5];
 
 pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
-    let (mut history, mut open) = (History::default(), BTreeMap::new());
+    let (mut history, mut open) = (History::default(), SortedMap::new());
     let mut unknown = Vec::new();
     entries(text, &mut |line, entry| {
         // An entry whose process is not a number belongs to the nemesis, and is skipped.

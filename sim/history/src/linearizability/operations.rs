@@ -1,8 +1,6 @@
 //! Translates etcd requests and responses into reads and writes of single keys (contract, section 1.1). Anything
 //! ambiguous is omitted, so that it cannot cause a false violation.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,6 +9,7 @@ use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 use detcd_sim::check::{KeyRange, header_revision, is_linearizable};
 use detcd_sim::history::{HistoryEvent, Outcome};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use super::{Fact, Operation, Step, Steps, Unchecked};
 use crate::format::{Header, Line, Part, What, parts};
@@ -42,8 +41,8 @@ pub(super) fn events(lines: &[Line]) -> impl Iterator<Item = (usize, &HistoryEve
     })
 }
 
-pub(super) fn invocations(lines: &[Line]) -> BTreeMap<u64, Invocation<'_>> {
-    let mut all = BTreeMap::new();
+pub(super) fn invocations(lines: &[Line]) -> SortedMap<u64, Invocation<'_>> {
+    let mut all = SortedMap::new();
     for (index, event) in events(lines) {
         match event {
             HistoryEvent::Invoke { op, request, .. } => {
@@ -63,7 +62,7 @@ pub(super) fn invocations(lines: &[Line]) -> BTreeMap<u64, Invocation<'_>> {
 pub(crate) fn of_history(header: &Header, lines: &[Line], unjudged: &mut Unchecked) -> Vec<Operation> {
     let (invocations, mut times, mut all) = (invocations(lines), LeaseTimes::new(header), Vec::new());
     events(lines).for_each(|(index, event)| times.take(lines[index].at, event));
-    let (mut keys, mut leased) = (BTreeSet::new(), BTreeMap::<i64, Steps>::new());
+    let (mut keys, mut leased) = (SortedSet::new(), SortedMap::<i64, Steps>::new());
     for (call, (part, _)) in invocations.values().flat_map(|call| std::iter::repeat(call).zip(call.parts())) {
         let Part::Put(put, _) = part else { continue };
         keys.insert(put.key.clone());
@@ -134,7 +133,7 @@ fn conditions(txn: &TxnRequest, hold: bool) -> Steps {
     txn.compare.iter().filter(|_| hold || txn.compare.len() == 1).filter_map(one).collect()
 }
 
-fn steps(part: Part<'_>, revision: Revision, written: &BTreeSet<Bytes>) -> Steps {
+fn steps(part: Part<'_>, revision: Revision, written: &SortedSet<Bytes>) -> Steps {
     let (key, range_end, shows_all, then) = match part {
         Part::Range(it, resp) => (&it.key, &it.range_end, resp.is_some_and(|resp| shows_all(it, resp)), None),
         Part::Delete(it, resp) => {
@@ -159,7 +158,7 @@ fn steps(part: Part<'_>, revision: Revision, written: &BTreeSet<Bytes>) -> Steps
     if range_end.is_empty() && matches!(part, Part::Delete(_, Some(resp)) if resp.deleted > 0) {
         steps.push((key.clone(), Step::Finds(Fact::There, true)));
     }
-    let shown: BTreeSet<Bytes> = part.shown().iter().map(key_of).collect();
+    let shown: SortedSet<Bytes> = part.shown().iter().map(key_of).collect();
     for key in written.range::<[u8], _>(KeyRange::new(key, range_end).bounds()) {
         let absent = (shows_all && !shown.contains(key)).then(|| Step::reads(None));
         steps.extend(absent.into_iter().chain(then.clone()).map(|step| (key.clone(), step)));

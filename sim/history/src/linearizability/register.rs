@@ -1,10 +1,10 @@
 //! The sequential model for the linearizability search: one key as a register, and the steps that read or change it.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
 use detcd_core::types::Revision;
+use detcd_sim::sorted::SortedSet;
 
 /// A predicate on the state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ pub(super) struct Held {
 /// The values that some operation read or compared. All other values are treated as equal, which removes most states
 /// from the search.
 pub(super) struct Values {
-    seen: BTreeSet<Bytes>,
+    seen: SortedSet<Bytes>,
     /// The representative of all other values. No observed value starts with it.
     pub unseen: Bytes,
 }

@@ -4,8 +4,6 @@
 //! * Every value that a client sees was written by some client, and a key has only one value at each revision.
 //! * A watcher receives only matching events, in order and once, and skips no event that another client has seen.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -13,6 +11,7 @@ use detcd_core::types::Revision;
 use detcd_sim::check::{Finding, KeyRange, Source, has_effect, is_linearizable, revisions, serializability, watches};
 use detcd_sim::finding;
 use detcd_sim::history::{HistoryEvent, OpId};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use super::Counterexample;
 use super::operations::{Invocation, events, invocations};
@@ -26,11 +25,11 @@ type Change = (Revision, i32, Bytes);
 struct Claims {
     newest: Revision,
     /// The value of `newest` when each open operation was invoked.
-    floors: BTreeMap<u64, Revision>,
-    owners: BTreeMap<Revision, u64>,
-    written: BTreeSet<(Bytes, Bytes)>,
+    floors: SortedMap<u64, Revision>,
+    owners: SortedMap<Revision, u64>,
+    written: SortedSet<(Bytes, Bytes)>,
     /// The key changes that clients have seen, each with its value if that is known.
-    changes: BTreeMap<Change, Bytes>,
+    changes: SortedMap<Change, Bytes>,
 }
 
 /// Checks the rules above. The error identifies the first line that contradicts other lines.
@@ -66,7 +65,7 @@ pub(crate) fn check_revisions(lines: &[Line]) -> Result<(), Counterexample> {
             _ => {}
         }
     }
-    let mut watchers = BTreeMap::new();
+    let mut watchers = SortedMap::new();
     for (index, event) in events(lines) {
         if let HistoryEvent::WatchOpen { watcher, request, .. } = event {
             watchers.insert(watcher, Watcher { request, next: request.start_revision, got: Vec::new() });
@@ -161,7 +160,7 @@ fn is_possible(part: Part<'_>, revision: Revision) -> Result<(), Finding> {
         Part::Delete(it, _) => (KeyRange::new(&it.key, &it.range_end), 0),
         Part::Put(it, _) => (KeyRange::new(&it.key, &Bytes::new()), 0),
     };
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for kv in part.shown().iter().filter(|kv| !kv.key.is_empty()) {
         if !range.contains(&kv.key) || !seen.insert(&kv.key) || (1..seen.len() as i64).contains(&most) {
             return Err(finding!("its response has {} twice, or outside the requested range or limit", shown(&kv.key)));
@@ -208,7 +207,7 @@ impl Watcher<'_> {
         let last = got.last().map_or(header, |(revision, ..)| *revision);
         let first = if self.next > 0 { self.next } else { got.first().map_or(Revision::MAX, |change| change.0) };
         self.next = self.next.max(if last > 0 { last.saturating_add(1) } else { 0 });
-        let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), BTreeSet::from_iter(&got));
+        let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), SortedSet::from_iter(&got));
         let missed = known.map(|(it, _)| it).take_while(|it| it.0 <= last).find(|it| wants(it) && !got.contains(it));
         missed.map_or(Ok(()), |missed| Err(finding!("it reached revision {last} but missed {}", said(missed))))
     }

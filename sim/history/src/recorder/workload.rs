@@ -1,14 +1,13 @@
 //! Generates the requests that the recorder sends to a real cluster: reads, writes, transactions and lease operations
 //! on a few keys under one prefix. It never compacts.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_core::proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use detcd_core::types::Revision;
 use detcd_sim::prng::{below, nth};
+use detcd_sim::sorted::SortedMap;
 
 const KEYS: u64 = 8;
 const TTL_S: i64 = 3;
@@ -32,7 +31,7 @@ impl Prefix {
 /// One client's request generator. It remembers the client's lease and the revisions that the client has read.
 #[derive(Debug, Default)]
 pub(super) struct Load {
-    modified: BTreeMap<Bytes, Revision>,
+    modified: SortedMap<Bytes, Revision>,
     lease: i64,
 }
 

@@ -26,8 +26,6 @@ mod disk_space;
 mod quota;
 mod resources;
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::in_order::InOrder;
 use detcd_core::proto::etcdserverpb as pb;
@@ -47,6 +45,7 @@ use super::{CheckConfig, Excuses, Finding, FromConfig, Interest, ModelChecker, S
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "alarms";
@@ -180,9 +179,9 @@ pub struct AlarmsCheck {
     members: Members,
     open: InOrder<Open, OpId>,
     /// The alarms that any request or response has named. All others are inactive.
-    alarms: BTreeMap<Alarm, Known>,
+    alarms: SortedMap<Alarm, Known>,
     /// For each type, a time since which some member's alarm has been active, because a write was rejected for it.
-    refused_since: BTreeMap<i32, Nanos>,
+    refused_since: SortedMap<i32, Nanos>,
     excuses: Excuses,
 }
 
@@ -198,8 +197,8 @@ impl FromConfig for AlarmsCheck {
             newest: (LogIndex(0), None),
             members: config.members.clone(),
             open: InOrder::default(),
-            alarms: BTreeMap::new(),
-            refused_since: BTreeMap::new(),
+            alarms: SortedMap::new(),
+            refused_since: SortedMap::new(),
             excuses: Excuses::default(),
         }
     }

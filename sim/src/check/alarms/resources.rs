@@ -7,8 +7,6 @@
 //!
 //! `disk_space` has the rules for disks.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Status};
 use detcd_core::types::{CallId, NodeId};
 use detcd_core::{MemoryUse, StoreView};
@@ -20,6 +18,7 @@ use crate::check::{CheckConfig, Excuse, Excuses, Finding, Source};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 const LOW_PERCENT: u64 = 90;
 const NORMAL_PERCENT: u64 = 85;
@@ -41,7 +40,7 @@ struct Call {
 /// A member in its current incarnation.
 #[derive(Debug, Default)]
 struct Member {
-    calls: BTreeMap<CallId, Call>,
+    calls: SortedMap<CallId, Call>,
     is_low: bool,
     may_be_low: bool,
     has_alarm: bool,

@@ -23,7 +23,7 @@
 // `compactions` requires: 1.1 Compact; 4 Auto-compaction
 // `compactions` forbids: 2 Other errors mean no effect; 4 Auto-compaction
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use detcd_core::api::Request;
@@ -39,6 +39,7 @@ use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
 use crate::observe::{KernelEvent, Observation, Observed, StepOutput};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "compactions";
@@ -213,11 +214,11 @@ pub struct CompactionsCheck {
     cluster: Members,
     clock: ClockError,
     /// The revisions of the clients' requests that have not failed, and are not compacted yet.
-    asked: BTreeMap<OpId, Revision>,
+    asked: SortedMap<OpId, Revision>,
     /// The applied compactions of clients, each with its possible requests, until one of them ends without an error.
-    unanswered: BTreeMap<Revision, Vec<OpId>>,
+    unanswered: SortedMap<Revision, Vec<OpId>>,
     /// The revisions of the auto-compactions that are not applied yet, by proposer and request ID.
-    proposed: BTreeMap<(NodeId, u64), Revision>,
+    proposed: SortedMap<(NodeId, u64), Revision>,
     head: Revision,
     compacted: Revision,
 }
@@ -229,9 +230,9 @@ impl FromConfig for CompactionsCheck {
             members: config.auto_compactions.as_ref().map(members_of),
             cluster: config.members.clone(),
             clock: ClockError { skew_ppm_max: config.clock_skew_ppm_max, steps: config.clock_steps },
-            asked: BTreeMap::new(),
-            unanswered: BTreeMap::new(),
-            proposed: BTreeMap::new(),
+            asked: SortedMap::new(),
+            unanswered: SortedMap::new(),
+            proposed: SortedMap::new(),
             head: 1,
             compacted: 0,
         }
@@ -346,7 +347,11 @@ impl CompactionsCheck {
 
 /// Checks an applied compaction of `revision`. `own` is the revision of the auto-compaction with the same request ID,
 /// if there is one.
-fn check_compacted(revision: Revision, own: Option<Revision>, asked: &BTreeMap<OpId, Revision>) -> Result<(), Finding> {
+fn check_compacted(
+    revision: Revision,
+    own: Option<Revision>,
+    asked: &SortedMap<OpId, Revision>,
+) -> Result<(), Finding> {
     match own {
         Some(own) if own == revision => Ok(()),
         Some(own) => Err(finding!("which is for revision {own}").about_revision(own)),

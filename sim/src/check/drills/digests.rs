@@ -1,8 +1,6 @@
 //! Different states at one index have different digests. `replicas-agree`, the verification of checkpoints and the
 //! leader's search for diverged members all rely on that, and would pass with a digest that omits some state.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Caller, ReadRequest, Response, read};
 use detcd_core::proto::authpb::Permission;
 use detcd_core::proto::etcdserverpb::{self as pb, AuthChange, InternalRaftRequest};
@@ -11,6 +9,7 @@ use detcd_core::testing::cluster::{CLUSTER, members};
 use detcd_core::types::NodeId;
 
 use super::checked_cluster::put;
+use crate::sorted::SortedMap;
 
 /// A description, and entries that lead to a state of their own.
 type Variant = (&'static str, Vec<Command<'static>>);
@@ -28,7 +27,7 @@ macro_rules! entry {
 /// The states are fixed, because 32-bit hashes of drawn ones could collide by chance.
 #[test]
 fn states_that_differ_in_one_item_have_different_digests() {
-    let (mut digests, mut hashes) = (BTreeMap::new(), BTreeMap::new());
+    let (mut digests, mut hashes) = (SortedMap::new(), SortedMap::new());
     let hashed = keys_leases_and_alarms().into_iter().map(|variant| (variant, true));
     for ((what, entries), is_hashed) in hashed.chain(members_and_users().into_iter().map(|variant| (variant, false))) {
         let mut state = StateMachine::genesis(CLUSTER, &members(2));

@@ -10,8 +10,6 @@
 mod at_rest;
 mod format;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, KeyId};
 use detcd_core::{DiskAction, NodeConfig, Phase, Readiness};
@@ -25,6 +23,7 @@ use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, StepEnd};
 use crate::prng::nth;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "encryption";
@@ -55,7 +54,7 @@ struct Incarnation {
     status: EncryptionStatus,
     /// Whether every write must be under the active key, because the member is new or has rewritten its files.
     is_strict: bool,
-    streams: BTreeMap<String, Stream>,
+    streams: SortedMap<String, Stream>,
 }
 
 /// Checks what members with keys write, and what they report about their files.
@@ -63,9 +62,9 @@ struct Incarnation {
 pub struct Encryption {
     is_used: bool,
     members: PerMachine<Incarnation>,
-    masters: BTreeMap<KeyId, u64>,
+    masters: SortedMap<KeyId, u64>,
     /// All data keys and salts so far, of all members.
-    seen: BTreeSet<Vec<u8>>,
+    seen: SortedSet<Vec<u8>>,
     drills: u32,
     /// Whether each member has served without ever encrypting, so that its upgrade must stay reversible.
     is_reversible: PerMachine<Option<bool>>,
@@ -80,8 +79,8 @@ impl Encryption {
         Encryption {
             is_used: config.has_encryption,
             members,
-            masters: BTreeMap::new(),
-            seen: BTreeSet::new(),
+            masters: SortedMap::new(),
+            seen: SortedSet::new(),
             drills: 0,
             is_reversible: PerMachine::new(config.members.count(), |_| None),
             version: 0,

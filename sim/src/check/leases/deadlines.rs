@@ -13,7 +13,6 @@
 //! Lateness is not judged while a rate limit may apply: with many leases, or after a proposal had to be postponed.
 //! Nor is it until a new leader that loads its leases in several steps is idle for the first time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use detcd_core::api::Response;
@@ -24,6 +23,7 @@ use crate::check::{Excuse, Excuses, Finding};
 use crate::history::{Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed, StepOutput};
+use crate::sorted::{SortedMap, SortedSet};
 
 const RETRY: Duration = Duration::from_nanos(super::RETRY);
 /// The window of the rate limits.
@@ -47,9 +47,9 @@ pub(super) struct Deadlines {
 #[derive(Debug, Default)]
 struct Shared {
     /// When the TTL began of which each proposed checkpoint has the rest.
-    checkpoints: BTreeMap<(LeaseId, i64), Nanos>,
+    checkpoints: SortedMap<(LeaseId, i64), Nanos>,
     /// The pending time-to-live operations, each with the granted and remaining TTLs that leaders have had since.
-    asks: BTreeMap<OpId, (LeaseId, BTreeSet<(i64, i64)>)>,
+    asks: SortedMap<OpId, (LeaseId, SortedSet<(i64, i64)>)>,
 }
 
 #[derive(Debug)]
@@ -68,9 +68,9 @@ struct Member {
 
 #[derive(Debug, Default)]
 struct Leadership {
-    leases: BTreeMap<LeaseId, Lease>,
+    leases: SortedMap<LeaseId, Lease>,
     /// How many checkpoints of each ID may be in flight. They can outlive their lease.
-    in_flight: BTreeMap<LeaseId, u64>,
+    in_flight: SortedMap<LeaseId, u64>,
     /// No proposal is due before this time.
     next_due: Instant,
     /// Whether it began with more leases than one step loads, and the leader has not been idle since.
@@ -110,7 +110,7 @@ impl Deadlines {
     }
 
     pub(super) fn ask(&mut self, op: OpId, lease: LeaseId) {
-        self.shared.asks.insert(op, (lease, BTreeSet::new()));
+        self.shared.asks.insert(op, (lease, SortedSet::new()));
     }
 
     pub(super) fn answered(&mut self, op: OpId, outcome: &Outcome) -> Result<(), Finding> {
@@ -251,7 +251,9 @@ impl Member {
             }
             Note::LeaseGone { lease: id, .. } => {
                 leases.remove(&id);
-                shared.checkpoints.extract_if((id, 0)..=(id, i64::MAX), |_, _| true).for_each(drop);
+                while let Some((&key, _)) = shared.checkpoints.range((id, 0)..=(id, i64::MAX)).next() {
+                    shared.checkpoints.remove(&key);
+                }
                 return Ok(());
             }
             Note::LeaseProposalPostponed => {
@@ -380,7 +382,7 @@ mod tests {
         for (ttl, granted_ttl, is_right) in [(7, 10, true), (8, 10, false), (7, 9, false), (-1, 0, true)] {
             let mut deadlines = Deadlines::new(1);
             deadlines.shows_clock[crate::machine::M1] = true;
-            deadlines.shared.asks.insert(OpId(1), (LeaseId(1), [(10, 7)].into()));
+            deadlines.shared.asks.insert(OpId(1), (LeaseId(1), SortedSet::from_iter([(10, 7)])));
             let response =
                 detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse { ttl, granted_ttl, ..Default::default() };
             assert_eq!(
@@ -395,7 +397,7 @@ mod tests {
         let verdict = |now_ms: u64, wakeup_ms: u64| {
             let mut lease = Lease::new(10, (0, Instant::default()), Instant::from_millis(10_000), false);
             lease.schedule(Instant::default(), Some(2 * SECOND));
-            let mut leadership = Leadership { leases: BTreeMap::from([(LeaseId(1), lease)]), ..Leadership::default() };
+            let mut leadership = Leadership { leases: SortedMap::from([(LeaseId(1), lease)]), ..Leadership::default() };
             leadership.check_due(Instant::from_millis(now_ms), Instant::from_millis(wakeup_ms))
         };
         assert_eq!(verdict(1_900, 2_000), Ok(()));

@@ -7,8 +7,6 @@
 //! * That TTL began no earlier than the invocation of any acknowledged keepalive.
 //! * The grants and ends that members report are those in their stores.
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Request, Response};
 use detcd_core::types::{LeaseId, LogIndex, Term};
 use detcd_core::{Note, StoreView};
@@ -16,11 +14,12 @@ use detcd_core::{Note, StoreView};
 use crate::check::model::Causes;
 use crate::check::{Finding, Source};
 use crate::history::{Nanos, Outcome};
+use crate::sorted::SortedMap;
 
 /// All leases of a run, by ID. ID 0 has the grants that leave the choice to the member.
 #[derive(Debug, Default)]
 pub(super) struct Lifetimes {
-    ids: BTreeMap<i64, Id>,
+    ids: SortedMap<i64, Id>,
     /// The index of the newest grant or end.
     index: LogIndex,
     alive: usize,
@@ -46,7 +45,7 @@ struct Lifetime {
     /// The invocation of the last acknowledged keepalive.
     renewed_from: Nanos,
     /// The terms in which its expiry was proposed, each with the start of the TTL that had passed.
-    expiries: BTreeMap<Term, Nanos>,
+    expiries: SortedMap<Term, Nanos>,
     /// When it ended, and the start of the TTL that had passed. That is `Nanos::MAX` after a revocation.
     end: Option<(Nanos, Nanos)>,
 }
@@ -160,7 +159,7 @@ impl Lifetimes {
             granted_at: at,
             ttl_s,
             renewed_from: 0,
-            expiries: BTreeMap::new(),
+            expiries: SortedMap::new(),
             end: None,
         });
         (self.index, self.alive) = (index, self.alive + 1);

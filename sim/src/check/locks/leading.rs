@@ -11,7 +11,7 @@
 //!   the observer's watcher, which then reads the leader again.
 //! * Once the cluster has converged, every observer knows the current leader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::proto::mvccpb::event::EventType;
@@ -21,6 +21,7 @@ use detcd_core::types::Revision;
 use crate::check::Finding;
 use crate::check::model::show;
 use crate::history::{ClientId, Nanos};
+use crate::sorted::SortedMap;
 
 /// How many states are kept. No response is older than that.
 const STATES_MAX: usize = 10_000;
@@ -37,14 +38,14 @@ struct State {
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     /// The keys by their create revisions.
-    contenders: BTreeMap<Revision, KeyValue>,
+    contenders: SortedMap<Revision, KeyValue>,
     /// The states in order, the newest last.
     states: VecDeque<State>,
     /// Older states were forgotten.
     is_cut: bool,
     /// The responses to observers that have skipped a state, since the checker last took this count.
     pub misses: u64,
-    callers: BTreeMap<ClientId, Call>,
+    callers: SortedMap<ClientId, Call>,
 }
 
 /// A `Leader` or `Observe` call.

@@ -38,7 +38,7 @@
 mod leading;
 mod resigning;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use detcd_core::Note;
@@ -53,6 +53,7 @@ use super::model::show;
 use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::observe::{LockEvent, Observation, Observed};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::workload::locks::{LooksOn, Mutex};
 
 /// The checker's name.
@@ -66,10 +67,10 @@ const ENDED_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 struct Lock {
     /// The keys by their create revisions.
-    keys: BTreeMap<Revision, Bytes>,
-    created: BTreeMap<Bytes, Revision>,
+    keys: SortedMap<Revision, Bytes>,
+    created: SortedMap<Bytes, Revision>,
     /// The keys that have not been deleted since their workers asked for the lock.
-    wanted: BTreeSet<Bytes>,
+    wanted: SortedSet<Bytes>,
     /// When keys ended, by their create revisions, newest last.
     ended: VecDeque<(Revision, Nanos)>,
     /// The workers that have acquired it, and may still own it.
@@ -77,9 +78,9 @@ struct Lock {
     /// The history of the lock's owners, and its observers.
     leading: Leading,
     /// The values of the `Proclaim` calls that may still take effect, each with the create revision of its owner's key.
-    proclaimed: BTreeMap<Bytes, Revision>,
+    proclaimed: SortedMap<Bytes, Revision>,
     /// The values of the fenced writes that may still take effect, each with the create revision of its owner's key.
-    writes: BTreeMap<Bytes, Revision>,
+    writes: SortedMap<Bytes, Revision>,
 }
 
 /// A worker that has acquired a lock, and has not released it.
@@ -116,21 +117,21 @@ pub struct Locks {
     clock_steps: Nanos,
     /// The longest time until an observer learns of a change in a converged cluster.
     settle: Nanos,
-    locks: BTreeMap<Bytes, Lock>,
+    locks: SortedMap<Bytes, Lock>,
     /// The prefix of the lock that protects each key.
-    guarded: BTreeMap<Bytes, Bytes>,
-    leases: BTreeMap<i64, Lease>,
+    guarded: SortedMap<Bytes, Bytes>,
+    leases: SortedMap<i64, Lease>,
     ended_leases: VecDeque<i64>,
     /// The newest entry by which a lease ended.
     gone_index: LogIndex,
-    renewals: BTreeMap<OpId, PendingRenewal>,
+    renewals: SortedMap<OpId, PendingRenewal>,
     /// The lock and the value of the fenced write that is invoked next.
     next_write: Option<(Bytes, Bytes)>,
-    writing: BTreeMap<OpId, (Bytes, Bytes)>,
+    writing: SortedMap<OpId, (Bytes, Bytes)>,
     /// The keys that a contender has asked to delete, and that have not been deleted since.
-    cleanups: BTreeSet<Bytes>,
+    cleanups: SortedSet<Bytes>,
     /// When each lock worker, and each service call for one, last invoked an operation.
-    asked: BTreeMap<ClientId, Nanos>,
+    asked: SortedMap<ClientId, Nanos>,
     excuses: Excuses,
 }
 
@@ -142,16 +143,16 @@ impl Locks {
             skew_ppm: config.clock_skew_ppm_max,
             clock_steps: config.clock_steps,
             settle: config.settle,
-            locks: BTreeMap::new(),
-            guarded: BTreeMap::new(),
-            leases: BTreeMap::new(),
+            locks: SortedMap::new(),
+            guarded: SortedMap::new(),
+            leases: SortedMap::new(),
             ended_leases: VecDeque::new(),
             gone_index: LogIndex(0),
-            renewals: BTreeMap::new(),
+            renewals: SortedMap::new(),
             next_write: None,
-            writing: BTreeMap::new(),
-            cleanups: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            writing: SortedMap::new(),
+            cleanups: SortedSet::new(),
+            asked: SortedMap::new(),
             excuses: Excuses::default(),
         }
     }

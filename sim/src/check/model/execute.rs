@@ -1,8 +1,6 @@
 //! Executes one request on the model at a given revision (contract, section 1.1), and compares the result with the
 //! response that the client received.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::proto::etcdserverpb as pb;
@@ -15,6 +13,7 @@ use pb::response_op::Response as Answer;
 
 use super::{KeyRange, Store, show, show_kv, tombstone};
 use crate::check::{Finding, Source};
+use crate::sorted::SortedMap;
 
 /// The reason why an operation cannot have been executed at a given revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +46,7 @@ pub(crate) fn execute(
     response: Option<&Response>,
 ) -> Result<Done, Refused> {
     let is_txn = matches!(request, Request::Txn(_));
-    let mut run = Run { store, base, compacted, is_txn, overlay: BTreeMap::new(), done: Done::default() };
+    let mut run = Run { store, base, compacted, is_txn, overlay: SortedMap::new(), done: Done::default() };
     match (request, response) {
         (Request::Range(range), Some(Response::Range(actual))) => run.plain_range(range, Some(actual))?,
         (Request::Range(range), None) => run.plain_range(range, None)?,
@@ -88,7 +87,7 @@ struct Run<'a> {
     /// Whether what it has written so far can still be read in it.
     is_txn: bool,
     /// What this operation has written so far, if it is a transaction.
-    overlay: BTreeMap<Bytes, Option<KeyValue>>,
+    overlay: SortedMap<Bytes, Option<KeyValue>>,
     done: Done,
 }
 
@@ -380,7 +379,7 @@ fn compare_range(range: &pb::RangeRequest, all: Vec<KeyValue>, actual: &pb::Rang
     if actual.kvs.len() != shown {
         return Err(finding!("it has {} keys", actual.kvs.len()).instead_of(Source::Model, shown));
     }
-    let mut unused: BTreeMap<&Bytes, &KeyValue> = candidates.iter().map(|kv| (&kv.key, kv)).collect();
+    let mut unused: SortedMap<&Bytes, &KeyValue> = candidates.iter().map(|kv| (&kv.key, kv)).collect();
     for (place, actual) in actual.kvs.iter().enumerate() {
         // Equal sort keys may come in any order (contract: "sort is unstable on ties").
         let Some(kv) = unused.remove(&actual.key) else {

@@ -9,7 +9,7 @@ mod execute;
 mod keys;
 mod validate;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use detcd_core::types::Revision;
 
 use super::{Finding, Source};
 use crate::index_key::IndexKey;
+use crate::sorted::{SortedMap, SortedSet};
 pub(crate) use causes::Causes;
 pub use execute::has_effect;
 pub(crate) use execute::{Refused, execute};
@@ -76,13 +77,13 @@ pub(crate) struct Store {
     head: Revision,
     /// Reads at this revision and later ones can be judged.
     floor: Revision,
-    keys: BTreeMap<IndexKey, VecDeque<Version>>,
+    keys: SortedMap<IndexKey, VecDeque<Version>>,
     /// Deleted keys in order of their deletion, to be dropped once the floor has passed it.
     dead: VecDeque<(Revision, Bytes)>,
     /// The revisions from `floor + 1` on.
     changes: VecDeque<Change>,
     /// The keys attached to each lease at the head.
-    attached: BTreeMap<i64, BTreeSet<Bytes>>,
+    attached: SortedMap<i64, SortedSet<Bytes>>,
 }
 
 impl Store {
@@ -91,10 +92,10 @@ impl Store {
         Store {
             head: 1,
             floor: 1,
-            keys: BTreeMap::new(),
+            keys: SortedMap::new(),
             dead: VecDeque::new(),
             changes: VecDeque::new(),
-            attached: BTreeMap::new(),
+            attached: SortedMap::new(),
         }
     }
 
@@ -144,7 +145,7 @@ impl Store {
     }
 
     /// The keys attached to `lease` at the head.
-    pub(crate) fn attached(&self, lease: i64) -> Option<&BTreeSet<Bytes>> {
+    pub(crate) fn attached(&self, lease: i64) -> Option<&SortedSet<Bytes>> {
         self.attached.get(&lease).filter(|keys| !keys.is_empty())
     }
 
@@ -347,7 +348,7 @@ mod tests {
             forgotten in 0..20i64,
         ) {
             let mut store = Store::new();
-            let mut states = vec![BTreeMap::<u8, KeyValue>::new(); 2];
+            let mut states = vec![SortedMap::<u8, KeyValue>::new(); 2];
             for (revision, write) in (2..).zip(writes) {
                 let mut state = states[states.len() - 1].clone();
                 let events = write.into_iter().map(|(key, deletes)| {

@@ -1,7 +1,5 @@
 //! The model's validation of requests, which does not depend on the store (contract, sections 1.1 and 1.3).
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
@@ -9,6 +7,7 @@ use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 
 use super::KeyRange;
+use crate::sorted::SortedSet;
 
 /// The longest lease, in seconds.
 const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
@@ -85,8 +84,8 @@ fn txn_defects(txn: &pb::TxnRequest, ops_max: usize, found: &mut Vec<Status>) {
 
 /// The keys put and the ranges deleted by a branch; `None` if one key could be written twice. The two branches of one
 /// nested transaction exclude each other, and so may put the same key; overlapping deletions are fine.
-fn writes_of(branch: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<KeyRange>)> {
-    let mut puts: BTreeSet<Bytes> = BTreeSet::new();
+fn writes_of(branch: &[pb::RequestOp]) -> Option<(SortedSet<Bytes>, Vec<KeyRange>)> {
+    let mut puts: SortedSet<Bytes> = SortedSet::new();
     let mut deletes: Vec<KeyRange> = Vec::new();
     for op in branch {
         if let Some(Op::RequestDeleteRange(delete)) = &op.request {
@@ -97,7 +96,7 @@ fn writes_of(branch: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<KeyRange>
         let Some(Op::RequestTxn(nested)) = &op.request else { continue };
         let (then_puts, then_deletes) = writes_of(&nested.success)?;
         let (else_puts, else_deletes) = writes_of(&nested.failure)?;
-        let nested_puts: BTreeSet<Bytes> = then_puts.union(&else_puts).cloned().collect();
+        let nested_puts: SortedSet<Bytes> = then_puts.iter().chain(&else_puts).cloned().collect();
         if nested_puts.iter().any(|key| puts.contains(key) || deletes.iter().any(|range| range.contains(key))) {
             return None;
         }
@@ -105,7 +104,7 @@ fn writes_of(branch: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<KeyRange>
         if puts.iter().any(|key| nested_deletes.iter().any(|range| range.contains(key))) {
             return None;
         }
-        puts.extend(nested_puts);
+        puts.extend(nested_puts.iter().cloned());
         deletes.extend(nested_deletes);
     }
     for op in branch {

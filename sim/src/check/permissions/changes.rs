@@ -3,8 +3,6 @@
 //! Each applied change has a call of its own that did not fail, and names that call's user or none. Each acknowledged
 //! call has an applied change.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::proto::etcdserverpb::{AuthChange, InternalRaftRequest};
@@ -15,14 +13,15 @@ use crate::check::model::Causes;
 use crate::check::responses::entry_of;
 use crate::check::{Finding, Source};
 use crate::machine::MachineId;
+use crate::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// The calls and the callers of each encoded change.
-    requested: BTreeMap<Vec<u8>, (Causes, Vec<Caller>)>,
-    pending: BTreeMap<(MachineId, CallId), Vec<u8>>,
+    requested: SortedMap<Vec<u8>, (Causes, Vec<Caller>)>,
+    pending: SortedMap<(MachineId, CallId), Vec<u8>>,
     /// The names that each token has had.
-    users: BTreeSet<(Bytes, String)>,
+    users: SortedSet<(Bytes, String)>,
 }
 
 fn encode(change: &AuthChange) -> Vec<u8> {

@@ -33,7 +33,6 @@ mod model;
 mod tests;
 mod token_uses;
 
-use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
@@ -54,6 +53,7 @@ use super::{CheckConfig, Excuse, Excuses, Finding, Interest, ModelChecker, Sourc
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "permissions";
@@ -109,13 +109,13 @@ pub struct PermissionsCheck {
     newest: (LogIndex, Revision),
     /// For each lease, its keys and the revisions at which each was attached; and for each key that is attached now,
     /// its place in that list.
-    attached: BTreeMap<i64, Vec<(Bytes, Range<Revision>)>>,
-    hanging: BTreeMap<Bytes, (i64, usize)>,
-    open: BTreeMap<OpId, Open>,
-    watchers: BTreeMap<WatcherId, Watcher>,
+    attached: SortedMap<i64, Vec<(Bytes, Range<Revision>)>>,
+    hanging: SortedMap<Bytes, (i64, usize)>,
+    open: SortedMap<OpId, Open>,
+    watchers: SortedMap<WatcherId, Watcher>,
     /// The operation whose call arrives next, and those of the pending calls.
     arriving: Option<OpId>,
-    calls: PerMachine<BTreeMap<CallId, OpId>>,
+    calls: PerMachine<SortedMap<CallId, OpId>>,
     /// The applied index of each member before and after its last step.
     applied: PerMachine<(LogIndex, LogIndex)>,
     changes: Changes,
@@ -130,12 +130,12 @@ impl Permissions {
             config: config.clone(),
             epochs: vec![Epoch { index: LogIndex(0), revision: 1, model: Model::default() }],
             newest: (LogIndex(0), 1),
-            attached: BTreeMap::new(),
-            hanging: BTreeMap::new(),
-            open: BTreeMap::new(),
-            watchers: BTreeMap::new(),
+            attached: SortedMap::new(),
+            hanging: SortedMap::new(),
+            open: SortedMap::new(),
+            watchers: SortedMap::new(),
             arriving: None,
-            calls: PerMachine::new(config.members.count(), |_| BTreeMap::new()),
+            calls: PerMachine::new(config.members.count(), |_| SortedMap::new()),
             applied: PerMachine::new(config.members.count(), |_| Default::default()),
             changes: Changes::default(),
             token_uses: TokenUses::new(config),

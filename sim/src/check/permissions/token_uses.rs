@@ -10,7 +10,7 @@
 //!   or transfers leadership; and after a membership change, or for good if that removes it;
 //! * until its open proposals time out, after it installs a snapshot or a leader refuses what it forwarded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Status};
@@ -24,6 +24,7 @@ use crate::check::{CheckConfig, Excuse, Excuses};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame};
+use crate::sorted::SortedMap;
 
 /// A member reports the used tokens this many times in a TTL.
 const REPORTS_PER_TTL: u64 = 16;
@@ -89,7 +90,7 @@ struct Member {
     disturbed_until: Nanos,
     /// The proposals that it forwarded and that have not been delivered, with the time when each was sent.
     forwards: VecDeque<((u64, u64), Nanos)>,
-    calls: BTreeMap<CallId, Use>,
+    calls: SortedMap<CallId, Use>,
 }
 
 /// The uses of all tokens in a run.
@@ -98,7 +99,7 @@ pub(super) struct TokenUses {
     skew_ppm: u64,
     limits: Limits,
     members: PerMachine<Member>,
-    tokens: BTreeMap<Bytes, Token>,
+    tokens: SortedMap<Bytes, Token>,
     /// The answered requests, with the time at which their report is due.
     answered: VecDeque<(Nanos, Use)>,
     /// The recent ends of the longest log, with the time when each was appended.
@@ -114,7 +115,7 @@ impl TokenUses {
             skew_ppm: config.clock_skew_ppm_max,
             limits: Limits::default(),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
-            tokens: BTreeMap::new(),
+            tokens: SortedMap::new(),
             answered: VecDeque::new(),
             appended: VecDeque::new(),
             applied_due: LogIndex(0),

@@ -28,8 +28,6 @@ mod strict;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::api::{Caller, Request, Status};
 use detcd_core::digest::Digest;
 use detcd_core::log::ConfState;
@@ -51,6 +49,7 @@ use super::{
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "reconfiguration";
@@ -77,7 +76,7 @@ struct Call {
 #[derive(Debug, Default)]
 struct Ballot {
     term: Term,
-    counted: BTreeSet<NodeId>,
+    counted: SortedSet<NodeId>,
     /// A voter that the candidate had to ignore, and the digest of its member list at that time.
     ignored: Option<(NodeId, Digest)>,
 }
@@ -87,7 +86,7 @@ struct Ballot {
 struct Member {
     version: u64,
     list: Vec<Listed>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     ballot: Ballot,
 }
 
@@ -100,13 +99,13 @@ pub struct ReconfigurationCheck {
     members: PerMachine<Member>,
     /// Whether each member has ever applied an entry.
     has_had_data: PerMachine<bool>,
-    calls: BTreeMap<(MachineId, CallId), Call>,
+    calls: SortedMap<(MachineId, CallId), Call>,
     /// The changes that have arrived at a member and were not refused.
     requested: Vec<Change>,
     silences: Silences,
     laggards: Laggards,
     /// The clients' open changes and linearizable lists, each with the index of the newest configuration at its start.
-    open: BTreeMap<OpId, (Option<Change>, LogIndex)>,
+    open: SortedMap<OpId, (Option<Change>, LogIndex)>,
     excuses: Excuses,
 }
 
@@ -116,11 +115,11 @@ impl FromConfig for ReconfigurationCheck {
             clocks: Clocks::of(config),
             members: PerMachine::new(config.members.count(), |_| Member::default()),
             has_had_data: PerMachine::new(config.members.count(), |_| false),
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
             requested: Vec::new(),
             silences: Silences::default(),
             laggards: Laggards::default(),
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             excuses: Excuses::default(),
         }
     }
@@ -448,7 +447,7 @@ impl Member {
 
 /// Returns the member list of `view`, after checking that its peer URLs are distinct.
 fn list_of(machine: MachineId, view: &StoreView) -> Result<Vec<Listed>, Finding> {
-    let mut urls = BTreeSet::new();
+    let mut urls = SortedSet::new();
     if let Some(url) = view.members().flat_map(|member| &member.peer_ur_ls).find(|url| !urls.insert(*url)) {
         return Err(finding!("{machine} lists the peer URL {url} twice"));
     }

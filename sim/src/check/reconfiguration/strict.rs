@@ -5,7 +5,6 @@
 //! [`LeaderStep`] applies them to a pending request. [`Silences`] and [`Laggards`] apply the second to every change in
 //! the log.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use detcd_core::api::Status;
@@ -20,6 +19,7 @@ use crate::check::cluster_model::{ClusterModel, MemberModel};
 use crate::check::elapsed::Clocks;
 use crate::check::{Finding, Source};
 use crate::history::Nanos;
+use crate::sorted::SortedMap;
 
 /// An entry of a member list.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ pub(super) struct Contacts<'a> {
     pub now: Nanos,
     pub clocks: Clocks,
     pub config: &'a NodeConfig,
-    pub peers: &'a BTreeMap<NodeId, Peer>,
+    pub peers: &'a SortedMap<NodeId, Peer>,
 }
 
 impl Contacts<'_> {
@@ -111,7 +111,7 @@ impl Contacts<'_> {
 /// The members that were silent when a leader appended its entries. An entry shows that it is a change only when it is
 /// applied, so they are kept for all entries, as runs of entries with the same silent members.
 #[derive(Debug, Default)]
-pub(super) struct Silences(BTreeMap<Term, Vec<SilentDuring>>);
+pub(super) struct Silences(SortedMap<Term, Vec<SilentDuring>>);
 
 /// Consecutive entries, and the members that were silent when they were appended.
 type SilentDuring = (RangeInclusive<LogIndex>, Vec<NodeId>);
@@ -162,7 +162,7 @@ fn lags(matched: u64, last: u64) -> bool {
 
 /// For each entry and each learner that lagged when it was appended: the learner's last index, and the leader's.
 #[derive(Debug, Default)]
-pub(super) struct Laggards(BTreeMap<(LogIndex, Term, NodeId), (LogIndex, LogIndex)>);
+pub(super) struct Laggards(SortedMap<(LogIndex, Term, NodeId), (LogIndex, LogIndex)>);
 
 impl Laggards {
     /// Records that `leader` has appended an entry.

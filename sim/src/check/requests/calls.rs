@@ -7,8 +7,6 @@
 //! * A ready member answers a local request in the step in which it arrives.
 //! * A stopping member rejects new calls, and gives the pending ones two election timeouts.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::api::{Caller, Request, Status, quota, validate};
 use detcd_core::types::{CallId, LogIndex, NodeId, Revision, Term};
 use detcd_core::{Effect, Instant, NodeConfig, NodeStatus, Note, Phase, Readiness, StoreView};
@@ -18,6 +16,7 @@ use crate::check::cluster_model::MemberModel;
 use crate::check::config::REQUEST_TIMEOUT_BASE;
 use crate::check::{Excuse, Excuses, Finding, Source, Topic};
 use crate::observe::{PeerFrame, StepEnd};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// How a request must be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,16 +134,16 @@ pub(super) fn check_binding(member: &MemberModel, end: &StepEnd<'_>) -> Result<(
 /// The pending calls of a member, and the events that can explain their timeouts.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    pending: BTreeMap<CallId, Call>,
-    deadlines: BTreeSet<(Instant, CallId)>,
+    pending: SortedMap<CallId, Call>,
+    deadlines: SortedSet<(Instant, CallId)>,
     /// The pending calls of [`Path::Local`].
-    local: BTreeSet<CallId>,
+    local: SortedSet<CallId>,
     /// The last known leader, and when it took over from another one.
     leader: Option<(NodeId, Instant)>,
     /// The last time at which the member knew of a leader.
     had_leader_at: Option<Instant>,
     /// Since when each link has been up, if the driver has reported it. `Instant::NEVER` while it is down.
-    links: BTreeMap<NodeId, Instant>,
+    links: SortedMap<NodeId, Instant>,
     /// The term after recovery, and the last index if the log is known to be complete.
     recovered: (Term, Option<LogIndex>),
     /// The ID of the member's data directory, once it has sent a Raft message.

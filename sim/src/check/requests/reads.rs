@@ -6,7 +6,7 @@
 //!
 //! A leader tells a follower its read index as soon as the round is confirmed, without waiting for its own apply.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::Instant;
 use detcd_core::types::{CallId, LogIndex, NodeId};
@@ -14,6 +14,7 @@ use detcd_core::types::{CallId, LogIndex, NodeId};
 use super::{Cause, Path, RequestId, Step, round_of};
 use crate::check::{Finding, Topic};
 use crate::observe::PeerFrame;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Who waits for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,19 +30,19 @@ struct Round {
     until: Instant,
     /// The number of the last read that arrived before it started. `None` if the member may have abandoned the round.
     covers: Option<u64>,
-    acknowledged_by: BTreeSet<NodeId>,
+    acknowledged_by: SortedSet<NodeId>,
 }
 
 /// The pending reads of a member, which are numbered in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     arrivals: u64,
-    numbers: BTreeMap<Reader, u64>,
+    numbers: SortedMap<Reader, u64>,
     /// Each read, with the time from which the member may drop it.
-    pending: BTreeMap<u64, (Reader, Instant)>,
+    pending: SortedMap<u64, (Reader, Instant)>,
     round: Option<Round>,
     /// The rounds that have timed out while the pending reads waited. A late response confirms some of those.
-    overdue: BTreeSet<RequestId>,
+    overdue: SortedSet<RequestId>,
     last_round: RequestId,
     /// The read index of each confirmed round that is not applied yet, and the last read that the round covers.
     confirmed: VecDeque<(LogIndex, u64)>,
@@ -145,7 +146,7 @@ impl Reads {
             };
             if let Some(id) = started.filter(|id| *id > self.last_round) {
                 let until = step.now + step.config.election_timeout;
-                let round = Round { id, until, covers: Some(self.arrivals), acknowledged_by: BTreeSet::new() };
+                let round = Round { id, until, covers: Some(self.arrivals), acknowledged_by: SortedSet::new() };
                 self.overdue.extend(self.round.replace(round).map(|earlier| earlier.id));
                 self.last_round = id;
             }

@@ -8,8 +8,6 @@
 //! * Election timeouts are randomized again for each campaign (Raft thesis, section 3.4).
 //! * A member that has nothing to do does not ask to be woken at once.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::config::HEARTBEATS_PER_ELECTION_MIN;
 use detcd_core::time::nanos;
@@ -19,6 +17,7 @@ use detcd_core::{Effect, Instant, Note, Outputs, Role, StoreView};
 use super::{Cause, Step};
 use crate::check::{Excuse, Excuses, Finding, Topic};
 use crate::observe::StepOutput;
+use crate::sorted::SortedMap;
 
 /// With five or more possible timeouts, this many equal ones in a row have a probability below 1 in 10^10.
 const EQUAL_TIMEOUTS_MAX: u32 = 16;
@@ -30,7 +29,7 @@ const IDLE_WAKEUPS_MAX: u32 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// The highest index that each peer has acknowledged to this leader.
-    acknowledged: BTreeMap<NodeId, LogIndex>,
+    acknowledged: SortedMap<NodeId, LogIndex>,
     /// Whether this leader has sent TimeoutNow to a successor.
     has_transferred: bool,
     disk_actions: u64,
@@ -47,7 +46,7 @@ pub(super) struct Timers {
     /// Whether any request has carried a simple token.
     pub has_seen_token: bool,
     /// The tokens that the member has accepted, each with its applied index at the last use.
-    token_uses: BTreeMap<Bytes, LogIndex>,
+    token_uses: SortedMap<Bytes, LogIndex>,
 }
 
 impl Timers {

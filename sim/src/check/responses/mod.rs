@@ -22,8 +22,6 @@ mod reads;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
 use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::types::{CallId, LeaseId, NodeId, Revision, StreamId, Term};
@@ -39,6 +37,7 @@ use super::{
 };
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
+use crate::sorted::SortedMap;
 
 const NAME: &str = "responses";
 
@@ -59,10 +58,10 @@ enum Call {
 /// A member in its current incarnation.
 #[derive(Debug, Default)]
 struct Member {
-    calls: BTreeMap<CallId, Call>,
-    limited: BTreeMap<CallId, Limited>,
+    calls: SortedMap<CallId, Call>,
+    limited: SortedMap<CallId, Limited>,
     /// The first watchers of each stream, as ranges with their callers.
-    watchers: BTreeMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
+    watchers: SortedMap<StreamId, Vec<(Caller, pb::RangeRequest)>>,
     is_asked_to_stop: bool,
     /// An upper bound on the requests behind which a watch request would wait: those that arrived while the member
     /// was catching up or releasing them, less the slice that each later step releases.

@@ -1,7 +1,5 @@
 //! Checks what `LeaseRevoke` and `LeaseTimeToLive` responses imply about the keys attached to a lease.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::LeaseTimeToLiveResponse;
 use detcd_core::types::Revision;
@@ -9,6 +7,7 @@ use detcd_core::types::Revision;
 use super::Serializability;
 use crate::check::model::show;
 use crate::check::{Excuse, Finding, Source};
+use crate::sorted::SortedSet;
 
 impl Serializability {
     /// Checks that no key is attached to a revoked lease. The revocation does not claim its header revision, because a
@@ -37,18 +36,18 @@ impl Serializability {
             return Ok(());
         }
         let is_unknown = response.ttl == -1 && response.granted_ttl == 0;
-        let keys = if asked && !is_unknown { self.keys_of(response.id, header) } else { BTreeSet::new() };
-        let got: BTreeSet<&Bytes> = response.keys.iter().collect();
+        let keys = if asked && !is_unknown { self.keys_of(response.id, header) } else { SortedSet::new() };
+        let got: SortedSet<&Bytes> = response.keys.iter().collect();
         if got == keys && got.len() == response.keys.len() {
             return Ok(());
         }
         let list = |keys: &mut dyn Iterator<Item = &Bytes>| keys.map(|key| show(key)).collect::<Vec<_>>().join(" ");
-        let (got, wanted) = (list(&mut response.keys.iter()), list(&mut keys.into_iter()));
+        let (got, wanted) = (list(&mut response.keys.iter()), list(&mut keys.iter().copied()));
         Err(finding!("at revision {header} it has the keys [{got}]").instead_of(Source::Model, format!("[{wanted}]")))
     }
 
     /// Returns the keys that are attached to `lease` at a retained revision.
-    fn keys_of(&self, lease: i64, revision: Revision) -> BTreeSet<&Bytes> {
+    fn keys_of(&self, lease: i64, revision: Revision) -> SortedSet<&Bytes> {
         let since = (revision + 1..=self.store.head()).flat_map(|revision| self.store.events(revision));
         let touched = since.filter_map(|event| event.kv.as_ref()).map(|kv| &kv.key);
         let attached = self.store.attached(lease).into_iter().flatten().chain(touched);

@@ -1,20 +1,19 @@
 //! Decides from the client history whether a lease can have existed at a given time. Expiry is always considered
 //! possible here, and `check::leases` checks that it is not early.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::api::{Request, Response};
 use detcd_core::types::{LeaseId, LogIndex};
 
 use super::operation::named;
 use crate::check::Finding;
 use crate::history::OpId;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// What is known of one lease id.
 #[derive(Debug, Default)]
 struct LeaseHistory {
     /// Grants of this id that may have happened and have not ended: open ones, and those of unknown outcome.
-    loose_grants: BTreeSet<OpId>,
+    loose_grants: SortedSet<OpId>,
     /// The position at which the first grant of this id was invoked that did not fail.
     granted_from: Option<u64>,
     /// The position at which the newest acknowledged grant returned.
@@ -26,12 +25,12 @@ struct LeaseHistory {
 /// All leases of a history.
 #[derive(Debug, Default)]
 pub(super) struct LeaseHistories {
-    by_id: BTreeMap<i64, LeaseHistory>,
-    open: BTreeMap<OpId, u64>,
+    by_id: SortedMap<i64, LeaseHistory>,
+    open: SortedMap<OpId, u64>,
     /// Grants that leave the choice of the id to the server, while open or of unknown outcome: any id may be theirs.
-    anonymous: BTreeSet<OpId>,
+    anonymous: SortedSet<OpId>,
     /// In a simulation, the position until which a lease with each ID has existed. It replaces the other knowledge.
-    pub(super) applied: Option<BTreeMap<i64, u64>>,
+    pub(super) applied: Option<SortedMap<i64, u64>>,
     /// The index of the newest grant or end.
     index: LogIndex,
 }

@@ -56,7 +56,6 @@ mod refusals;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use detcd_core::Note;
@@ -77,6 +76,7 @@ use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, RevisionSo
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "serializability";
@@ -123,14 +123,14 @@ pub struct Serializability {
     open_writes: InOrder<()>,
     ownership: Ownership,
     leases: LeaseHistories,
-    deferred: BTreeMap<Revision, Vec<DeferredResponse>>,
+    deferred: SortedMap<Revision, Vec<DeferredResponse>>,
     suspects: Vec<Suspect>,
     /// The newest compaction revision that was acknowledged, or that the reference watcher reported.
     compacted_certain: Known,
     /// The compaction revision that the reference watcher reported, whoever requested it.
     compacted_reported: Revision,
     /// Compactions that may have happened, newest revision last; the ones acknowledged and the ones unknown.
-    compacted_possible: BTreeSet<(Revision, OpId)>,
+    compacted_possible: SortedSet<(Revision, OpId)>,
     excuses: Excuses,
 }
 
@@ -152,11 +152,11 @@ impl Serializability {
             open_writes: InOrder::default(),
             ownership: Ownership::default(),
             leases: LeaseHistories::default(),
-            deferred: BTreeMap::new(),
+            deferred: SortedMap::new(),
             suspects: Vec::new(),
             compacted_certain: Known { revision: NEVER_COMPACTED, by: None },
             compacted_reported: NEVER_COMPACTED,
-            compacted_possible: BTreeSet::new(),
+            compacted_possible: SortedSet::new(),
             excuses: Excuses::default(),
         }
     }

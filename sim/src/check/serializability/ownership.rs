@@ -6,7 +6,7 @@
 //! revision, and the most constrained operations are tried first. Only if none is free are others reassigned along an
 //! augmenting path. An operation that is the only possible owner of a revision is assigned for good and discarded.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use detcd_core::api::{Request, Status};
@@ -19,6 +19,7 @@ use super::operation::{Operation, may_write};
 use crate::check::model::{KeyRange, NEVER_COMPACTED, Store, execute, show_kv};
 use crate::check::{Excuse, Excuses, Finding, Source};
 use crate::history::OpId;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// How many finished writes are kept, only to explain a revision without an owner.
 const FINISHED_MAX: usize = 512;
@@ -74,11 +75,11 @@ pub(super) struct Ownership {
     unsettled: VecDeque<Unsettled>,
     /// The revision before the first unsettled one; 1, the empty store, at first.
     settled: Option<Revision>,
-    unknown: BTreeMap<OpId, Unknown>,
+    unknown: SortedMap<OpId, Unknown>,
     /// Operations without a revision.
-    free: BTreeSet<(WriteKey, OpId)>,
+    free: SortedSet<(WriteKey, OpId)>,
     /// Operations with a revision that they may still exchange.
-    taken: BTreeSet<(WriteKey, OpId)>,
+    taken: SortedSet<(WriteKey, OpId)>,
     /// The latest writes that can own no further revision, each with its revision or its error.
     finished: VecDeque<(OpId, Box<Operation>, Result<Revision, Status>)>,
 }
@@ -171,7 +172,7 @@ impl Ownership {
             }
             return Ok(());
         }
-        let mut tried = BTreeSet::new();
+        let mut tried = SortedSet::new();
         match self.exchange(revision, seq, store, &mut tried, steps) {
             Exchange::Found => Ok(()),
             Exchange::Forgotten => {
@@ -214,7 +215,7 @@ impl Ownership {
         revision: Revision,
         seq: u64,
         store: &Store,
-        tried: &mut BTreeSet<OpId>,
+        tried: &mut SortedSet<OpId>,
         steps: &mut u64,
     ) -> Exchange {
         let write_keys = self.write_keys_of(revision, store);
@@ -257,7 +258,7 @@ impl Ownership {
         &self,
         revision: Revision,
         seq: u64,
-        tried: &BTreeSet<OpId>,
+        tried: &SortedSet<OpId>,
         store: &Store,
         steps: &mut u64,
     ) -> String {
@@ -371,7 +372,7 @@ fn would_make(operation: &Operation, revision: Revision, seq: u64, store: &Store
             .is_ok_and(|done| done.events == store.events(revision))
 }
 
-fn in_index<'a>(index: &'a BTreeSet<(WriteKey, OpId)>, write_key: &WriteKey) -> impl Iterator<Item = OpId> + use<'a> {
+fn in_index<'a>(index: &'a SortedSet<(WriteKey, OpId)>, write_key: &WriteKey) -> impl Iterator<Item = OpId> + use<'a> {
     index.range((write_key.clone(), OpId(0))..=(write_key.clone(), OpId(u64::MAX))).map(|(_, op)| *op)
 }
 

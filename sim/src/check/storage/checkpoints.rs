@@ -4,8 +4,6 @@
 //! the configured share of the state, which is staggered by member ID. A full disk justifies earlier ones, and a change
 //! of the encryption key one.
 
-use std::collections::BTreeMap;
-
 use detcd_core::encryption::{EncryptionState, EncryptionStatus, Keyring};
 use detcd_core::snapshot::{CheckpointLoader, SnapshotLoader, parse_checkpoint_name};
 use detcd_core::types::LogIndex;
@@ -17,6 +15,7 @@ use crate::check::encryption::has_encrypted_files;
 use crate::check::{Finding, Source};
 use crate::disk::Disk;
 use crate::observe::StepEnd;
+use crate::sorted::SortedMap;
 
 /// The size that an entry counts for in addition to its data.
 const ENTRY_FLAT_BYTES: u64 = 64;
@@ -44,7 +43,7 @@ impl State {
 /// The newest states that any member has checkpointed or sent, and from which a member may therefore restart.
 /// `None` stands for one that a member had compressed, so that its size differs between members.
 #[derive(Debug, Default)]
-pub(super) struct States(BTreeMap<LogIndex, Option<State>>);
+pub(super) struct States(SortedMap<LogIndex, Option<State>>);
 
 impl States {
     /// Returns the state at `index` from which a member has restarted, if it is known.

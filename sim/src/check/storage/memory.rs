@@ -7,7 +7,7 @@
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
 //! * A leader does not give up a transfer before its timeout.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
@@ -15,6 +15,7 @@ use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
 
 use crate::check::{Finding, Topic};
 use crate::observe::StepEnd;
+use crate::sorted::SortedMap;
 
 /// The factor by which the limits grow for snapshot transfers.
 const SENDING_FACTOR: u64 = 8;
@@ -42,7 +43,7 @@ pub(super) struct Memory {
     applied_bytes: u64,
     /// The commit index before the current step.
     commit: LogIndex,
-    transfers: BTreeMap<NodeId, Transfer>,
+    transfers: SortedMap<NodeId, Transfer>,
     has_sent_snapshot: bool,
 }
 

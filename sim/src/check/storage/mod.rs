@@ -18,8 +18,6 @@ mod memory;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
 use detcd_core::activity::Event;
 use detcd_core::encryption::Keyring;
 use detcd_core::types::{LogIndex, Term};
@@ -34,6 +32,7 @@ use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Vi
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
+use crate::sorted::SortedMap;
 
 /// The checker's name.
 pub const NAME: &str = "storage";
@@ -44,7 +43,7 @@ const RECOVERY_TICKS: u64 = 25;
 /// The size of the data of each entry that any member has written to its WAL: for each term, the index of its first
 /// entry and the sizes from there on. A member may come back from any index, so none is dropped.
 #[derive(Debug, Default)]
-struct EntrySizes(BTreeMap<Term, (LogIndex, Vec<Option<u32>>)>);
+struct EntrySizes(SortedMap<Term, (LogIndex, Vec<Option<u32>>)>);
 
 impl EntrySizes {
     fn insert(&mut self, index: LogIndex, term: Term, bytes: u64) {

@@ -35,7 +35,7 @@ mod streams;
 mod tests;
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -52,6 +52,7 @@ use super::{CheckConfig, Checker, Finding, Interest, RevisionSource, Source, Vio
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::PerMachine;
 use crate::observe::{IoEvent, Observation, Observed};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The checker's name.
 pub const NAME: &str = "watches";
@@ -77,7 +78,7 @@ struct ReferenceLog {
     /// The run has users, and [`super::permissions`] judges who is refused a watcher.
     has_users: bool,
     /// Compactions that did not fail: the revision, and the operation unless the reference watcher reported it.
-    compactions: BTreeSet<(Revision, Option<OpId>)>,
+    compactions: SortedSet<(Revision, Option<OpId>)>,
     /// The newest compaction that a live reference watcher reported. It reports each before a client can notice it.
     applied_compaction: Option<Revision>,
 }
@@ -91,7 +92,7 @@ impl ReferenceLog {
             unread: VecDeque::new(),
             reported_at: VecDeque::new(),
             witness,
-            compactions: BTreeSet::new(),
+            compactions: SortedSet::new(),
             applied_compaction: None,
         }
     }
@@ -153,16 +154,16 @@ pub struct Watches {
     reference: ReferenceLog,
     settle: Nanos,
     healed: Option<Nanos>,
-    watchers: BTreeMap<WatcherId, Watcher>,
+    watchers: SortedMap<WatcherId, Watcher>,
     /// Created watchers of a single key.
-    by_key: BTreeMap<Bytes, BTreeSet<WatcherId>>,
+    by_key: SortedMap<Bytes, SortedSet<WatcherId>>,
     /// Created watchers of ranges.
-    of_ranges: BTreeSet<WatcherId>,
+    of_ranges: SortedSet<WatcherId>,
     /// Watchers with responses that are ahead of the reference watcher (recorded histories only).
-    waiting: BTreeSet<WatcherId>,
+    waiting: SortedSet<WatcherId>,
     /// Those of them that have ended meanwhile.
-    ended: BTreeSet<WatcherId>,
-    compactions_open: BTreeMap<OpId, Revision>,
+    ended: SortedSet<WatcherId>,
+    compactions_open: SortedMap<OpId, Revision>,
     compacted_certain: Revision,
     streams: Streams,
     /// In a simulation, the compaction that each member has shown to its clients, once it has been started.
@@ -181,12 +182,12 @@ impl Watches {
             },
             settle: config.settle,
             healed: None,
-            watchers: BTreeMap::new(),
-            by_key: BTreeMap::new(),
-            of_ranges: BTreeSet::new(),
-            waiting: BTreeSet::new(),
-            ended: BTreeSet::new(),
-            compactions_open: BTreeMap::new(),
+            watchers: SortedMap::new(),
+            by_key: SortedMap::new(),
+            of_ranges: SortedSet::new(),
+            waiting: SortedSet::new(),
+            ended: SortedSet::new(),
+            compactions_open: SortedMap::new(),
             compacted_certain: 0,
             streams: Streams::new(config.members.count()),
             shown_compactions: PerMachine::new(config.members.count(), |machine| {
@@ -418,7 +419,7 @@ impl Checker for Watches {
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {
-        if let Some(id) = self.waiting.difference(&self.ended).next() {
+        if let Some(id) = self.waiting.iter().find(|id| !self.ended.contains(id)) {
             let finding = finding!("watcher {} was told of a revision that never came to exist", id.0).about(id);
             return Err(finding.safety(NAME, at));
         }

@@ -14,7 +14,7 @@
 //! * `prev_kv` is absent only if this member has compacted it.
 //! * A step sends no more event responses than its slices of work allow.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
@@ -31,6 +31,7 @@ use crate::check::model::KeyRange;
 use crate::check::{Finding, Source, Topic};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, StepEnd};
+use crate::sorted::{SortedMap, SortedSet};
 
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RESPONSE_REVISIONS_MAX: usize = 1_000;
@@ -83,7 +84,7 @@ struct Limits {
 #[derive(Debug)]
 struct Member {
     limits: Limits,
-    streams: BTreeMap<StreamId, Stream>,
+    streams: SortedMap<StreamId, Stream>,
     /// The store's revision after the last step.
     revision: Revision,
     /// The time of the last step.
@@ -107,9 +108,9 @@ struct Stream {
     /// When it first had no credit, since it was last owed nothing.
     behind_since: Option<Instant>,
     unanswered: VecDeque<Request>,
-    watchers: BTreeMap<i64, Watcher>,
+    watchers: SortedMap<i64, Watcher>,
     /// The watchers that a compaction ended. A request to cancel one of them is still answered.
-    compacted: BTreeSet<i64>,
+    compacted: SortedSet<i64>,
     next_id: i64,
     /// The progress requests without a response. One response may answer several.
     progress_requests: u64,
@@ -148,7 +149,7 @@ impl Member {
         };
         Member {
             limits,
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             revision: 0,
             now: Instant::default(),
             is_prompt: false,

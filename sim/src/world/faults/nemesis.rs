@@ -1,8 +1,6 @@
 //! The nemesis of the core level. It performs the actions of the fault [`Schedule`]: it applies each strike to the
 //! simulated network, disks, clocks and processes, and reverts it when it ends.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::Phase;
 use detcd_core::types::{LogIndex, NodeId};
 
@@ -15,6 +13,7 @@ use crate::observe::KernelEvent;
 use crate::plan::Plan;
 use crate::prng::{Domain, below, nth, permille};
 use crate::scenario::{FaultKind, FaultSpec};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::tag;
 use crate::world::World;
 use crate::world::cluster::Cluster;
@@ -26,13 +25,13 @@ use crate::world::event::Event;
 pub(in crate::world) struct Nemesis {
     pub schedule: Schedule,
     /// The members that a strike keeps down. They restart when it ends.
-    kept_down: BTreeMap<usize, Vec<MachineId>>,
+    kept_down: SortedMap<usize, Vec<MachineId>>,
     /// The crashes that wait for a disk operation of their target.
-    pub(super) delayed: BTreeMap<usize, Strike>,
+    pub(super) delayed: SortedMap<usize, Strike>,
     /// The strikes that are not in the statistics yet.
-    pub(super) uncounted: BTreeMap<usize, Uncounted>,
+    pub(super) uncounted: SortedMap<usize, Uncounted>,
     /// The coverage marks that members have reached, for `when = "rare-branch"`.
-    pub(super) marks_seen: BTreeSet<&'static str>,
+    pub(super) marks_seen: SortedSet<&'static str>,
 }
 
 impl Nemesis {

@@ -1,6 +1,5 @@
 //! The state that a member keeps for each Lock or Election call (a *conversation*) that it is serving.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use detcd_core::proto::v3lockpb::{LockResponse, UnlockResponse};
 use detcd_core::types::{CallId, Revision, StreamId};
 
 use crate::history::{ClientId, OpId, Outcome, says_nothing_was_done};
+use crate::sorted::SortedMap;
 use crate::workload::locks::{FIRST_SESSION, Mutex, Tried};
 use crate::world::event::{LockServiceReply, LockServiceRequest};
 
@@ -29,9 +29,9 @@ pub(in crate::world) fn client_of(number: u64) -> ClientId {
 /// A member's conversations by ID, and the node calls and watch streams that belong to them. A crash loses them.
 #[derive(Debug, Default)]
 pub(in crate::world) struct Conversations {
-    pub held: BTreeMap<u64, ConversationState>,
-    pub calls: BTreeMap<CallId, u64>,
-    pub streams: BTreeMap<StreamId, u64>,
+    pub held: SortedMap<u64, ConversationState>,
+    pub calls: SortedMap<CallId, u64>,
+    pub streams: SortedMap<StreamId, u64>,
 }
 
 impl Conversations {

@@ -1,7 +1,6 @@
 //! The history of the keys, as the first replica to apply each revision reported it. Locks, backups and recovered
 //! clusters are checked against it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use detcd_core::backup::{self, Revisions};
 use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::{ClusterId, NodeId, Revision};
 use detcd_core::{Member, NodeConfig, StoreView};
+use detcd_sim::sorted::SortedMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
@@ -27,7 +27,7 @@ pub(crate) fn restored_view(file: &[u8]) -> Result<StoreView, String> {
     restored.map(|state| state.view()).map_err(|error| format!("a backup cannot be restored: {error}"))
 }
 
-pub(crate) fn apply_events(keys: &mut BTreeMap<Bytes, KeyValue>, events: &[Event]) {
+pub(crate) fn apply_events(keys: &mut SortedMap<Bytes, KeyValue>, events: &[Event]) {
     for event in events {
         let kv = event.kv.clone().unwrap_or_default();
         match event.r#type() {
@@ -50,8 +50,8 @@ impl Store {
         new
     }
 
-    fn keys_at(&self, revision: Revision) -> BTreeMap<Bytes, KeyValue> {
-        let mut keys = BTreeMap::new();
+    fn keys_at(&self, revision: Revision) -> SortedMap<Bytes, KeyValue> {
+        let mut keys = SortedMap::new();
         self.revisions.iter().take(revision as usize - 1).for_each(|events| apply_events(&mut keys, events));
         keys
     }

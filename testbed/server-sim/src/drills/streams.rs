@@ -6,13 +6,12 @@
 // `keep_alives` requires: 1 End of a stream; 1.3 KeepAlive
 // `watchers` requires: 1 Encoding; 1 Watch streams; 3 WebSocket; 6 Watches
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_core::proto::mvccpb::{self, event::EventType};
 use detcd_sim::check::recovery::compare_restored;
 use detcd_sim::prng::nth;
+use detcd_sim::sorted::SortedMap;
 use futures_util::future::join_all;
 
 use super::messages::noise;
@@ -81,7 +80,7 @@ pub(super) async fn watchers(drill: &Drill) -> DrillResult {
 }
 
 /// Receives exactly these changes for each watcher.
-async fn receive_all(drill: &Drill, call: &mut Call, mut expected: BTreeMap<i64, Vec<Change>>) -> DrillResult {
+async fn receive_all(drill: &Drill, call: &mut Call, mut expected: SortedMap<i64, Vec<Change>>) -> DrillResult {
     while expected.values().any(|changes| !changes.is_empty()) {
         let response: pb::WatchResponse = call.receive().await?;
         skip_unless(response.compact_revision == 0 || !drill.world.compacts_itself())?;

@@ -1,12 +1,12 @@
 //! Faults that are tied to a program's calls instead of the clock, so that they hit even a short test, and recur.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use detcd_core::api::Request;
 use detcd_sim::scenario::FaultKind::{self, LeaseExpiry, LostReply, LostRequest, StaleMember, WatchCompact, WatchCut};
+use detcd_sim::sorted::SortedMap;
 
 use crate::operations::key_ranges;
 
@@ -67,9 +67,9 @@ pub(crate) struct CallFaults {
     /// Whether a `begin` has followed a `heal`, which has cancelled the planned faults for good.
     pub has_resumed: bool,
     /// By case, fault and sort of call, whether that fault has hit such a call.
-    sorts: BTreeMap<(usize, FaultKind, String), bool>,
+    sorts: SortedMap<(usize, FaultKind, String), bool>,
     begins: usize,
-    counts: BTreeMap<&'static str, u32>,
+    counts: SortedMap<&'static str, u32>,
 }
 
 impl CallFaults {
@@ -136,7 +136,7 @@ impl CallFaults {
     /// Returns the recorded faults. The calls of a loop are alike, so each sort of call comes once before any comes
     /// twice.
     pub fn take_recorded(&mut self) -> Vec<CallFault> {
-        let mut seen = BTreeMap::new();
+        let mut seen = SortedMap::new();
         let rank = |(fault, key): (CallFault, Bytes)| {
             let round = *seen.entry((fault.kind, fault.call.rpc, key)).and_modify(|it| *it += 1).or_insert(0u32);
             ((round, KINDS.iter().position(|kind| *kind == fault.kind)), fault)

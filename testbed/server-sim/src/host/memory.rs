@@ -1,7 +1,6 @@
 //! The files in `/proc` and `/sys` from which a member learns its memory limit and use. Under overload, the use is what
 //! the member keeps alive; otherwise only faults change it.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Weak;
 
@@ -11,6 +10,7 @@ use detcd_core::state_machine::Position;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth};
+use detcd_sim::sorted::SortedSet;
 
 use super::process::Process;
 use super::world::{MS, World};
@@ -49,7 +49,7 @@ impl LiveMemory {
             self.next = record.at().next();
         }
         if step.outputs.activity.has_repacked {
-            let known: BTreeSet<usize> = self.records.iter().map(|record| record.as_ptr().addr()).collect();
+            let known: SortedSet<usize> = self.records.iter().map(|record| record.as_ptr().addr()).collect();
             let all = step.view.records_from(Position::default()).map(|record| record.downgrade());
             self.records.extend(all.filter(|record| !known.contains(&record.as_ptr().addr())));
         }

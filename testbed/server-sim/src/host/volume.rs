@@ -3,7 +3,6 @@
 //! The disk only has files. A directory or symlink is therefore a file whose name has a suffix, so that its name, like
 //! any other, is durable only after an fsync of its parent.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
@@ -17,6 +16,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::plan::DiskOdds;
 use detcd_sim::prng::Prng;
+use detcd_sim::sorted::SortedMap;
 
 pub(super) const DIR: &str = "\0dir";
 pub(super) const LINK: &str = "\0link";
@@ -26,9 +26,9 @@ pub(crate) struct Volume {
     machine: MachineId,
     odds: DiskOdds,
     /// The open files of the running process.
-    pub(super) handles: BTreeMap<u64, Handle>,
+    pub(super) handles: SortedMap<u64, Handle>,
     /// The number of times that each provisioned file has been replaced.
-    versions: BTreeMap<String, i128>,
+    versions: SortedMap<String, i128>,
     call: Call,
     /// When an action last failed.
     pub failed_at: Option<Nanos>,
@@ -118,7 +118,7 @@ impl Volume {
     /// Closes all files. If `power_loss` has a random number, also simulates a power loss with it.
     pub fn release(&mut self, power_loss: Option<u64>) {
         self.return_from_call();
-        (self.handles, self.interrupt) = (BTreeMap::new(), None);
+        (self.handles, self.interrupt) = (SortedMap::new(), None);
         let Some(draw) = power_loss else { return };
         self.drive.disk.crash(self.odds.crash, draw);
         let is_orphan = |volume: &Volume, name: &str| volume.kind(parent(name)).is_none();

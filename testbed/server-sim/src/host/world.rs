@@ -2,7 +2,6 @@
 //! the server.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -20,6 +19,7 @@ use detcd_sim::key_file::KeyFile;
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::plan::Plan;
 use detcd_sim::prng::{Domain, Position, Prng};
+use detcd_sim::sorted::SortedMap;
 
 use super::scratch::Scratch;
 use super::tap::Tap;
@@ -86,7 +86,7 @@ pub(crate) struct State {
 
 pub(crate) struct Draws {
     pub prng: Prng,
-    positions: BTreeMap<Stream, Position>,
+    positions: SortedMap<Stream, Position>,
 }
 
 pub(crate) struct Machine {
@@ -207,7 +207,7 @@ impl World {
             signalled_at: None,
         };
         let state = State {
-            draws: Draws { prng, positions: BTreeMap::new() },
+            draws: Draws { prng, positions: SortedMap::new() },
             machines: PerMachine::new(plan.nodes.count(), machine),
             tcp: Tcp::new(&plan, &settings, prng),
             roster: Default::default(),

@@ -6,7 +6,6 @@ mod for_programs;
 mod strike;
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::nth;
 use detcd_sim::scenario::{FaultKind, FaultSpec};
+use detcd_sim::sorted::SortedMap;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -36,9 +36,9 @@ pub(crate) struct Nemesis {
     /// Notified when a fault on demand has set timers.
     timers_changed: Notify,
     /// By the number of its strike, the fault ID of each running [`StrikeTask`] and the token that ends it.
-    tasks: RefCell<BTreeMap<usize, (u64, CancellationToken)>>,
+    tasks: RefCell<SortedMap<usize, (u64, CancellationToken)>>,
     /// Why faults had no effect, by their ID.
-    errors: RefCell<BTreeMap<u64, String>>,
+    errors: RefCell<SortedMap<u64, String>>,
     /// The number of faults on demand so far.
     demanded: Cell<u64>,
     /// Under `serve`, whether time follows the real clock now.

@@ -1,11 +1,11 @@
 //! Loads of watchers: many that read promptly, and one that has stopped reading.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use detcd_sim::finding;
+use detcd_sim::sorted::SortedSet;
 use etcd_client::WatchOptions;
 
 use super::{Kept, Overload, deletion, ensure, put, revision_of, under};
@@ -48,7 +48,7 @@ impl Overload {
             Ok(())
         });
         self.expect(Request::DeleteRange(deletion("t"))).await?;
-        let (began, mut received) = (self.world.now(), BTreeSet::new());
+        let (began, mut received) = (self.world.now(), SortedSet::new());
         while (received.len() as u64) < events {
             let response: pb::WatchResponse = stream.receive().await.map_err(broken)?;
             ensure(!response.canceled, "fairness", || "a watcher whose client reads promptly is canceled".into())?;

@@ -16,7 +16,6 @@ mod stateful_set;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -25,6 +24,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::{below, nth, permille};
 use detcd_sim::scenario::{Mistake, OperatorSpec, Procedure};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use self::services::{Service, Unit};
 use crate::clients::Clients;
@@ -46,15 +46,15 @@ struct Operator {
     world: Arc<World>,
     clients: Rc<Clients>,
     spec: OperatorSpec,
-    services: RefCell<BTreeMap<MachineId, Rc<Service>>>,
+    services: RefCell<SortedMap<MachineId, Rc<Service>>>,
     /// The cluster that the operator tends. The world has its members.
     cluster: Cell<Tended>,
     /// The number of clusters so far.
     clusters: Cell<usize>,
     /// The ID of each member, as of the last [`Operator::settle`].
-    ids: RefCell<BTreeMap<MachineId, u64>>,
+    ids: RefCell<SortedMap<MachineId, u64>>,
     /// The IDs that were removed, which a lagging member may still list.
-    removed: RefCell<BTreeSet<u64>>,
+    removed: RefCell<SortedSet<u64>>,
     draws: Cell<u64>,
     /// The number of calls so far. They go to the members in turn.
     calls: Cell<usize>,

@@ -1,13 +1,13 @@
 //! The procedures that make a new cluster from a lost one. The new cluster stays healthy and running, whatever the
 //! former members do.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
+use detcd_sim::sorted::SortedMap;
 
 use super::services::{ANY_EXIT, DIVERGED, Unit};
 use super::{Kept, Operator, Tended};
@@ -25,8 +25,8 @@ const REUNION_TIME: Nanos = 8 * SECOND;
 /// A cluster whose members are all stopped.
 struct Lost {
     /// The members that still have their volumes.
-    units: BTreeMap<MachineId, Unit>,
-    ids: BTreeMap<MachineId, u64>,
+    units: SortedMap<MachineId, Unit>,
+    ids: SortedMap<MachineId, u64>,
 }
 
 impl Operator {

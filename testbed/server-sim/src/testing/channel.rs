@@ -1,13 +1,13 @@
 //! The channel of a program's `Client`: tonic's own connections, with the user's timeouts and keepalives, over
 //! simulated TCP. Only the balancer is replaced, because tonic's draws real entropy.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use detcd_sim::history::ClientId;
 use detcd_sim::prng::below;
+use detcd_sim::sorted::SortedMap;
 use etcd_client::{BalancedChannelBuilder, Channel};
 use http::{Request, Uri};
 use hyper_util::rt::TokioIo;
@@ -32,7 +32,7 @@ struct Balancer {
     changes: Receiver<Change<Uri, Endpoint>>,
     /// Each endpoint's channel, and a reference count that shows whether a dial is in progress: the connector holds one
     /// reference, and each dial another.
-    channels: BTreeMap<String, (transport::Channel, Weak<()>)>,
+    channels: SortedMap<String, (transport::Channel, Weak<()>)>,
 }
 
 impl BalancedChannelBuilder for Dialler {
@@ -40,7 +40,7 @@ impl BalancedChannelBuilder for Dialler {
 
     fn balanced_channel(self, capacity: usize) -> Result<(Channel, Sender<Change<Uri, Endpoint>>), Self::Error> {
         let (sender, changes) = mpsc::channel(capacity);
-        let balancer = Arc::new(Mutex::new(Balancer { dialler: self, changes, channels: BTreeMap::new() }));
+        let balancer = Arc::new(Mutex::new(Balancer { dialler: self, changes, channels: SortedMap::new() }));
         let service = tower::service_fn(move |request: Request<Body>| {
             let channel = balancer.lock().unwrap_or_else(PoisonError::into_inner).pick();
             async move { Ok::<_, tower::BoxError>(channel.ok_or("no endpoint is left")?.oneshot(request).await?) }

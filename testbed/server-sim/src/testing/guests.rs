@@ -4,7 +4,6 @@
 //! `tokio::time`, a crash drops the runtime, and a pause only stops stepping it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -13,6 +12,7 @@ use detcd_sim::check::ViolationKind;
 use detcd_sim::history::{ClientId, Nanos};
 use detcd_sim::prng::below;
 use detcd_sim::scenario::FaultKind;
+use detcd_sim::sorted::SortedMap;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
@@ -35,7 +35,7 @@ pub(super) struct Guests {
     pub all: RefCell<Vec<Rc<Guest>>>,
     pub invariants: Invariants,
     /// The guest that each fault has struck.
-    victims: RefCell<BTreeMap<FaultKey, Option<usize>>>,
+    victims: RefCell<SortedMap<FaultKey, Option<usize>>>,
     starts: Cell<u32>,
 }
 

@@ -1,12 +1,12 @@
 //! The checkers that a test adds, and the state that they see.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use detcd_core::proto::mvccpb::{Event, KeyValue};
+use detcd_sim::sorted::SortedMap;
 
 use crate::nemesis::SCRATCH_KEY;
 
@@ -14,7 +14,7 @@ use crate::nemesis::SCRATCH_KEY;
 #[derive(Debug, Default)]
 pub struct Keys {
     revisions: usize,
-    live: BTreeMap<Bytes, KeyValue>,
+    live: SortedMap<Bytes, KeyValue>,
     events: Arc<[Event]>,
 }
 

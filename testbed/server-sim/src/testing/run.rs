@@ -1,6 +1,5 @@
 //! One run of a Rust test.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -8,6 +7,7 @@ use std::task::Poll;
 use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::record::Sink;
+use detcd_sim::sorted::SortedMap;
 use detcd_sim::{RunOptions, RunReport, Scenario};
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
@@ -35,7 +35,7 @@ pub(super) struct Body {
 }
 
 /// The tests of this process. The shrinker and the report find one by the name in its scenario.
-static TESTS: Mutex<BTreeMap<String, Body>> = Mutex::new(BTreeMap::new());
+static TESTS: Mutex<SortedMap<String, Body>> = Mutex::new(SortedMap::new());
 
 /// Registers a test, and returns `name`, with a suffix if another test has taken it.
 pub(super) fn register(name: &str, body: Body) -> String {

@@ -1,10 +1,9 @@
 //! A member's client connections: pending calls, watch streams, and Lock and Election calls.
 
-use std::collections::BTreeMap;
-
 use detcd_core::in_order::InOrder;
 use detcd_core::types::{CallId, StreamId};
 
+use crate::sorted::SortedMap;
 use crate::world::locks::server_state::Conversations;
 
 /// The client that waits for the response to a call.
@@ -24,7 +23,7 @@ pub(in crate::world) struct Service {
     pub calls: InOrder<Caller, CallId>,
     calls_made: u64,
     /// For each stream, its session and that session's stream number.
-    pub streams: BTreeMap<StreamId, (usize, u64)>,
+    pub streams: SortedMap<StreamId, (usize, u64)>,
     streams_made: u64,
     /// The Lock and Election calls that it serves.
     pub conversations: Conversations,

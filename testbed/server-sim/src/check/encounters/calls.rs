@@ -1,7 +1,5 @@
 //! What the faults did to a program's calls.
 
-use std::collections::BTreeSet;
-
 use detcd_core::KeyRange;
 use detcd_core::api::{Request, Response};
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
@@ -9,6 +7,7 @@ use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
 use detcd_sim::history::Outcome;
 use detcd_sim::scenario::FaultKind::{LostReply, LostRequest};
+use detcd_sim::sorted::SortedSet;
 
 use super::story::{Effect, Harm};
 use super::{Call, Encounters};
@@ -40,14 +39,14 @@ fn describe_retry(retry: &Call) -> String {
 
 impl Encounters {
     pub(super) fn effects_on_calls(&self) -> Vec<Effect> {
-        let mut explained: BTreeSet<Revision> = self.served.calls.values().filter_map(Call::written).collect();
+        let mut explained: SortedSet<Revision> = self.served.calls.values().filter_map(Call::written).collect();
         let with_keys = self.served.leases.expired.iter().filter(|it| it.key().is_some());
         explained.extend(with_keys.map(|it| it.after + 1));
         self.served.calls.values().filter_map(|call| self.effect_on_call(call, &mut explained)).collect()
     }
 
     /// `explained` has the revisions whose cause is known.
-    fn effect_on_call(&self, call: &Call, explained: &mut BTreeSet<Revision>) -> Option<Effect> {
+    fn effect_on_call(&self, call: &Call, explained: &mut SortedSet<Revision>) -> Option<Effect> {
         let ended_at = call.end.as_ref().map_or(self.contact?, |(at, _)| *at);
         let index = call.struck_by.or_else(|| self.cluster_fault_near(call.at, ended_at));
         let fault = self.episode(index).filter(|_| !matches!(call.request, Request::LeaseKeepAlive(_)))?;

@@ -1,8 +1,7 @@
 //! What a program has used, and which of it has met its fault. A pass says nothing about the rest.
 
-use std::collections::BTreeMap;
-
 use detcd_sim::scenario::FaultKind;
+use detcd_sim::sorted::SortedMap;
 
 use super::Encounters;
 use crate::check::leases::Role;
@@ -15,7 +14,7 @@ const NAMES_MAX: usize = 3;
 
 /// By what is said if the fault is missing and by the name of a thing, whether it has met that fault.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Coverage(BTreeMap<&'static str, BTreeMap<String, bool>>);
+pub(crate) struct Coverage(SortedMap<&'static str, SortedMap<String, bool>>);
 
 impl Coverage {
     /// Notes whether a thing has met its fault. `gap` has `{}` in place of its name.
@@ -87,7 +86,7 @@ impl Encounters {
             };
             coverage.note(gap, name, is_met);
         }
-        let mut watched = BTreeMap::new();
+        let mut watched = SortedMap::new();
         for watch in self.served.watches.values() {
             if watch.is_observer() {
                 coverage.note("no Observe stream of {} was cut", names::keys(&watch.keys), watch.broken.is_some());

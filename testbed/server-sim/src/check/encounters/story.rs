@@ -1,10 +1,10 @@
 //! Ranks what the faults did to a program, so that the likely cause of a failure comes first.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use detcd_sim::faults::Episode;
 use detcd_sim::history::Nanos;
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 /// How many effects are described. The others are counted.
 const DESCRIBED_MAX: usize = 5;
@@ -40,14 +40,14 @@ pub(super) enum Harm {
 /// harm and the latest first, and then one line for all that the program has survived.
 pub(super) fn rank(effects: &[Effect], is_left: impl Fn(&Episode) -> bool) -> Vec<(Nanos, String)> {
     // One fault may do the same to dozens of watches.
-    let mut alike = BTreeMap::new();
+    let mut alike = SortedMap::new();
     for effect in effects {
         let key = (effect.fault.map(|fault| fault.id), effect.sort, effect.harm);
         alike.entry(key).or_insert((effect, 0)).1 += 1;
     }
     let mut groups = Vec::from_iter(alike.into_values());
     groups.sort_by_key(|(effect, _)| Reverse((effect.harm, effect.at)));
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let (mut described, others): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|(effect, _)| effect.fault.is_some_and(|it| is_left(&it) && seen.insert(it.id)));
     let (survived, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|(it, _)| it.harm == Harm::Survived);
@@ -68,7 +68,7 @@ fn describe((effect, count): (&Effect, usize)) -> (Nanos, String) {
 }
 
 fn count(label: &str, groups: &[(&Effect, usize)]) -> Option<(Nanos, String)> {
-    let mut counts = BTreeMap::<_, usize>::new();
+    let mut counts = SortedMap::<_, usize>::new();
     groups.iter().for_each(|(effect, count)| *counts.entry(effect.sort).or_default() += count);
     let parts = Vec::from_iter(counts.iter().map(|(sort, count)| format!("{sort} ({count})")));
     groups.first().map(|(effect, _)| (effect.at, format!("{label}: {}", parts.join(", "))))

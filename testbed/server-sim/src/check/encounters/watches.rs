@@ -1,11 +1,10 @@
 //! What the faults did to a program's watches.
 
-use std::collections::BTreeSet;
-
 use detcd_core::KeyRange;
 use detcd_core::types::Revision;
 use detcd_sim::history::{Nanos, WatcherId};
 use detcd_sim::scenario::FaultKind::{WatchCompact, WatchCut};
+use detcd_sim::sorted::SortedSet;
 
 use super::story::{Effect, Harm};
 use super::{Call, Encounters};
@@ -30,12 +29,12 @@ fn reads_of(call: &Call) -> impl Iterator<Item = Read> {
 impl Encounters {
     pub(super) fn effects_on_watches(&self) -> Vec<Effect> {
         let reads = Vec::from_iter(self.served.calls.values().flat_map(reads_of));
-        let mut resumers = BTreeSet::new();
+        let mut resumers = SortedSet::new();
         self.served.watches.keys().filter_map(|id| self.effect_on_watch(*id, &reads, &mut resumers)).collect()
     }
 
     /// `resumers` has the watchers that an earlier effect has covered up to their creation or their compaction.
-    fn effect_on_watch(&self, id: WatcherId, reads: &[Read], resumers: &mut BTreeSet<WatcherId>) -> Option<Effect> {
+    fn effect_on_watch(&self, id: WatcherId, reads: &[Read], resumers: &mut SortedSet<WatcherId>) -> Option<Effect> {
         let first = &self.served.watches[&id];
         let (at, compacted) = first.broken.filter(|(_, compacted)| compacted.is_none() || !resumers.contains(&id))?;
         let alike = self.served.watches.range(id..).skip(1).filter(|(_, it)| it.keys == first.keys);

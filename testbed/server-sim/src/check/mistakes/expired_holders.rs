@@ -1,10 +1,9 @@
 //! Finds a client that keeps renewing a lease after a keepalive has reported its expiry. It presumably still acts as
 //! the holder of that lease's keys.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use detcd_core::api::Response;
 use detcd_sim::history::{MS, Nanos};
+use detcd_sim::sorted::{SortedMap, SortedSet};
 
 use super::{Call, Served, names};
 
@@ -14,8 +13,8 @@ pub(crate) const REACT_WITHIN: Nanos = 500 * MS;
 #[derive(Default)]
 pub(super) struct ExpiredHolders {
     /// When a keepalive first reported the expiry of each lease.
-    reported_at: BTreeMap<i64, Nanos>,
-    warned: BTreeSet<i64>,
+    reported_at: SortedMap<i64, Nanos>,
+    warned: SortedSet<i64>,
 }
 
 impl ExpiredHolders {

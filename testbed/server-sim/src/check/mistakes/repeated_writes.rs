@@ -1,10 +1,9 @@
 //! Finds a write that was sent again after it had committed, and so undid a newer change. Any other repetition is
 //! idempotent, apart from the versions of its keys.
 
-use std::collections::BTreeSet;
-
 use detcd_core::types::Revision;
 use detcd_sim::history::Outcome;
+use detcd_sim::sorted::SortedSet;
 
 use super::{Call, Served, names};
 use crate::operations::{kvs, written_revision};
@@ -14,7 +13,7 @@ pub(super) struct RepeatedWrites {
     /// The writes whose outcome their client did not learn.
     indeterminate: Vec<Call>,
     /// The revisions whose write is known.
-    explained: BTreeSet<Revision>,
+    explained: SortedSet<Revision>,
 }
 
 impl RepeatedWrites {

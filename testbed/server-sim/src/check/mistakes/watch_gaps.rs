@@ -1,13 +1,12 @@
 //! Finds a watch that a fault broke and that was resumed after events which it had not received, or not at all.
 
-use std::collections::BTreeMap;
-
 use detcd_core::KeyRange;
 use detcd_core::api::Request;
 use detcd_core::proto::etcdserverpb::WatchResponse;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_core::types::Revision;
 use detcd_sim::history::{Nanos, WatcherId};
+use detcd_sim::sorted::SortedMap;
 
 use super::{Served, names};
 use crate::host::world::SECOND;
@@ -28,7 +27,7 @@ struct Gap {
 pub(super) struct WatchGaps {
     /// For each open watcher, whether a newer one has taken over since its last event. A stalled member sees a watch
     /// end only later.
-    open: BTreeMap<WatcherId, bool>,
+    open: SortedMap<WatcherId, bool>,
     /// The watchers that a fault or a compaction has ended, with [`WatchGaps::calm`] then, until they are resumed.
     broken: Vec<(WatcherId, Nanos)>,
     gaps: Vec<Gap>,

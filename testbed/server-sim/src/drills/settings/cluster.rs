@@ -1,7 +1,6 @@
 //! The members that a drill starts for itself, in a [scratch world](crate::host::scratch).
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
@@ -14,6 +13,7 @@ use detcd_sim::check::ViolationKind;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::nth;
+use detcd_sim::sorted::SortedMap;
 use etcd_client::Client;
 use prost::Message;
 use tokio::sync::oneshot;
@@ -42,9 +42,9 @@ pub(super) struct Members {
     pub world: Arc<World>,
     pub clients: Rc<Clients>,
     /// The latest process of each machine: `None` while it runs, and then its exit.
-    exits: RefCell<BTreeMap<MachineId, Rc<RefCell<Option<Exit>>>>>,
+    exits: RefCell<SortedMap<MachineId, Rc<RefCell<Option<Exit>>>>>,
     /// The arguments of that process.
-    command_lines: RefCell<BTreeMap<MachineId, String>>,
+    command_lines: RefCell<SortedMap<MachineId, String>>,
     _network: oneshot::Sender<()>,
 }
 
