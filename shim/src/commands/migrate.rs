@@ -15,6 +15,7 @@ use detcd_core::proto::etcdserverpb::{self as pb, AlarmType};
 use detcd_core::types::{ClusterId, NodeId, Revision, Term};
 use detcd_core::{Member, NodeConfig, StoreView};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use prost::Message as _;
 
 use crate::client::{CallError, Client, Endpoints};
@@ -52,6 +53,15 @@ pub fn migrate(args: &Migrate) -> Result<String, String> {
 
 /// Like [`migrate`], on any host.
 pub async fn run(host: &Host, args: &Migrate) -> Result<String, String> {
+    run_boxed(host, args).await
+}
+
+/// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+fn run_boxed<'a>(host: &'a Host, args: &'a Migrate) -> BoxFuture<'a, Result<String, String>> {
+    Box::pin(perform(host, args))
+}
+
+async fn perform(host: &Host, args: &Migrate) -> Result<String, String> {
     match (&args.save, args.undoes) {
         (Some(file), false) if args.new_dirs.is_empty() => begin(&args.client.resolve(host)?, file).await,
         (None, true) => undo(&args.client.resolve(host)?, args).await,

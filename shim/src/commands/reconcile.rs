@@ -6,6 +6,7 @@ use std::time::Duration;
 use detcd_core::accounts::{Account, Found, NewPassword, ROOT};
 use detcd_core::api::{Request, Status};
 use detcd_core::proto::etcdserverpb as pb;
+use futures_util::future::BoxFuture;
 use prost::Message;
 
 use crate::client::{CallError, Client, Endpoints};
@@ -25,6 +26,15 @@ pub fn reconcile(args: &Reconcile) -> Result<String, String> {
 
 /// Like [`reconcile`], on any host.
 pub async fn run(host: &Host, args: &Reconcile) -> Result<String, String> {
+    run_boxed(host, args).await
+}
+
+/// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+fn run_boxed<'a>(host: &'a Host, args: &'a Reconcile) -> BoxFuture<'a, Result<String, String>> {
+    Box::pin(perform(host, args))
+}
+
+async fn perform(host: &Host, args: &Reconcile) -> Result<String, String> {
     let mut endpoints = args.client.resolve(host)?;
     // A Secret that was made from a file ends with a newline.
     let trimmed = |text: &str| text.trim_end_matches(['\r', '\n']).to_string();

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use detcd_core::Instant;
+use futures_util::future::BoxFuture;
 use tokio::io::copy_bidirectional;
 
 pub use crate::config::arguments::Gateway;
@@ -34,7 +35,16 @@ impl Gateway {
     ///
     /// # Errors
     /// Fails if the listen address cannot be bound, or if discovery finds no records. The error names the flag.
-    pub async fn run(mut self, host: Host) -> io::Result<()> {
+    pub async fn run(self, host: Host) -> io::Result<()> {
+        self.run_boxed(host).await
+    }
+
+    /// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+    fn run_boxed(self, host: Host) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(self.serve(host))
+    }
+
+    async fn serve(mut self, host: Host) -> io::Result<()> {
         let priorities = self.discover(&host).await?;
         let listener = host.listen(&self.listen).await;
         let listener = listener.map_err(|error| io::Error::new(error.kind(), format!("--listen-addr: {error}")))?;

@@ -17,7 +17,7 @@ use detcd_core::encryption::Keyring;
 use detcd_core::types::NodeId;
 use detcd_core::{Input, NodeStatus, Phase, Readiness, Role, Standing};
 use detcd_wire::{ConnectionConfig, Memory, Server};
-use futures_util::future::{FutureExt as _, join_all};
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use tokio::sync::{Semaphore, watch};
 
 use self::launch::{Handles, Launch, Launched};
@@ -88,6 +88,15 @@ impl Member {
     /// directory is opened only after the ports are bound and any join has succeeded. This does not wait for other
     /// initial members; a failure after such a wait is [`End::NotStarted`].
     pub async fn start(config: Config, host: Host) -> Result<Member, StartError> {
+        Member::start_boxed(config, host).await
+    }
+
+    /// The body of an `async fn` is compiled by each crate that polls it. Behind `dyn`, only this crate does.
+    fn start_boxed(config: Config, host: Host) -> BoxFuture<'static, Result<Member, StartError>> {
+        Box::pin(Member::open(config, host))
+    }
+
+    async fn open(config: Config, host: Host) -> Result<Member, StartError> {
         let host = host.fitted(config.cpus, config.memory_limit_bytes);
         startup::log_start(&config, &host);
         let config = initial_cluster::resolve(config, &host).await?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -31,6 +32,15 @@ impl Top {
     /// # Errors
     /// Returns a one-line message if the flags or the TLS files are invalid.
     pub async fn run(&self, host: Host) -> Result<(String, Vec<String>), String> {
+        self.run_boxed(host).await
+    }
+
+    /// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+    fn run_boxed(&self, host: Host) -> BoxFuture<'_, Result<(String, Vec<String>), String>> {
+        Box::pin(self.collect(host))
+    }
+
+    async fn collect(&self, host: Host) -> Result<(String, Vec<String>), String> {
         let Endpoints { tls, urls, login, .. } = self.client.resolve(&host)?;
         let login = login.as_ref().map(|(name, password)| (name.as_str(), password.as_str()));
         let (mut reports, mut errors) = (Vec::new(), Vec::new());

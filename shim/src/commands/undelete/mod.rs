@@ -14,6 +14,7 @@ use detcd_core::encryption::Keyring;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::mvccpb::KeyValue;
 use detcd_core::types::Revision;
+use futures_util::future::LocalBoxFuture;
 
 use self::changes::Changes;
 use self::keys::Keys;
@@ -57,6 +58,15 @@ pub fn undelete(args: &Undelete) -> Result<(), String> {
 
 /// Like [`undelete`], on any host.
 pub async fn run(host: &Host, args: &Undelete) -> Result<(), String> {
+    run_boxed(host, args).await
+}
+
+/// Keeps the code of the future in this crate, as `Member::start_boxed` does.
+fn run_boxed<'a>(host: &'a Host, args: &'a Undelete) -> LocalBoxFuture<'a, Result<(), String>> {
+    Box::pin(perform(host, args))
+}
+
+async fn perform(host: &Host, args: &Undelete) -> Result<(), String> {
     if args.patterns.is_empty() || args.matching != Matching::Prefix && args.patterns.iter().any(String::is_empty) {
         return Err("undelete needs a key; usage: detcd undelete KEY... [--prefix | --glob]".into());
     } else if args.patterns.iter().any(|pattern| pattern.contains(char::REPLACEMENT_CHARACTER)) {
