@@ -78,8 +78,8 @@ const SERVER: Level = Level {
     section: "server",
     label: "server level",
     programs: Some([
-        Program::Package { name: "detcd-server-sim", package: "detcd-server-sim" },
-        Program::Package { name: "detcd-server-replay", package: "detcd-server-sim" },
+        Program::Workspace { name: "detcd-server-sim" },
+        Program::Workspace { name: "detcd-server-replay" },
     ]),
     advice: ALONE,
 };

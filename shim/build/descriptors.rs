@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use detcd_services::{SERVICES, message, snake};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
@@ -13,8 +14,6 @@ use prost_types::{
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, Ident, Item, ItemEnum, ItemMod, ItemStruct, LitInt, LitStr, Meta, Token, braced};
-
-use crate::{SERVICES, message, snake};
 
 /// The protobuf packages of the client API, in dependency order.
 const PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];

@@ -1,9 +1,7 @@
 //! The build script. From the messages of `detcd-core` and the table of services, it generates the protobuf descriptors
-//! that the JSON gateway uses and the gRPC clients that tests use.
+//! that the JSON gateway uses.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this runs at build time")]
 
-#[cfg(feature = "rpc")]
-mod clients;
 mod descriptors;
 
 use std::path::{Path, PathBuf};
@@ -11,103 +9,10 @@ use std::{env, fs};
 
 use prost::Message;
 
-/// A method's name, request type and response type.
-type Row = (&'static str, &'static str, &'static str);
-
-/// Services by package and name, each with its calls.
-#[rustfmt::skip]
-const SERVICES: [(&str, &str, &[Row]); 8] = [
-    ("etcdserverpb", "KV", &[
-        ("Range", "RangeRequest", "RangeResponse"),
-        ("RangeStream", "RangeRequest", "stream RangeStreamResponse"),
-        ("Put", "PutRequest", "PutResponse"),
-        ("DeleteRange", "DeleteRangeRequest", "DeleteRangeResponse"),
-        ("Txn", "TxnRequest", "TxnResponse"),
-        ("Compact", "CompactionRequest", "CompactionResponse"),
-    ]),
-    ("etcdserverpb", "Watch", &[
-        ("Watch", "stream WatchRequest", "stream WatchResponse"),
-    ]),
-    ("etcdserverpb", "Lease", &[
-        ("LeaseGrant", "LeaseGrantRequest", "LeaseGrantResponse"),
-        ("LeaseRevoke", "LeaseRevokeRequest", "LeaseRevokeResponse"),
-        ("LeaseKeepAlive", "stream LeaseKeepAliveRequest", "stream LeaseKeepAliveResponse"),
-        ("LeaseTimeToLive", "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse"),
-        ("LeaseLeases", "LeaseLeasesRequest", "LeaseLeasesResponse"),
-    ]),
-    ("etcdserverpb", "Cluster", &[
-        ("MemberList", "MemberListRequest", "MemberListResponse"),
-        ("MemberAdd", "MemberAddRequest", "MemberAddResponse"),
-        ("MemberRemove", "MemberRemoveRequest", "MemberRemoveResponse"),
-        ("MemberUpdate", "MemberUpdateRequest", "MemberUpdateResponse"),
-        ("MemberPromote", "MemberPromoteRequest", "MemberPromoteResponse"),
-    ]),
-    ("etcdserverpb", "Maintenance", &[
-        ("Alarm", "AlarmRequest", "AlarmResponse"),
-        ("Status", "StatusRequest", "StatusResponse"),
-        ("Defragment", "DefragmentRequest", "DefragmentResponse"),
-        ("Hash", "HashRequest", "HashResponse"),
-        ("HashKV", "HashKvRequest", "HashKvResponse"),
-        ("MoveLeader", "MoveLeaderRequest", "MoveLeaderResponse"),
-        ("Downgrade", "DowngradeRequest", "DowngradeResponse"),
-        ("Snapshot", "SnapshotRequest", "stream SnapshotResponse"),
-    ]),
-    ("etcdserverpb", "Auth", &[
-        ("AuthStatus", "AuthStatusRequest", "AuthStatusResponse"),
-        ("Authenticate", "AuthenticateRequest", "AuthenticateResponse"),
-        ("AuthEnable", "AuthEnableRequest", "AuthEnableResponse"),
-        ("AuthDisable", "AuthDisableRequest", "AuthDisableResponse"),
-        ("UserAdd", "AuthUserAddRequest", "AuthUserAddResponse"),
-        ("UserGet", "AuthUserGetRequest", "AuthUserGetResponse"),
-        ("UserList", "AuthUserListRequest", "AuthUserListResponse"),
-        ("UserDelete", "AuthUserDeleteRequest", "AuthUserDeleteResponse"),
-        ("UserChangePassword", "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"),
-        ("UserGrantRole", "AuthUserGrantRoleRequest", "AuthUserGrantRoleResponse"),
-        ("UserRevokeRole", "AuthUserRevokeRoleRequest", "AuthUserRevokeRoleResponse"),
-        ("RoleAdd", "AuthRoleAddRequest", "AuthRoleAddResponse"),
-        ("RoleGet", "AuthRoleGetRequest", "AuthRoleGetResponse"),
-        ("RoleList", "AuthRoleListRequest", "AuthRoleListResponse"),
-        ("RoleDelete", "AuthRoleDeleteRequest", "AuthRoleDeleteResponse"),
-        ("RoleGrantPermission", "AuthRoleGrantPermissionRequest", "AuthRoleGrantPermissionResponse"),
-        ("RoleRevokePermission", "AuthRoleRevokePermissionRequest", "AuthRoleRevokePermissionResponse"),
-    ]),
-    ("v3lockpb", "Lock", &[
-        ("Lock", "LockRequest", "LockResponse"),
-        ("Unlock", "UnlockRequest", "UnlockResponse"),
-    ]),
-    ("v3electionpb", "Election", &[
-        ("Campaign", "CampaignRequest", "CampaignResponse"),
-        ("Proclaim", "ProclaimRequest", "ProclaimResponse"),
-        ("Leader", "LeaderRequest", "LeaderResponse"),
-        ("Observe", "LeaderRequest", "stream LeaderResponse"),
-        ("Resign", "ResignRequest", "ResignResponse"),
-    ]),
-];
-
 fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo gives an OUT_DIR"));
-    #[cfg(feature = "rpc")]
-    fs::write(out.join("services.rs"), clients::generate()).expect("OUT_DIR can be written");
     let messages = Path::new("../core/src/proto");
     fs::write(out.join("descriptors.bin"), descriptors::describe(messages).encode_to_vec()).expect("it can be written");
     println!("cargo::rerun-if-changed=build");
     println!("cargo::rerun-if-changed={}", messages.display());
-}
-
-/// Strips the prefix `stream ` from a message type, and returns whether it was there.
-fn message(text: &str) -> (&str, bool) {
-    text.strip_prefix("stream ").map_or((text, false), |message| (message, true))
-}
-
-/// `lease_grant` for `LeaseGrant`, `hash_kv` for `HashKV`.
-fn snake(name: &str) -> String {
-    let (mut snake, mut after_small) = (String::new(), false);
-    for letter in name.chars() {
-        if after_small && letter.is_uppercase() {
-            snake.push('_');
-        }
-        after_small = letter.is_lowercase();
-        snake.push(letter.to_ascii_lowercase());
-    }
-    snake
 }

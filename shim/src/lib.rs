@@ -64,9 +64,4 @@ pub mod usual_limits {
 
 #[cfg(feature = "rpc")]
 #[doc(hidden)]
-pub mod rpc {
-    //! Clients of the gRPC services of the client contract, generated; their messages are [`detcd_core::proto`]'s.
-    #![allow(missing_docs, reason = "generated")]
-    #![allow(clippy::all, reason = "generated")]
-    include!(concat!(env!("OUT_DIR"), "/services.rs"));
-}
+pub use detcd_rpc as rpc;

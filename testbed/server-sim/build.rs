@@ -2,7 +2,7 @@
 //! the server would recompile the tools of the core level.
 
 /// What decides how a run goes, seen from this crate. The console's files do, because a drill downloads them.
-const DECIDING: [&str; 12] = [
+const DECIDING: [&str; 14] = [
     "../../Cargo.lock",
     "../../core/src",
     "../../core/substitutes",
@@ -10,6 +10,8 @@ const DECIDING: [&str; 12] = [
     "../../shim/console/dist",
     "../../shim/console/src/icon.svg",
     "../../shim/recording/src",
+    "../../shim/rpc/services/src",
+    "../../shim/rpc/src",
     "../../shim/src",
     "../../shim/wire/src",
     "../../sim/history/src",

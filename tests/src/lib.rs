@@ -6,8 +6,8 @@ pub mod calls;
 pub mod differential;
 pub mod fault_cycle;
 
-pub use detcd::rpc;
 pub use detcd_harness::{certificates, cluster, etcd, http1, launch};
+pub use detcd_rpc as rpc;
 
 /// Runs `future` to completion on a new runtime.
 ///

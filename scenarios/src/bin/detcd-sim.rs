@@ -5,5 +5,6 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
+    detcd_scenarios::campaign::results::Commit::stamp(detcd_commit::commit!());
     detcd_scenarios::cli::program::main()
 }

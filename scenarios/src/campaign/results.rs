@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -52,10 +53,18 @@ impl fmt::Display for Commit {
     }
 }
 
+static STAMP: OnceLock<&str> = OnceLock::new();
+
 impl Commit {
-    /// Returns the commit of the running build. It is empty unless the build had a git repository or `DETCD_COMMIT`.
+    /// Sets the commit of the running build, to the result of `detcd_commit::commit!()` in the program's `main`.
+    pub fn stamp(text: &'static str) {
+        STAMP.get_or_init(|| text);
+    }
+
+    /// Returns the commit of the running build. It is empty unless the program has called [`Commit::stamp`], and its
+    /// build had a Git repository or `DETCD_COMMIT`.
     pub fn of_this_build() -> Commit {
-        env!("DETCD_COMMIT").parse().unwrap_or_default()
+        STAMP.get().and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 }
 

@@ -14,10 +14,10 @@ use crate::failure::Failure;
 use crate::sibling::Program;
 use crate::usage::UsageError;
 
-pub(super) const REAL: Program = Program::Package { name: "detcd-real", package: "detcd-real" };
-pub(super) const SERVE: Program = Program::Package { name: "detcd-serve", package: "detcd-server-sim" };
+pub(super) const REAL: Program = Program::Workspace { name: "detcd-real" };
+pub(super) const SERVE: Program = Program::Workspace { name: "detcd-serve" };
 /// The build of `detcd-sim` that has a network stack.
-const WITH_ENDPOINTS: Program = Program::Package { name: "detcd-sim", package: "detcd-scenarios" };
+const WITH_ENDPOINTS: Program = Program::Workspace { name: "detcd-sim" };
 
 /// The arguments of a delegated subcommand, including `--help`. They are passed on unparsed.
 #[derive(Args, Debug)]

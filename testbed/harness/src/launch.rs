@@ -42,13 +42,13 @@ pub fn spawn(command: Command) -> io::Result<Child> {
 }
 
 /// Returns a command that runs `program` and is killed when this process exits. The child does not inherit `ETCD*`
-/// environment variables, nor the `MIMALLOC_PURGE_DELAY` of `cargo sim`, with which a server would keep freed memory.
+/// environment variables.
 ///
 /// # Errors
 /// Fails if the path of the current executable is unknown.
 pub fn dying_with_us(program: &Path) -> io::Result<Command> {
     let mut command = Command::new(launcher()?);
-    command.arg(EXEC).arg(program).env_remove("MIMALLOC_PURGE_DELAY");
+    command.arg(EXEC).arg(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD")) {
         command.env_remove(name);
     }
@@ -79,11 +79,10 @@ pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
 /// Returns the path of `detcd-load`: the running executable, unless that is a test.
 fn launcher() -> io::Result<PathBuf> {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    let own = std::env::current_exe()?;
-    if !own.parent().is_some_and(|directory| directory.ends_with("deps")) {
-        return Ok(own);
+    if !detcd_programs::is_test() {
+        return std::env::current_exe();
     }
-    Ok(BUILT.get_or_init(|| programs("detcd-load", &["detcd-load"]).join("detcd-load")).clone())
+    Ok(BUILT.get_or_init(|| programs(&["detcd-load"]).join("detcd-load")).clone())
 }
 
 /// Returns the path of the `detcd` binary under test: `DETCD_BIN` if that is set, otherwise the workspace's build.
@@ -92,51 +91,15 @@ fn launcher() -> io::Result<PathBuf> {
 /// Panics if the binary cannot be built; see [`programs`].
 pub fn detcd() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    let built = || programs("detcd", &["detcd"]).join("detcd");
+    let built = || programs(&["detcd"]).join("detcd");
     BUILT.get_or_init(|| std::env::var_os("DETCD_BIN").map_or_else(built, PathBuf::from)).clone()
 }
 
-/// Returns the directory that contains the binaries `names` of the workspace package `package`, in the running test's
-/// profile. Builds them if they are missing or out of date; `cargo test --workspace` has already built them.
+/// Returns the directory that contains the binaries `names`, in the running test's profile. Builds them if they are
+/// missing or out of date; `cargo test --workspace` has already built them.
 ///
 /// # Panics
 /// Panics if the build fails.
-pub fn programs(package: &str, names: &[&str]) -> PathBuf {
-    let own = std::env::current_exe().expect("a test knows its own path");
-    let folder = own.ancestors().nth(2).expect("a test lies in target/PROFILE/deps").to_owned();
-    if !names.iter().all(|name| is_current(&folder.join(name)).unwrap_or(false)) {
-        build(package, names, &folder);
-    }
-    folder
-}
-
-/// Whether no source of `program` has changed since it was built. Cargo lists them beside it.
-fn is_current(program: &Path) -> io::Result<bool> {
-    let built = program.metadata()?.modified()?;
-    let listed = std::fs::read_to_string(program.with_extension("d"))?;
-    let changed = |source: &str| Path::new(source).metadata().and_then(|source| source.modified());
-    Ok(listed.split_whitespace().skip(1).all(|source| changed(source).is_ok_and(|changed| changed <= built)))
-}
-
-fn build(package: &str, names: &[&str], folder: &Path) {
-    let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile has a name");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
-    let mut cargo = Command::new(cargo);
-    // ring's build script tracks variables that cargo sets for a test. Inheriting them would rebuild the workspace.
-    cargo.env_remove("OUT_DIR");
-    for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
-            cargo.env_remove(name);
-        }
-    }
-    let built = cargo
-        // Selecting a test target makes cargo reuse the libraries that `cargo test --workspace` has built.
-        .args(["build", "--quiet", "--workspace", "--test", "it"])
-        .args(names.iter().flat_map(|name| ["--bin", name]))
-        .args(["--profile", if profile == "debug" { "dev" } else { profile }, "--target-dir"])
-        .arg(folder.parent().expect("a profile's folder lies in the target folder"))
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .output()
-        .expect("cargo can be started");
-    assert!(built.status.success(), "{package} does not build:\n{}", String::from_utf8_lossy(&built.stderr));
+pub fn programs(names: &[&str]) -> PathBuf {
+    detcd_programs::directory(names).unwrap_or_else(|error| panic!("{names:?}: {error}"))
 }

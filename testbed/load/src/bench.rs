@@ -16,10 +16,10 @@ use crate::report::{Preloaded, Report};
 use crate::run::{LoadError, LoadOptions, connect, on_threads, positive_seconds, preload, run};
 use crate::shape::{Shape, TooFewKeys};
 use crate::tls::TlsFiles;
-use detcd::rpc::maintenance_client::MaintenanceClient;
 use detcd_harness::certificates::Authority;
 use detcd_harness::cluster::{Cluster, ClusterError, ClusterOptions};
 use detcd_harness::etcd;
+use detcd_rpc::maintenance_client::MaintenanceClient;
 
 /// Key space size when neither `--key-space` nor `--preload` is given.
 const KEY_SPACE: u64 = 10_000;

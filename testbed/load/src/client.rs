@@ -9,8 +9,8 @@ use crate::fan_out::FanOut;
 use crate::lease::{KeptLease, grant};
 use crate::operation::{Operation, key, put, range, read_and_write, watched_key};
 use crate::watcher::Watcher;
-use detcd::rpc::kv_client::KvClient;
-use detcd::rpc::lease_client::LeaseClient;
+use detcd_rpc::kv_client::KvClient;
+use detcd_rpc::lease_client::LeaseClient;
 
 /// The settings shared by all clients of a run.
 #[derive(Clone)]

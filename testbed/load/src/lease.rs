@@ -6,7 +6,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use detcd::rpc::lease_client::LeaseClient;
+use detcd_rpc::lease_client::LeaseClient;
 
 /// Long enough that no lease expires during a run, which would add its cost to the measured operations.
 const TTL_S: i64 = 24 * 3600;

@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::operation::{key, put};
-use detcd::rpc::kv_client::KvClient;
+use detcd_rpc::kv_client::KvClient;
 
 /// The approximate maximum size of one transaction. Servers reject requests above 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 1 << 20;

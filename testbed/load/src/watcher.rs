@@ -7,7 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use detcd::rpc::watch_client::WatchClient;
+use detcd_rpc::watch_client::WatchClient;
 
 /// A watch stream. Dropping it closes the stream.
 pub struct WatchStream {

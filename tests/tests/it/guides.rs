@@ -33,7 +33,7 @@ fn shows(line: &str, sample: &str) -> bool {
 
 /// Runs a shell command in `directory`, and requires a line like each of the `samples`.
 fn assert_prints(directory: &Path, command: &str, samples: &str) {
-    let programs = launch::programs("detcd-replay", &["detcd-sim", "detcd-replay"]);
+    let programs = launch::programs(&["detcd-sim", "detcd-replay"]);
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     let mut shell = Command::new("sh");
     let output = shell.args(["-c", command]).env("PATH", path).current_dir(directory).output().expect("a shell");

@@ -1,4 +1,4 @@
-//! Tests that cross crates: real clusters, etcd's tools and clients, and the repository's own rules.
+//! Tests that cross crates: real clusters, and etcd's tools and clients.
 
 mod backups;
 mod ci_record;
@@ -20,7 +20,6 @@ mod real_cluster;
 mod restarts;
 mod security;
 mod server;
-mod tidy;
 
 /// A plain build cannot run the madsim tests. This reports that, and checks that CI runs them.
 #[test]

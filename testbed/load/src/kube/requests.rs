@@ -4,9 +4,9 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use detcd::rpc::kv_client::KvClient;
-use detcd::rpc::lease_client::LeaseClient;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_rpc::kv_client::KvClient;
+use detcd_rpc::lease_client::LeaseClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 

@@ -4,9 +4,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
 
-use detcd::rpc::cluster_client::ClusterClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_harness::cluster::{Cluster, ClusterOptions};
+use detcd_rpc::cluster_client::ClusterClient;
 use tonic::transport::Channel;
 
 use super::figures::Figures;

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd::rpc::auth_client::AuthClient;
-use detcd::rpc::kv_client::KvClient;
-use detcd::rpc::lease_client::LeaseClient;
-use detcd::rpc::watch_client::WatchClient;
 use detcd_core::proto::etcdserverpb::watch_create_request::FilterType;
 use detcd_core::proto::etcdserverpb::{self as pb, request_op, watch_request};
 use detcd_core::seed::draw;
+use detcd_rpc::auth_client::AuthClient;
+use detcd_rpc::kv_client::KvClient;
+use detcd_rpc::lease_client::LeaseClient;
+use detcd_rpc::watch_client::WatchClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use detcd::rpc::maintenance_client::MaintenanceClient;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_harness::cluster::{Cluster, ClusterOptions};
+use detcd_rpc::maintenance_client::MaintenanceClient;
 use tokio::task::JoinSet;
 
 use self::clients::{Client, Errors};

@@ -114,6 +114,6 @@ impl Drop for Program {
 
 fn example(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    let folder = || launch::programs("detcd-examples", &["config", "leader", "lock", "services"]);
+    let folder = || launch::programs(&["config", "leader", "lock", "services"]);
     FOLDER.get_or_init(folder).join(name)
 }

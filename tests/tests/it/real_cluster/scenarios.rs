@@ -15,7 +15,7 @@ use tempfile::tempdir;
 fn real(directory: &Path, server: &Path, rest: &str) -> Command {
     let common = "name = 't'\nwhy = ''\nknobs = { heartbeat_interval_ms = 50, election_timeout_ms = 500 }";
     fs::write(directory.join("t.toml"), format!("{common}\n{rest}")).expect("written");
-    let mut command = Command::new(launch::programs("detcd-real", &["detcd-sim", "detcd-real"]).join("detcd-sim"));
+    let mut command = Command::new(launch::programs(&["detcd-sim", "detcd-real"]).join("detcd-sim"));
     command.args(["real", "t.toml", "--seed=1", "--out=.", "--json", "--server"]).arg(server);
     command.current_dir(directory).env("TMPDIR", directory).env_remove("DETCD_KEEP").stdout(Stdio::piped());
     command

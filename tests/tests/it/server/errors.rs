@@ -7,7 +7,7 @@ use detcd_core::api::Status;
 use pb::alarm_request::AlarmAction;
 use pb::request_op::Request as Op;
 
-use detcd::rpc::auth_client::AuthClient;
+use detcd_rpc::auth_client::AuthClient;
 
 use super::*;
 

@@ -1,14 +1,14 @@
 //! Enforces the length limits of lines, functions and files.
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 const LINE_COLUMNS_MAX: usize = 120;
 const FUNCTION_LINES_MAX: usize = 90;
 const FILE_LINES_MAX: usize = 900;
 
 /// The suffixes of the files whose line length is limited. Prose is exempt, because readers wrap it.
-const WRITTEN_BY_LINE: [&str; 5] = [".rs", ".toml", ".sh", ".ci/run", ".cargo/protoc"];
+const WRITTEN_BY_LINE: [&str; 6] = [".rs", ".toml", ".sh", ".ci/run", ".ci/test-binary", ".cargo/protoc"];
 
 fn long_lines(tree: &[Source]) -> Vec<String> {
     let mut offences = Vec::new();

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use detcd_core::api::{Code, Status};
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 const PAGE: &str = "docs/reference/contract.md";
 

@@ -4,21 +4,26 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The folders of the workspace's crates.
-pub const CRATES: [&str; 16] = [
+pub const CRATES: [&str; 21] = [
     "core",
     "sim",
     "sim/history",
     "scenarios",
+    "scenarios/commit",
+    "scenarios/programs",
     "scenarios/run",
     "shim/recording",
     "replay",
     "shim",
+    "shim/rpc",
+    "shim/rpc/services",
     "testbed/server-sim",
     "shim/wire",
     "testbed/harness",
     "testbed/real",
     "testbed/load",
     "tests",
+    "tests/tidy",
     "examples",
     "core/source-digest",
 ];
@@ -74,7 +79,7 @@ impl Source {
 /// The root of the workspace.
 pub fn root() -> PathBuf {
     let own = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    Path::new(&own).parent().expect("this crate lies in the workspace").to_owned()
+    Path::new(&own).ancestors().nth(2).expect("this crate lies in the workspace").to_owned()
 }
 
 /// Returns all source files, sorted by path. In a git checkout these are only the tracked ones, so that stray files do

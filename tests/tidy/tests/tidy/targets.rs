@@ -1,8 +1,8 @@
 //! Targets without tests have `test = false` or `doctest = false`, to save build time. A test added to one of them
 //! must not go unnoticed.
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 /// Code blocks in rustdoc that would be doctests, which no crate runs.
 fn doctests(tree: &[Source]) -> Vec<String> {

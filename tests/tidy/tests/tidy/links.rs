@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, root, tree};
+use crate::expect_none;
+use crate::source::{Source, root, tree};
 
 /// The lines of a page outside its code blocks, numbered from 1.
 fn prose(page: &Source) -> impl Iterator<Item = (usize, &str)> {
@@ -71,7 +71,7 @@ fn broken_links(tree: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> {
 fn missing_pages(tree: &[Source]) -> Vec<String> {
     let mut offences = Vec::new();
     // The tidy tests make up pages to test their own rules.
-    for source in tree.iter().filter(|source| !source.path.starts_with("tests/tests/it/tidy/")) {
+    for source in tree.iter().filter(|source| !source.path.starts_with("tests/tidy/")) {
         for (at, _) in source.text.match_indices("docs/") {
             let mut words = source.text[at..].split(|it: char| !it.is_ascii_alphanumeric() && !"/-_.".contains(it));
             let path = words.next().unwrap_or_default().trim_end_matches('.');

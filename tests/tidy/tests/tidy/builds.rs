@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{CRATES, root};
+use crate::expect_none;
+use crate::source::{CRATES, root};
 
 /// The packages that documented commands select, or that `cargo sim` builds when it delegates.
 const SELECTIONS: [&str; 8] = [

@@ -1,7 +1,7 @@
 //! Checks that some code reaches every coverage mark. The compiler does not warn about an unused public enum variant.
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 /// Returns those of `marks` that no product code of the crate in `folder` records.
 fn never_made<'a>(folder: &str, marks: impl IntoIterator<Item = &'a str>, tree: &[Source]) -> Vec<String> {

@@ -2,8 +2,8 @@
 
 use detcd_core::config::RELEASE;
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -1,17 +1,23 @@
 //! Generates tonic gRPC clients for the services.
+#![allow(clippy::disallowed_methods, reason = "this runs at build time")]
 
+use std::path::PathBuf;
+use std::{env, fs};
+
+use detcd_services::{Row, SERVICES, message, snake};
 use proc_macro2::TokenStream;
 use tonic_build::CodeGenBuilder;
 
-use crate::{Row, SERVICES, message, snake};
-
-/// A gRPC service for which a client is generated.
-pub fn generate() -> String {
+fn main() {
     let generator = CodeGenBuilder::new();
     let services = SERVICES.iter().map(|(package, name, calls)| Service::new(package, name, calls));
-    services.map(|service| generator.generate_client(&service, "").to_string()).collect()
+    let clients: String = services.map(|service| generator.generate_client(&service, "").to_string()).collect();
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo gives an OUT_DIR"));
+    fs::write(out.join("services.rs"), clients).expect("OUT_DIR can be written");
+    println!("cargo::rerun-if-changed=build.rs");
 }
 
+/// A gRPC service for which a client is generated.
 struct Service {
     package: &'static str,
     name: &'static str,

@@ -3,23 +3,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{CRATES, Source, tree};
+use crate::expect_none;
+use crate::source::{CRATES, Source, tree};
 
 /// For each crate, the crates of the workspace that it may use.
-const CRATES_MAY_USE: [(&str, &[&str]); 16] = [
+const CRATES_MAY_USE: [(&str, &[&str]); 21] = [
     ("core", &[]),
     ("sim", &["detcd-core"]),
     ("sim/history", &["detcd-core", "detcd-sim"]),
-    ("scenarios", &["detcd-core", "detcd-history", "detcd-sim", "detcd-source-digest"]),
-    ("scenarios/run", &["detcd-scenarios"]),
+    (
+        "scenarios",
+        &["detcd-commit", "detcd-core", "detcd-history", "detcd-programs", "detcd-sim", "detcd-source-digest"],
+    ),
+    ("scenarios/commit", &[]),
+    ("scenarios/programs", &[]),
+    ("scenarios/run", &["detcd-commit", "detcd-scenarios"]),
     ("shim/recording", &["detcd-core", "detcd-source-digest"]),
     ("replay", &["detcd-core", "detcd-history", "detcd-recording", "detcd-sim", "detcd-scenarios"]),
-    ("shim", &["detcd-core", "detcd-recording", "detcd-wire"]),
+    ("shim", &["detcd-core", "detcd-recording", "detcd-rpc", "detcd-services", "detcd-wire"]),
+    ("shim/rpc", &["detcd-core", "detcd-services"]),
+    ("shim/rpc/services", &[]),
     (
         "testbed/server-sim",
         &[
             "detcd",
+            "detcd-commit",
             "detcd-core",
             "detcd-history",
             "detcd-replay",
@@ -29,20 +37,35 @@ const CRATES_MAY_USE: [(&str, &[&str]); 16] = [
         ],
     ),
     ("shim/wire", &[]),
-    ("testbed/harness", &["detcd-core"]),
+    ("testbed/harness", &["detcd-core", "detcd-programs"]),
     ("testbed/real", &["detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"]),
-    ("testbed/load", &["detcd", "detcd-core", "detcd-harness"]),
+    ("testbed/load", &["detcd-core", "detcd-harness", "detcd-rpc"]),
     (
         "tests",
-        &["detcd", "detcd-core", "detcd-harness", "detcd-history", "detcd-replay", "detcd-scenarios", "detcd-sim"],
+        &[
+            "detcd",
+            "detcd-core",
+            "detcd-harness",
+            "detcd-history",
+            "detcd-replay",
+            "detcd-rpc",
+            "detcd-scenarios",
+            "detcd-sim",
+        ],
     ),
+    ("tests/tidy", &["detcd-core", "detcd-sim"]),
     ("examples", &[]),
     ("core/source-digest", &[]),
 ];
 
 /// Further dev-dependencies that a crate may have. One on the crate itself enables a feature for its tests.
-const TESTS_MAY_USE: [(&str, &str); 4] =
-    [("core", "detcd-core"), ("examples", "detcd-server-sim"), ("shim", "detcd"), ("shim", "detcd-harness")];
+const TESTS_MAY_USE: [(&str, &str); 5] = [
+    ("core", "detcd-core"),
+    ("examples", "detcd-core"),
+    ("examples", "detcd-server-sim"),
+    ("shim", "detcd"),
+    ("shim", "detcd-harness"),
+];
 
 /// Libraries for I/O, time or entropy, on which the pure crates must not depend.
 const WORLDLY: [&str; 10] =

@@ -1,7 +1,7 @@
 //! Words that must not appear.
 
-use crate::tidy::expect_none;
-use crate::tidy::source::{Source, tree};
+use crate::expect_none;
+use crate::source::{Source, tree};
 
 /// Code that promises what it does not do.
 const UNFINISHED: [&str; 5] = ["todo!", "unimplemented!", "dbg!", "#[ignore", "debug_assert"];

@@ -1,0 +1,77 @@
+//! Finds the project's other programs, and builds them if this process belongs to a checkout.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{env, io};
+
+/// If this variable is set, the programs are up to date, and cargo is not started. It would wait for the build lock.
+const PREBUILT: &str = "DETCD_PREBUILT";
+
+/// Returns the directory that has the running program, or the programs that belong to the running test. A test, and a
+/// program under `cargo run --release`, builds `names` first, so that they are never stale.
+///
+/// # Errors
+/// Fails if the path of this program is unknown, or if the build fails. Cargo has then printed why.
+pub fn directory(names: &[&str]) -> io::Result<PathBuf> {
+    let mut directory = env::current_exe()?;
+    directory.pop();
+    let is_test = is_test();
+    if is_test {
+        directory.pop();
+    }
+    if (is_test || checkout().is_some()) && env::var_os(PREBUILT).is_none() {
+        build(names, &directory, is_test)?;
+    }
+    Ok(directory)
+}
+
+/// Returns whether this process is a test or a benchmark, which cargo runs from `PROFILE/deps`.
+pub fn is_test() -> bool {
+    is_in("deps")
+}
+
+/// Returns the root of the workspace, if `cargo run --release` has started this process from it.
+pub fn checkout() -> Option<&'static Path> {
+    let package = env::var_os("CARGO_MANIFEST_DIR")?;
+    (is_in("release") && Path::new(&package).starts_with(root())).then(root)
+}
+
+fn is_in(directory: &str) -> bool {
+    env::current_exe().is_ok_and(|own| own.parent().is_some_and(|parent| parent.ends_with(directory)))
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in the workspace")
+}
+
+/// Every program is built with the features of the whole workspace, so that they share their dependencies.
+fn build(names: &[&str], directory: &Path, is_test: bool) -> io::Result<()> {
+    let profile = directory.file_name().filter(|name| *name != "debug").unwrap_or("dev".as_ref());
+    let mut cargo = cargo();
+    cargo.args(["build", "--workspace", "--profile"]).arg(profile);
+    cargo.arg("--target-dir").arg(directory.parent().unwrap_or(directory));
+    cargo.args(names.iter().flat_map(|name| ["--bin", name]));
+    if is_test {
+        // Any test target adds the features of the dev-dependencies, as `cargo test --workspace` does.
+        cargo.args(["--quiet", "--test", "tidy"]);
+    }
+    let status = cargo.current_dir(root()).stdin(Stdio::null()).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other("cargo build failed")) }
+}
+
+/// Returns a command that runs cargo as if from the user's shell.
+pub fn cargo() -> Command {
+    without_package_variables(Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into())))
+}
+
+/// Removes the variables that cargo sets for a program or test. ring's build script tracks them, so a nested cargo
+/// would rebuild it and all that depends on it.
+pub fn without_package_variables(mut command: Command) -> Command {
+    for (name, _) in env::vars_os() {
+        let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        if name == "OUT_DIR" || name.to_str().is_some_and(is_of_package) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
