@@ -126,6 +126,5 @@ def build(scratch: Scratch, checkout: Files, drawn: list[Mutant], sample: Sample
     """Builds `scratch.simulator` with the chosen mutants."""
     files, _ = with_mutants(checkout, {number: drawn[number] for number in sample.chosen}, set(sample.plain))
     scratch.write(files)
-    # "false" is LTO within each crate, which makes the simulator as fast as a release build.
-    if scratch.cargo("build", *SIMULATOR, CARGO_PROFILE_ZOO_LTO="false").returncode != 0:
+    if scratch.cargo("build", *SIMULATOR).returncode != 0:
         raise Failure("the build with the mutants failed")

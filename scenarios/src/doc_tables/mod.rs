@@ -1,7 +1,7 @@
 //! Test support that keeps Markdown tables in the documentation equal to rows generated from the code.
 //!
 //! Tests call [`check`] with the generated rows. With `DETCD_TABLES=rewrite` in the environment, it updates the
-//! document instead of comparing. This module only works in a source checkout; no program uses it.
+//! document instead of comparing. This module only works in a source checkout.
 
 #[cfg(test)]
 mod levels;
@@ -32,10 +32,8 @@ pub fn read(document: &str) -> String {
 /// Panics if the table is missing or differs.
 pub fn check(document: &str, heading: &str, rows: &str) {
     let text = read(document);
-    let begin = rows_below(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));
-    let (before, rest) = text.split_at(begin);
-    let end = rest.split_inclusive('\n').take_while(|line| line.starts_with('|')).map(str::len).sum();
-    let (written, after) = rest.split_at(end);
+    let [before, written, after] =
+        split(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));
     match std::env::var(VARIABLE).as_deref() {
         Ok("rewrite") => {
             let text = [before, rows, after].concat();
@@ -54,6 +52,14 @@ pub fn check(document: &str, heading: &str, rows: &str) {
             );
         }
     }
+}
+
+/// Returns the text before the body of the first table below `heading`, that body, and the text after it.
+pub(crate) fn split<'a>(text: &'a str, heading: &str) -> Option<[&'a str; 3]> {
+    let (before, rest) = text.split_at(rows_below(text, heading)?);
+    let end = rest.split_inclusive('\n').take_while(|line| line.starts_with('|')).map(str::len).sum();
+    let (rows, after) = rest.split_at(end);
+    Some([before, rows, after])
 }
 
 /// Returns the offset of the first body row of the first table below `heading`.

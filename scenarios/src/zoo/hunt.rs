@@ -1,5 +1,5 @@
 //! Searches for a planted bug: runs a patched `detcd-sim` on successive seeds until a run fails, and then verifies that
-//! the failure replays in a new process.
+//! the failure replays in a new process, and that its seed passes without the bug.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -21,6 +21,12 @@ pub struct HuntResult {
     pub events: u64,
     /// The wall-clock time until the last counted run finished, in milliseconds.
     pub wall_ms: u64,
+    /// The CPU time of the search, in milliseconds, without the checks of its result. It is known only on Linux.
+    pub cpu_ms: Option<u64>,
+    /// The scenario that was searched.
+    pub scenario: String,
+    /// Whether the seed of the failed run also fails without the bug.
+    pub fails_unpatched: bool,
     /// The first failed run, if any.
     pub caught: Option<RunResult>,
     /// The number of failed runs. It can exceed 1 only if the search continues after the first.
@@ -55,6 +61,20 @@ impl Hunt {
     /// # Errors
     /// Fails if `detcd-sim` cannot be started, hangs, completes no run, or prints unexpected output.
     pub fn go(&self, binaries: &Binaries, out: &Path) -> Result<HuntResult, String> {
+        self.go_against(binaries, None, out)
+    }
+
+    /// Like [`Hunt::go`], and runs the seed of a failure with the `unpatched` programs, too.
+    ///
+    /// # Errors
+    /// As for [`Hunt::go`].
+    pub fn go_against(
+        &self,
+        binaries: &Binaries,
+        unpatched: Option<&Binaries>,
+        out: &Path,
+    ) -> Result<HuntResult, String> {
+        let cpu_before = children_cpu_ms();
         let mut sim = Command::new(&binaries.sim);
         sim.args(["run", &self.scenario, "--json", "--seeds", &format!("{}..{}", self.seed, u64::MAX)]);
         sim.args(["--for", &format!("{}s", self.seconds)]).arg("--out").arg(out);
@@ -66,9 +86,20 @@ impl Hunt {
         let _ = child.kill();
         child.wait().map_err(|error| format!("cannot wait for detcd-sim to exit: {error}"))?;
         let mut catch = heard?;
-        let file = catch.caught.as_ref().and_then(|row| row.repro.as_deref());
-        catch.replayed = file.is_some_and(|file| replays(&binaries.replay, file));
+        catch.cpu_ms = children_cpu_ms().zip(cpu_before).map(|(after, before)| after - before);
+        catch.scenario = self.scenario.clone();
+        let Some(RunResult { seed, repro, .. }) = catch.caught.clone() else { return Ok(catch) };
+        thread::scope(|scope| {
+            scope.spawn(|| catch.replayed = repro.is_some_and(|file| replays(&binaries.replay, &file)));
+            catch.fails_unpatched = unpatched.is_some_and(|unpatched| !self.passes(&unpatched.sim, seed, out));
+        });
         Ok(catch)
+    }
+
+    fn passes(&self, sim: &Path, seed: u64, out: &Path) -> bool {
+        let mut sim = Command::new(sim);
+        sim.args(["run", &self.scenario, "--seed", &seed.to_string(), "--out"]).arg(out.join("unpatched"));
+        succeeds(&mut sim)
     }
 
     /// Reads the results that `sim` prints, until it exits or, with `until_first`, until a run fails.
@@ -115,14 +146,21 @@ fn lines_of(output: ChildStdout) -> Receiver<String> {
 }
 
 fn replays(replay: &Path, file: &str) -> bool {
-    let status = Command::new(replay)
-        .arg("run")
-        .arg(file)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
+    succeeds(Command::new(replay).args(["run", file]))
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
+}
+
+/// Returns the CPU time of all child processes that this one has waited for.
+fn children_cpu_ms() -> Option<u64> {
+    const TICK_MS: u64 = 10;
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // `cutime` and `cstime` are fields 16 and 17, and the name in parentheses is the second.
+    let fields = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
+    fields.map(|ticks| Some(ticks.parse::<u64>().ok()? * TICK_MS)).sum()
 }
 
 /// Shrinks the failure in `file` with the build that found it, within the time limit of `hunt`, and verifies that the

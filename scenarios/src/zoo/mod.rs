@@ -3,10 +3,12 @@
 //! one of them, and no checker may report a violation in the unpatched code.
 
 pub mod hunt;
+pub mod manual;
 pub mod patch;
 pub mod planted_bug;
 pub mod raft_source;
 pub mod resume;
+mod switches;
 pub mod table;
 pub mod tree;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use detcd_sim::check::drills;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::usage::UsageError;
 
@@ -29,6 +29,30 @@ pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
 pub const SERVER_SCENARIOS: [&str; 4] = ["server-swarm", "operator-swarm", "overload-swarm", "server-drills"];
 const OPERATOR_CHECKERS: &[&str] = &["promised-data", "split-brain", "procedures"];
 const OVERLOAD_CHECKERS: &[&str] = &["fairness", "backlog", "refusals", "alarm-exit", "goodput"];
+
+/// The simulator that searches for a bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// `detcd-sim`.
+    #[default]
+    Core,
+    /// `detcd-server-sim`.
+    Server,
+}
+
+impl Level {
+    /// Both levels.
+    pub const ALL: [Level; 2] = [Level::Core, Level::Server];
+
+    /// Returns the directory of the level's bugs, relative to the workspace.
+    pub fn directory(self) -> &'static str {
+        match self {
+            Level::Core => "scenarios/bugs",
+            Level::Server => "testbed/server-sim/bugs",
+        }
+    }
+}
 
 /// The contents of `SLUG.toml`.
 #[derive(Debug, Deserialize)]
@@ -196,13 +220,17 @@ mod tests {
     }
 
     #[test]
-    fn every_planted_bug_of_the_project_still_fits_the_tree() {
+    fn every_planted_bug_of_the_project_still_fits_the_tree_and_gets_a_switch() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let tree = Tree::of(&root).expect("raft-rs is where cargo put it");
-        let all = |directory| PlantedBug::all(&root.join(directory), &[]).expect("they are fine");
-        for plant in ["scenarios/bugs", "testbed/server-sim/bugs"].into_iter().flat_map(all) {
+        let all = |level: Level| PlantedBug::all(&root.join(level.directory()), &[]).expect("they are fine");
+        let plants: Vec<_> = Level::ALL.into_iter().flat_map(all).collect();
+        let (_, switched) = tree.switches(&plants);
+        assert_eq!(plants.iter().filter(|plant| switched.contains(&plant.slug)).count(), switched.len(), "same slug");
+        for plant in plants {
             let fits = tree.patched(&plant.patch);
             assert!(fits.is_ok(), "{}: {}", plant.slug, fits.expect_err("looked at"));
+            assert!(switched.contains(&plant.slug), "{}: only change the bodies of functions, or add some", plant.slug);
         }
     }
 

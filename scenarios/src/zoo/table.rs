@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::size::Shrunk;
 use crate::zoo::hunt::HuntResult;
-use crate::zoo::planted_bug::PlantedBug;
+use crate::zoo::planted_bug::{Level, PlantedBug};
 
 /// The name of the last row, which reports on the unpatched code.
 pub const CLEAN: &str = "clean";
@@ -14,7 +14,13 @@ pub const CLEAN: &str = "clean";
 pub struct Line {
     /// The name of the bug, or `clean` for the unpatched code.
     pub slug: String,
-    /// Whether a run failed. For the unpatched code, that is a false positive.
+    /// The level of the search.
+    #[serde(default)]
+    pub level: Level,
+    /// The last scenario that was searched.
+    #[serde(default)]
+    pub scenario: String,
+    /// Whether a run failed whose seed passes without the bug. For the unpatched code, that is a false positive.
     pub found: bool,
     /// The checker that reported the violation.
     pub checker: Option<String>,
@@ -24,6 +30,9 @@ pub struct Line {
     pub seeds: u64,
     /// The wall-clock seconds until the bug was caught, or until the time limit.
     pub seconds: f64,
+    /// The CPU seconds of all parallel runs in that time; `null` except on Linux.
+    #[serde(default)]
+    pub cpu_seconds: Option<f64>,
     /// The number of events in the failed run, or in all runs together if none failed.
     pub events: u64,
     /// The number of failed runs of the unpatched code; `null` for a planted bug.
@@ -42,7 +51,8 @@ pub struct Line {
 }
 
 impl Line {
-    /// Builds the line for a planted bug. It is `ok` if an expected checker caught the bug and the failure replays.
+    /// Builds the line for a planted bug. It is `ok` if an expected checker caught the bug, the failure replays, and
+    /// its seed passes without the bug.
     pub fn of_plant(plant: &PlantedBug, result: Result<HuntResult, String>) -> Line {
         let expected = plant.expect.clone();
         let catch = match result {
@@ -52,6 +62,7 @@ impl Line {
         let checker = catch.caught.as_ref().and_then(|row| row.checker.clone());
         let problem = match &checker {
             None => Some("not caught".to_string()),
+            Some(_) if catch.fails_unpatched => Some("its seed also fails without the bug".to_string()),
             Some(checker) if !plant.expects(checker) => Some("caught by an unexpected checker".to_string()),
             Some(_) if !catch.replayed => Some("its failure file does not replay".to_string()),
             Some(_) => None,
@@ -74,11 +85,14 @@ impl Line {
     fn new(slug: &str, expected: Vec<String>, catch: &HuntResult, problem: Option<String>) -> Line {
         Line {
             slug: slug.to_string(),
-            found: catch.caught.is_some(),
+            level: Level::default(),
+            scenario: catch.scenario.clone(),
+            found: catch.caught.is_some() && !catch.fails_unpatched,
             checker: catch.caught.as_ref().and_then(|row| row.checker.clone()),
             expected,
             seeds: catch.seeds,
             seconds: catch.wall_ms as f64 / 1000.0,
+            cpu_seconds: catch.cpu_ms.map(|cpu_ms| cpu_ms as f64 / 1000.0),
             events: catch.events,
             false_positives: None,
             replayed: catch.caught.is_some().then_some(catch.replayed),
@@ -143,6 +157,12 @@ mod tests {
         assert!(!Line::of_plant(&plant(), Ok(catch_by("c", true))).ok);
         assert!(!Line::of_plant(&plant(), Ok(HuntResult { seeds: 9, ..HuntResult::default() })).ok);
         assert!(!Line::of_plant(&plant(), Err("the patch no longer applies".to_string())).ok);
+    }
+
+    #[test]
+    fn a_seed_that_also_fails_without_the_bug_has_not_found_it() {
+        let line = Line::of_plant(&plant(), Ok(HuntResult { fails_unpatched: true, ..catch_by("b", true) }));
+        assert!(!line.found && !line.ok);
     }
 
     #[test]

@@ -1,15 +1,18 @@
-//! Maintains and builds the scratch copy of the workspace and of raft-rs in which bugs are planted. All bugs share one
-//! copy, so that Cargo only recompiles what a patch changes.
+//! Maintains and builds the scratch copy of the workspace and of raft-rs in which bugs are planted. Nearly all bugs
+//! share one build of it, with [switches](super::switches).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::{env, fs, io};
+use std::{fs, io};
 
 use detcd_core::digest::Digest;
 
 use crate::zoo::patch::Patch;
+use crate::zoo::planted_bug::PlantedBug;
 use crate::zoo::raft_source;
+use crate::zoo::switches::Switches;
+use crate::zoo::table::CLEAN;
 
 /// The paths of the two programs from one build.
 #[derive(Clone, Debug)]
@@ -76,7 +79,8 @@ impl Tree {
 
     /// Returns the directory for the failure files of the bug `slug`.
     pub fn failures(&self, slug: &str) -> PathBuf {
-        self.home.join("failures").join(slug)
+        // Both levels search the unpatched code.
+        self.home.join("failures").join(if self.is_server_level && slug == CLEAN { "clean-server" } else { slug })
     }
 
     /// Returns the path of the state file for `--resume`.
@@ -109,7 +113,61 @@ impl Tree {
     /// # Errors
     /// Fails if the patch does not apply, the files cannot be copied, or the patched code does not compile.
     pub fn build(&self, slug: &str, patch: Option<&str>) -> Result<Binaries, String> {
-        let mut changes = patch.map_or(Ok(Changes::new()), |patch| self.patched(patch))?;
+        self.synchronize(patch.map_or(Ok(Changes::new()), |patch| self.patched(patch))?)?;
+        self.compile().map_err(|messages| first_error(&messages))?;
+        self.keep(&self.home.join("target").join("zoo"), slug, |from, to| fs::copy(from, to).map(drop))
+    }
+
+    /// Builds both programs once for all `bugs` that can have a switch, and saves them as those of the unpatched code.
+    /// Returns the slugs of these bugs. The others need [`Tree::build`].
+    ///
+    /// # Errors
+    /// Fails if the files cannot be copied, or if the unpatched code does not compile.
+    pub fn build_with_switches(&self, bugs: &[PlantedBug]) -> Result<BTreeSet<String>, String> {
+        let (mut switches, mut slugs) = self.switches(bugs);
+        loop {
+            let generated = switches.generate(|name| self.read(name));
+            self.synchronize(generated.files.clone())?;
+            let Err(messages) = self.compile() else { break };
+            let blamed = generated.blame(&messages);
+            if blamed.is_empty() {
+                return Err(first_error(&messages));
+            }
+            for slug in blamed {
+                eprintln!("{slug}: the function with its switch {}", first_error(&messages));
+                switches.remove(&slug);
+                slugs.remove(&slug);
+            }
+        }
+        self.keep(&self.home.join("target").join("zoo"), CLEAN, |from, to| fs::copy(from, to).map(drop))?;
+        Ok(slugs)
+    }
+
+    /// Returns the programs of [`Tree::build_with_switches`] with the bug `slug` selected, or none for [`CLEAN`].
+    ///
+    /// # Errors
+    /// Fails if they cannot be linked into the bug's directory.
+    pub fn select(&self, slug: &str) -> Result<Binaries, String> {
+        if slug == CLEAN {
+            return Ok(self.binaries(CLEAN));
+        }
+        self.keep(&self.home.join("bin").join(CLEAN), slug, |from, to| fs::hard_link(from, to))
+    }
+
+    /// Returns the switches of those `bugs` that can have one, and their slugs.
+    pub(super) fn switches(&self, bugs: &[PlantedBug]) -> (Switches, BTreeSet<String>) {
+        let mut switches = Switches::default();
+        let mut slugs = BTreeSet::new();
+        for bug in bugs {
+            if self.patched(&bug.patch).is_ok_and(|changes| switches.add(&bug.slug, &changes, |name| self.read(name))) {
+                slugs.insert(bug.slug.clone());
+            }
+        }
+        (switches, slugs)
+    }
+
+    /// Makes the copy equal to the workspace with `changes`.
+    fn synchronize(&self, mut changes: Changes) -> Result<(), String> {
         for (name, edit) in
             [("Cargo.toml", raft_source::manifest as fn(&str) -> String), ("Cargo.lock", raft_source::lock)]
         {
@@ -121,9 +179,7 @@ impl Tree {
         changes.retain(|name, _| of_library(name).is_none());
         let copied = mirror(&self.library, &self.home.join("raft"), &of_raft);
         let copied = copied.and_then(|()| mirror(&self.original, &self.copy(), &changes));
-        copied.map_err(|error| format!("cannot copy the workspace: {error}"))?;
-        self.compile()?;
-        self.keep(slug)
+        copied.map_err(|error| format!("cannot copy the workspace: {error}"))
     }
 
     /// Applies `patch` in memory to the workspace and raft-rs. Returns the new text of each changed file, or `None` for
@@ -147,35 +203,38 @@ impl Tree {
         self.home.join("tree")
     }
 
+    /// Builds the programs. The error has the compiler's messages.
     fn compile(&self) -> Result<(), String> {
-        let mut cargo = crate::sibling::cargo();
-        cargo.args(["build", "--quiet", "--profile", "zoo", "--no-default-features"]);
+        let mut cargo = detcd_programs::cargo();
+        cargo.args(["build", "--quiet", "--message-format=short", "--profile", "zoo", "--no-default-features"]);
         cargo.args(self.programs().into_iter().flat_map(|(package, name)| ["--package", package, "--bin", name]));
         cargo.arg("--target-dir").arg(self.home.join("target")).current_dir(self.copy()).stdin(Stdio::null());
         let output = cargo.output().map_err(|error| format!("cannot run cargo: {error}"))?;
-        if output.status.success() {
-            return Ok(());
-        }
-        let text = String::from_utf8_lossy(&output.stderr);
-        let first = text.lines().find(|line| line.starts_with("error")).unwrap_or("cargo build failed");
-        Err(format!("does not compile: {first}"))
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
     }
 
-    /// Copies the built programs to a directory of their own, because the next bug's build overwrites them.
-    fn keep(&self, slug: &str) -> Result<Binaries, String> {
-        let directory = self.home.join("bin").join(slug);
-        let built = self.home.join("target").join("zoo");
-        let take = |name: &str| {
-            let name = format!("{name}{}", env::consts::EXE_SUFFIX);
-            let kept = directory.join(&name);
-            fs::create_dir_all(&directory)?;
-            fs::copy(built.join(&name), &kept)?;
-            Ok(kept)
-        };
-        let [(_, sim), (_, replay)] = self.programs();
-        let both = take(sim).and_then(|sim| Ok(Binaries { sim, replay: take(replay)? }));
-        both.map_err(|error: io::Error| format!("cannot save the built programs: {error}"))
+    fn binaries(&self, slug: &str) -> Binaries {
+        let [sim, replay] = self.programs().map(|(_, name)| self.home.join("bin").join(slug).join(name));
+        Binaries { sim, replay }
     }
+
+    /// Puts the programs in `from` into a directory of the bug, where the next build does not overwrite them.
+    fn keep(&self, from: &Path, slug: &str, put: fn(&Path, &Path) -> io::Result<()>) -> Result<Binaries, String> {
+        let directory = self.home.join("bin").join(slug);
+        for (_, name) in self.programs() {
+            let kept = directory.join(name);
+            // It may be a link to the program of other bugs.
+            let _ = fs::remove_file(&kept);
+            let saved = fs::create_dir_all(&directory).and_then(|()| put(&from.join(name), &kept));
+            saved.map_err(|error| format!("cannot save the built programs: {error}"))?;
+        }
+        Ok(self.binaries(slug))
+    }
+}
+
+fn first_error(messages: &str) -> String {
+    let first = messages.lines().find(|line| line.starts_with("error") || line.contains(": error"));
+    format!("does not compile: {}", first.unwrap_or(messages.trim_end()))
 }
 
 /// Returns the paths of all files below `directory`, relative to it and with `/` as the separator.

@@ -50,7 +50,7 @@ fn hunt(scenario: &str, until_first: bool, seconds: u64) -> (tempfile::TempDir, 
     let binaries = Binaries { sim: sim.clone(), replay: sim };
     let scenario = file.to_string_lossy().into_owned();
     let hunt = Hunt { scenario, seconds, until_first, seed: 7, jobs: Some(1) };
-    let catch = hunt.go(&binaries, &folder.path().join("out")).expect("it hunts");
+    let catch = hunt.go_against(&binaries, Some(&binaries), &folder.path().join("out")).expect("it hunts");
     (folder, catch)
 }
 
@@ -60,6 +60,8 @@ fn a_hunt_stops_at_the_first_failed_run_and_reports_it() {
     let caught = catch.caught.expect("nobody ever leads");
     assert_eq!((caught.seed, caught.checker.as_deref()), (7, Some("convergence")));
     assert_eq!((catch.seeds, catch.violations, catch.events), (1, 1, caught.events));
+    assert!(catch.fails_unpatched);
+    assert_eq!(catch.cpu_ms.is_some(), cfg!(target_os = "linux"));
     assert!(!catch.replayed && Path::new(&caught.repro.expect("it is on file")).is_file());
 }
 

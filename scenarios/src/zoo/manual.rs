@@ -1,0 +1,65 @@
+//! The table of results in the manual, which `cargo zoo --table` updates.
+
+use std::collections::BTreeMap;
+
+use crate::doc_tables;
+use crate::zoo::table::Line;
+
+/// The page, relative to the workspace.
+pub const PAGE: &str = "docs/reference/planted-bugs.md";
+const HEADING: &str = "## Results";
+
+/// Returns the rows of `page` by their bugs.
+fn rows(page: &str) -> BTreeMap<&str, String> {
+    let rows = doc_tables::split(page, HEADING).map_or("", |[_, rows, _]| rows);
+    rows.lines().filter_map(|row| Some((row.split('`').nth(1)?, format!("{row}\n")))).collect()
+}
+
+/// Returns `page` with the row of `line` added or replaced, and with only the rows of the bugs `known`.
+pub fn update(page: &str, line: &Line, known: &[&str]) -> Option<String> {
+    let [before, _, after] = doc_tables::split(page, HEADING)?;
+    let checker = line.checker.as_deref().unwrap_or_default();
+    let result = match &line.problem {
+        None => format!("`{checker}`"),
+        Some(_) if line.checker.is_none() => "**missed**".to_string(),
+        Some(problem) => format!("**`{checker}`: {problem}**"),
+    };
+    let cpu_seconds = line.cpu_seconds.map_or("?".to_string(), |seconds| format!("{seconds:.1}"));
+    let mut rows = rows(page);
+    let Line { slug, scenario, seeds, .. } = line;
+    rows.insert(slug, format!("| `{slug}` | `{scenario}` | {result} | {seeds} | {cpu_seconds} |\n"));
+    rows.retain(|slug, _| known.contains(slug));
+    Some([before, &rows.into_values().collect::<String>(), after].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::zoo::hunt::HuntResult;
+    use crate::zoo::planted_bug::{Level, PlantedBug};
+
+    #[test]
+    fn a_result_replaces_its_row_and_keeps_those_of_other_known_bugs() {
+        let page = |rows: &str| format!("# Bugs\n\n## Results\n\n| Bug |\n|---|\n{rows}\nMore.\n");
+        let bug =
+            PlantedBug { slug: "b".into(), patch: String::new(), what: String::new(), expect: vec![], hard: None };
+        let result = HuntResult { seeds: 9, cpu_ms: Some(1_240), scenario: "swarm".into(), ..HuntResult::default() };
+        let line = Line::of_plant(&bug, Ok(result));
+        let updated = update(&page("| `a` | 1 |\n| `b` | 2 |\n| `gone` | 3 |\n"), &line, &["a", "b"]);
+        assert_eq!(updated, Some(page("| `a` | 1 |\n| `b` | `swarm` | **missed** | 9 | 1.2 |\n")));
+    }
+
+    #[test]
+    fn every_planted_bug_has_been_hunted() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let page = doc_tables::read(PAGE);
+        let rows = rows(&page);
+        for level in Level::ALL {
+            for bug in PlantedBug::all(&root.join(level.directory()), &[]).expect("they load") {
+                assert!(rows.contains_key(&*bug.slug), "run `cargo zoo --table {}`", bug.slug);
+            }
+        }
+    }
+}
