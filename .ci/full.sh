@@ -6,10 +6,20 @@ released=$(cat testbed/mixed/previous)
 older="7734d587b4784d24a1f6df5f57977fe5b81a3820 404a566028d6cb6fc24a8fc3fc486540e1240f4b
     9ffab7dabaabdd5c32735f3ed41b85102251c492"
 
-# Two planted bugs are found and shrunk, and the report of one is checked in a browser.
+# All planted bugs of the core level compile, and change no digest unless they are selected. Two are found and shrunk,
+# and the report of one is checked in a browser. `cargo zoo` hunts all.
 section_zoo() {
     programs
-    target/debug/zoo --shrink --seed 0 --seconds 15 watch-drops-one-event compacted-revision-unreadable
+    target/debug/zoo --shrink --seed 0 --seconds 15 watch-drops-one-event compacted-revision-unreadable \
+        2>&1 | tee target/ci/zoo.log
+    if grep 'with its switch' target/ci/zoo.log; then return 1; fi
+    heading "zoo: the digests without a bug"
+    local sim
+    for sim in target/debug/detcd-sim target/zoo/bin/clean/detcd-sim; do
+        $sim run swarm drills archive --seeds 0..4 --json | grep -o '"scenario":.*,"digest":"[0-9a-f]*"' | sort \
+            >"target/ci/digests-$(basename "$(dirname $sim)")"
+    done
+    diff target/ci/digests-{debug,clean}
     heading "zoo: the report in a browser"
     needs_browser
     target/zoo/bin/watch-drops-one-event/detcd-replay report target/zoo/failures/watch-drops-one-event/*.shrunk.json \
@@ -42,8 +52,7 @@ section_catalogue() {
 
 # The simulated tests that the gate runs with fewer cases.
 section_thorough() {
-    DETCD_THOROUGH=1 cargo test --locked --workspace --tests -- a_small_cluster_survives a_right_history_stays \
-        a_connected_quorum_keeps runs_with_pauses_and_partitions old_disks:: a_long_history_takes
+    DETCD_THOROUGH=1 run_tests 'detcd-core detcd-sim detcd-scenarios detcd-replay detcd-server-sim detcd-examples'
 }
 
 # Whole servers in simulation, each seed twice to check determinism.
@@ -174,7 +183,7 @@ build_released() {
 integration() {
     programs
     local log=target/ci/integration.log
-    cargo test --locked --workspace --test it -- --nocapture "$1" 2>&1 | tee $log
+    DETCD_PREBUILT=1 cargo test --locked --workspace --test it -- --nocapture "$1" 2>&1 | tee $log
     grep -q '^test result: ok. [1-9]' $log || { echo "no test matches $1"; return 1; }
     ! grep '^SKIPPED' $log
 }
@@ -314,8 +323,7 @@ section_arm64() {
     packaging/check-arm64 target/debug/detcd target/ci/etcd
     heading "arm64: the digests of seeds"
     local target=aarch64-unknown-linux-gnu
-    # With DETCD_COMMIT set, a new commit alone recompiles nothing.
-    DETCD_COMMIT='' CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
         cargo build --locked --profile unoptimised --target $target --package detcd-server-sim --bin detcd-server-sim
     tests/seeds/digests target/debug/detcd-server-sim >target/ci/digests-native
     tests/seeds/digests qemu-aarch64 -L /usr/aarch64-linux-gnu target/$target/unoptimised/detcd-server-sim \
@@ -334,7 +342,7 @@ section_macos() {
     rustup target add $target
     # .cargo/protoc needs the crate with this machine's protoc, which a cross build does not download.
     cargo fetch --locked --target "$(rustc --print host-tuple)"
-    PATH=$tools/bin:$PATH DETCD_COMMIT='' CARGO_INCREMENTAL=0 CFLAGS_aarch64_apple_darwin=-O0 \
+    PATH=$tools/bin:$PATH CARGO_INCREMENTAL=0 CFLAGS_aarch64_apple_darwin=-O0 \
         cargo-zigbuild clippy --locked --workspace --all-targets --target $target -- -D warnings
 }
 

@@ -88,15 +88,45 @@ RUST
 
 section_build() {
     time cargo test --workspace --locked --no-run
-    # Writes the dep-info files, without which a test runs cargo for its program, and waits for the lock of `lint`.
+    # `cargo test` builds only the programs of packages that have integration tests.
     programs
 }
 
-# The README's test command.
+# run_tests PACKAGES [ARGUMENT...] runs the README's test command, for these packages or for all if there are none.
+run_tests() {
+    programs
+    DETCD_TESTED=$1 DETCD_PREBUILT=1 cargo test --workspace --locked --no-fail-fast \
+        --config "target.'cfg(all())'.runner = '$PWD/.ci/test-binary'" "${@:2}"
+}
+
 section_test() {
     # Without etcd, many tests would be skipped.
     needs_etcd
-    time cargo test --workspace --locked --no-fail-fast
+    run_tests ''
+}
+
+# Prints the packages with files that differ from the upstream branch, or from the last commit if there is none. A
+# change of the workspace's own settings counts for all.
+changed_packages() {
+    local base file directory
+    base=$(git merge-base HEAD '@{upstream}' 2>/dev/null) || base=HEAD
+    { git diff --name-only --no-renames "$base" && git ls-files --others --exclude-standard; } | while read -r file; do
+        if [[ $file == Cargo.* || $file == .cargo/* || $file == rust-toolchain.toml ]]; then
+            git ls-files '*/Cargo.toml'
+            continue
+        fi
+        directory=$(dirname "$file")
+        until [ -e "$directory/Cargo.toml" ]; do directory=$(dirname "$directory"); done
+        echo "$directory/Cargo.toml"
+    done | sort --unique | xargs --no-run-if-empty sed --separate -n '0,/^name = /s/^name = "\(.*\)"/\1/p'
+}
+
+# The last part of `.ci/run quick`.
+section_changed() {
+    local packages
+    packages=$(changed_packages | xargs echo detcd-tidy)
+    echo "testing $packages"
+    run_tests "$packages"
 }
 
 # One seed of the broadest scenarios, with the binary of `build`; `catalogue` runs forty of all. The seed is fixed, so a

@@ -30,6 +30,7 @@ impl Repository {
         for (path, text) in [
             (".ci/run", include_str!("../../../.ci/run")),
             (".ci/record.sh", include_str!("../../../.ci/record.sh")),
+            (".ci/inputs.sh", include_str!("../../../.ci/inputs.sh")),
             (".ci/gate.sh", SECTIONS),
             (".ci/full.sh", ""),
             (".gitignore", "target"),
@@ -80,6 +81,19 @@ fn a_full_run_resumes_and_passes_only_with_all_sections_on_one_commit() {
     assert!(repository.shell(COMMIT));
     assert!(!repository.run("status").0);
     assert!(repository.shell("git checkout --quiet HEAD~"));
+    assert!(repository.run("status").0);
+
+    // A result outlives changes that its section does not read, but not for a release.
+    assert!(repository.shell(&format!("mkdir docs && touch docs/page && {COMMIT}")));
+    let (has_passed, sections) = repository.run("full");
+    let ran = |section| sections.lines().any(|line| line == section);
+    assert!(has_passed && ran("test") && ran("clients") && !ran("model") && !ran("catalogue"), "{sections}");
+    assert!(!repository.run("status").0);
+    assert!(repository.shell(&format!("mkdir -p tests/model && touch tests/model/new && {COMMIT}")));
+    let (_, sections) = repository.run("full");
+    assert!(sections.contains("model") && !sections.contains("catalogue"), "{sections}");
+    let (has_passed, sections) = repository.run("strict");
+    assert!(has_passed && sections.contains("catalogue") && !sections.contains("model"), "{sections}");
     assert!(repository.run("status").0);
 
     // The last result counts.
