@@ -148,7 +148,7 @@ async fn exactly_the_live_services_are_listed(sim: Sim) -> Outcome {
 }
 
 fn run(name: &str, body: impl AsyncFn(Sim) -> Outcome + Send + Sync + 'static) {
-    Test::new(name).seeds(0..2).out(env!("CARGO_TARGET_TMPDIR")).run(async move |sim| {
+    Test::new(name).seeds(0..detcd_core::testing::sized(1, 2)).out(env!("CARGO_TARGET_TMPDIR")).run(async move |sim| {
         PRINTED.take();
         body(sim).await
     });

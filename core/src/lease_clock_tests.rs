@@ -539,7 +539,7 @@ fn across() -> impl Strategy<Value = Across> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::sized(400, 2_000)))]
 
     /// For any order of checkpoints, renewals, lost entries and leader changes.
     #[test]

@@ -274,13 +274,17 @@ impl RandomRun {
 
 #[test]
 fn no_rotten_tail_takes_what_was_acknowledged() {
-    let ended = (0..100).map(|seed| {
+    let seeds = crate::sized(25, 100);
+    let ended = (0..seeds).map(|seed| {
         let mut run = RandomRun::new(seed);
         (0..40).for_each(|_| run.step());
         run.end()
     });
     let (rotten_tails, acknowledged) = ended.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-    assert!(rotten_tails > 100 && acknowledged > 500, "{rotten_tails} tails, {acknowledged} keys: too few");
+    assert!(
+        rotten_tails as u64 > seeds && acknowledged as u64 > 5 * seeds,
+        "{rotten_tails} tails, {acknowledged} keys: too few"
+    );
 }
 
 /// Where the last record of a log ends, about.

@@ -92,12 +92,15 @@ fn a_slow_failover_is_still_one_after_shrinking() {
 #[test]
 fn the_nearest_run_that_passes_lacks_one_thing() {
     let folder = tempfile::tempdir().expect("a folder");
-    let source = detcd_scenarios::catalogue::one("must-fail").expect("there is one");
+    // The second needs twenty operations, and takes long to shrink.
+    let (name, difference) =
+        detcd_core::testing::sized(("ignored-fsync", "Without the fault"), ("must-fail", "Without operation"));
+    let source = detcd_scenarios::catalogue::one(name).expect("there is one");
     let file =
         detcd_scenarios::campaign::runner::run_seed(&source, 1, false, folder.path()).row.repro.expect("it fails");
     let shrunk: Value = serde_json::from_str(&said(&["shrink", &file, "--json", "--for", "10m"], 0)).expect("JSON");
     let page = said(&["diff", shrunk["repro"].as_str().expect("a path")], 0);
-    assert!(page.contains("Without operation") && page.contains("The passing run"), "{page}");
+    assert!(page.contains(difference) && page.contains("The passing run"), "{page}");
 }
 
 #[test]
@@ -125,10 +128,14 @@ fn bisection_finds_that_the_canary_fails_with_any_timing() {
 
 #[test]
 fn a_short_name_selects_what_its_long_id_does() {
-    let first = said(&["trace", "calm:1", "--op", "o1", "--json"], 0);
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("short.toml");
+    std::fs::write(&file, "name = 'short'\nwhy = ''\nnodes = 3\nphases.faults_ms = 1000").expect("written");
+    let run = format!("{}:1", file.display());
+    let first = said(&["trace", &run, "--op", "o1", "--json"], 0);
     let first: Value = serde_json::from_str(first.lines().next().expect("its request")).expect("JSON");
     let long = first["about"][0]["op"].to_string();
-    let text = said(&["trace", "calm:1", "--op", &long], 0);
+    let text = said(&["trace", &run, "--op", &long], 0);
     assert!(text.contains("begins op o1:") && !text.contains(&long), "{text}");
     said(&["trace", RUN, "--op", "o999"], 64);
 }

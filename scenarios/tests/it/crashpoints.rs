@@ -39,7 +39,7 @@ fn swept(scenario: &str, args: &[&str]) -> Value {
 
 #[test]
 fn a_small_cluster_survives_a_crash_at_any_moment_of_any_member() {
-    let max = crate::sized(50, 200);
+    let max = crate::sized(20, 200);
     let mut torn = 0;
     for node in ["1", "2", "3"] {
         let swept = swept(SMALL, &["--node", node, "--max", &max.to_string()]);
@@ -56,7 +56,7 @@ fn a_small_cluster_survives_a_crash_at_any_moment_of_any_member() {
 #[test]
 fn a_sole_member_survives_every_disk_state_at_every_crash_point_in_a_window() {
     let alone = SMALL.replace("nodes = 3", "nodes = 1");
-    let swept = swept(&alone, &["--from-ms", "2350", "--to-ms", "2390", "--max", "2000"]);
+    let swept = swept(&alone, &["--from-ms", "2350", "--to-ms", crate::sized("2365", "2390"), "--max", "2000"]);
     assert_eq!(swept["moments"]["tried"], swept["moments"]["all"], "{swept}");
     assert_eq!(swept["outcomes"]["tried"].to_string(), swept["outcomes"]["all"].as_str().expect("a number"), "{swept}");
     assert!(swept["runs"].as_u64().is_some_and(|runs| runs > 50), "{swept}");

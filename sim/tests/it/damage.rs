@@ -27,7 +27,7 @@ fn rotten(seeds: std::ops::Range<u64>, disk: &str) -> (BTreeMap<&'static str, u6
 
 #[test]
 fn members_with_rotten_disks_are_repaired_and_a_quorum_goes_on() {
-    let (marks, reports) = rotten(0..12, "");
+    let (marks, reports) = rotten(0..crate::sized(4, 12), "");
     assert!(marks.contains_key(REPAIR_STARTED), "{marks:?}");
     assert!(marks.contains_key(REPAIRED), "{marks:?}");
     assert!(!marks.contains_key(ENTITLED), "one of three members is damaged, and two go on");
@@ -36,7 +36,7 @@ fn members_with_rotten_disks_are_repaired_and_a_quorum_goes_on() {
 
 #[test]
 fn a_cluster_whose_quorum_refuses_to_start_is_entitled_to_be_stuck() {
-    let (marks, reports) = rotten(0..12, "[disk]\ndamaged_members_max = 3");
+    let (marks, reports) = rotten(0..crate::sized(4, 12), "[disk]\ndamaged_members_max = 3");
     assert!(marks.contains_key(ENTITLED), "{marks:?}");
     let entitled: Vec<&String> = reports.iter().filter_map(|report| report.entitled.as_ref()).collect();
     assert_eq!(entitled.len() as u64, marks[ENTITLED]);

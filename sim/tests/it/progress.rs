@@ -51,7 +51,7 @@ fn a_connected_quorum_keeps_committing_during_a_long_partition() {
 
 #[test]
 fn without_a_connected_quorum_nothing_has_to_be_committed() {
-    for seed in 0..3 {
+    for seed in 0..crate::sized(1, 3) {
         let report = judged(&partition(7, "ring"), seed);
         assert_eq!(report.verdict, Verdict::Ok, "seed {seed}");
         assert!(!report.marks.contains_key(WENT_ON), "three members that reach each other are no quorum of seven");

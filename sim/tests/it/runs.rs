@@ -21,8 +21,9 @@ fn plain(scenario: &Scenario, seed: u64) -> RunReport {
 #[test]
 fn the_same_seed_gives_the_same_digests_twice() {
     let scenario = swarm();
-    for seed in 0..3 {
-        let (first, second) = (plain(&scenario, seed), plain(&scenario, seed));
+    for seed in 0..crate::sized(1, 3) {
+        let first = plain(&scenario, seed);
+        let second = plain(&scenario, seed);
         assert_eq!(first.digest, second.digest, "seed {seed}");
         assert_eq!(first.trail, second.trail);
         assert_eq!(first.marks, second.marks);
@@ -143,7 +144,7 @@ fn leaving_out_one_of_two_thousand_operations_leaves_the_later_fates_as_they_wer
     let all = RunOptions { record_fates: true, ..RunOptions::default() };
     let full = run(&scenario, 11, &all);
     assert!(full.ops_planned >= 2_000, "{} operations", full.ops_planned);
-    for removed in [500, 1_000, 1_500u64] {
+    for removed in crate::sized(vec![1_000u64], vec![500, 1_000, 1_500]) {
         let options = RunOptions { removed_ops: [removed * 64].into(), ..all.clone() };
         let less = run(&scenario, 11, &options);
         assert_eq!(less.ops_planned, full.ops_planned - 1);

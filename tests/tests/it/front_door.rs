@@ -25,7 +25,7 @@ fn run(programs: &Path, directory: &Path, line: &str) -> (Option<i32>, String) {
 
 #[test]
 fn a_server_level_failure_is_found_resumed_and_replayed() {
-    let (programs, directory) = (launch::programs("the testbed", &PROGRAMS), tempdir().expect("a directory"));
+    let (programs, directory) = (launch::programs(&PROGRAMS), tempdir().expect("a directory"));
     let run = |line: &str| run(&programs, directory.path(), line);
     fs::write(directory.path().join("failing.toml"), FAILING).expect("written");
 
@@ -34,7 +34,7 @@ fn a_server_level_failure_is_found_resumed_and_replayed() {
     let hint = text.lines().find_map(|line| line.find("detcd-replay run ").map(|at| &line[at..])).expect(&text);
     let (status, text) = run(hint);
     assert!(status == Some(0) && text.starts_with("reproduced"), "{text}");
-    assert_eq!(run("detcd-replay trace server-swarm:1 --to-ms 50").0, Some(0));
+    assert_eq!(run("detcd-replay trace failing.toml:1 --to-ms 50").0, Some(0));
 
     // A resumed campaign names its scenarios only in its results.
     let (status, text) = run("detcd-sim run server-drills --seed 1 --campaign results");
@@ -45,7 +45,7 @@ fn a_server_level_failure_is_found_resumed_and_replayed() {
 
 #[test]
 fn every_level_is_listed_and_a_missing_program_is_named() {
-    let (programs, directory) = (launch::programs("the testbed", &PROGRAMS), tempdir().expect("a directory"));
+    let (programs, directory) = (launch::programs(&PROGRAMS), tempdir().expect("a directory"));
     let run = |line: &str| run(&programs, directory.path(), line);
     let (_, list) = run("detcd-sim list");
     for (name, level) in [("server-swarm", "[server level]"), ("mixed-swarm", "[mixed"), ("clients", "[for `serve`]")] {

@@ -34,7 +34,7 @@ fn ranges_match_the_model_at_all_revisions_while_the_tree_grows_and_shrinks() {
         let (mut mvcc, mut model) = (Mvcc::default(), BTreeMap::new());
         mvcc.index_width = Width::new(width);
         let mut past = vec![(mvcc.clone(), model.clone())];
-        for step in 0..300 {
+        for step in 0..crate::testing::sized(100, 300) {
             let draw = |what, below| seed::draw(seed, &[step, what]) % below;
             let range = |what| KeyRange::Span(key(draw(what, 4_000)), key(draw(what + 1, 4_000)));
             if draw(0, 12) == 0 {

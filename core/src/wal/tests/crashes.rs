@@ -394,7 +394,12 @@ fn config() -> impl Strategy<Value = WalConfig> {
 }
 
 fn proptest_config() -> ProptestConfig {
-    ProptestConfig { cases: 600, max_shrink_iters: 5_000, failure_persistence: None, ..ProptestConfig::default() }
+    ProptestConfig {
+        cases: crate::testing::sized(150, 600),
+        max_shrink_iters: 5_000,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
 }
 
 proptest! {

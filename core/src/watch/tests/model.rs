@@ -377,7 +377,7 @@ fn claim(seen: &mut Seen, history: &[Event], revision: Revision, events: &[Event
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::sized(100, 400)))]
 
     /// Each watcher gets exactly the events of its range from its start, once, in order and in whole revisions, or is
     /// canceled by a compaction. No response claims events that were not sent, and none is sent without credit.

@@ -10,7 +10,7 @@ const LEASES: i64 = 100_000;
 
 #[test]
 fn a_hundred_thousand_leases_that_end_together_hold_up_no_write() {
-    for size in [1, 3] {
+    for size in crate::sized(vec![1], vec![1, 3]) {
         let mut cluster = Cluster::new(size, |config| config.checkpoint_entries = 1_000_000);
         let leader = cluster.leader();
         for first in (1..=LEASES).step_by(10_000) {

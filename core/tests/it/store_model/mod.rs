@@ -28,7 +28,7 @@ fn genesis() -> StateMachine {
 }
 
 fn cases(cases: u32) -> ProptestConfig {
-    ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases) }
+    ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(crate::sized(cases / 5, cases)) }
 }
 
 /// The entry for a write; None for what only reads, or what a proposer refuses.

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_core_passes_every_drill() {
-        for seed in 0..20 {
+        for seed in 0..detcd_core::testing::sized(4, 20) {
             assert_eq!(run(&DRILLS, seed), Ok(()), "seed {seed}");
         }
     }

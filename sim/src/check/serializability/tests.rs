@@ -232,8 +232,7 @@ fn an_operation_that_happened_twice_is_refused() {
 
 #[test]
 fn a_long_history_takes_less_than_two_steps_for_each_operation() {
-    #[allow(clippy::disallowed_methods, reason = "it only chooses the length")]
-    let operations = if std::env::var_os("DETCD_THOROUGH").is_some() { 1_000_000 } else { 100_000 };
+    let operations = detcd_core::testing::sized(100_000, 1_000_000);
     let mut checker = Serializability::new(&CheckConfig::new(1));
     let shape = Shape { operations, unknown_percent: 2, keys: 10, ..shape(1) };
     generate_into(shape, |event| checker.take(&event).expect("a legal history"));

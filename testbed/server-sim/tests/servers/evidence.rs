@@ -11,7 +11,7 @@ fn each_checker_objects_to_a_falsified_observation_and_passes_without_it() {
         let error = case.verify(&mut passed).err()?;
         Some(format!("`{}` {} {}: {error}", case.checker, case.direction, case.rule))
     };
-    let errors: Vec<String> = cases().iter().filter_map(verify).collect();
+    let errors: Vec<String> = cases().iter().step_by(detcd_core::testing::sized(4, 1)).filter_map(verify).collect();
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 

@@ -95,7 +95,7 @@ fn the_drills_and_final_checks_allow_for_extreme_settings() {
         (0, "drills_permille = 0, socket_buffer_bytes = 1024", "network.delay_spread_us = 100000"),
         (4, "drills_permille = 1000", "clock.skew_ppm = 500000"),
     ];
-    for (seed, server, rest) in cases {
+    for (seed, server, rest) in cases.into_iter().step_by(detcd_core::testing::sized(3, 1)) {
         let text = format!(
             "name = 'extreme'\nwhy = ''\nnodes = 3\nphases.faults_ms = 1500\nworkload.ops_per_second = 5\n\
              server = {{ tls_permille = 0, {server} }}\n{rest}"

@@ -72,7 +72,12 @@ fn kill_and_pause(cpus: usize) {
         false => (16, Targets { seconds: 10, kills: 2, writes: 500, seconds_max: 60 }),
     };
     let etcdctls = if has_etcdctl { 4 } else { 0 };
-    let load = Load { libraries, etcdctls, ops_per_second: 1_200, history_variable: "DETCD_REAL_CLUSTER_HISTORY" };
+    let load = Load {
+        libraries,
+        etcdctls,
+        ops_per_second: if is_long { 1_200 } else { 400 },
+        history_variable: "DETCD_REAL_CLUSTER_HISTORY",
+    };
     let run = load.run(&scenario(targets.seconds_max), &[format!("--cpus={cpus}")], async |world| {
         let is_done = || {
             let has_counts = world.deaths.get() >= targets.kills && world.acknowledged_writes.get() >= targets.writes;
