@@ -96,7 +96,7 @@ section_build() {
 run_tests() {
     programs
     DETCD_TESTED=$1 DETCD_PREBUILT=1 cargo test --workspace --locked --no-fail-fast \
-        --config "target.'cfg(all())'.runner = '$PWD/.ci/test-binary'" "${@:2}"
+        --config "target.'cfg(all())'.runner = ['$PWD/.ci/test-binary']" "${@:2}"
 }
 
 section_test() {
@@ -105,11 +105,11 @@ section_test() {
     run_tests ''
 }
 
-# Prints the packages with files that differ from the upstream branch, or from the last commit if there is none. A
-# change of the workspace's own settings counts for all.
+# Prints the packages with files that have changed since this branch left `origin/main`, or else `main`. A change of the
+# workspace's own settings counts for all.
 changed_packages() {
     local base file directory
-    base=$(git merge-base HEAD '@{upstream}' 2>/dev/null) || base=HEAD
+    base=$(git merge-base HEAD origin/main 2>/dev/null || git merge-base HEAD main 2>/dev/null) || base=HEAD
     { git diff --name-only --no-renames "$base" && git ls-files --others --exclude-standard; } | while read -r file; do
         if [[ $file == Cargo.* || $file == .cargo/* || $file == rust-toolchain.toml ]]; then
             git ls-files '*/Cargo.toml'
@@ -126,6 +126,10 @@ section_changed() {
     local packages
     packages=$(changed_packages | xargs echo detcd-tidy)
     echo "testing $packages"
+    # These two are workspaces of their own.
+    [[ $packages != *detcd-mixed* ]] || echo "testbed/mixed has changed, too; only \`.ci/run mixed\` checks it"
+    [[ $packages != *detcd-fuzz* ]] || echo "tests/fuzz has changed, too; only \`.ci/run fuzz\` checks it"
+    [[ $packages != *detcd-tests* ]] || needs_etcd
     run_tests "$packages"
 }
 

@@ -1,12 +1,13 @@
 # What each section reads. Its result stays valid until one of these files changes. Sourced by .ci/run.
 
-# Prints the inputs of a section as Git pathspecs, or nothing if it depends on the whole commit.
+# Prints the inputs of a section as Git pathspecs, or nothing if it depends on the whole commit. `install` and
+# `programs` must stay among those, because they build the last commit instead of the working tree.
 inputs_of() {
     # `scenarios/rules.md` is not among these, because a program includes it.
     local prose=(':!docs' ':!*README.md' ':(glob,exclude)*.md' ':!.github')
     local cargo=(.ci .cargo Cargo.toml Cargo.lock rust-toolchain.toml)
     local simulator=("${cargo[@]}" core sim scenarios replay shim/recording "${prose[@]}")
-    local programs=("${simulator[@]}" shim testbed examples tests)
+    local programs=("${simulator[@]}" shim testbed examples tests packaging/requirements.txt)
     local pathspecs=()
     case $1 in
         model) pathspecs=(.ci tests/model) ;;
@@ -19,7 +20,7 @@ inputs_of() {
             ;;
         api | arm64 | macos | madsim | types) pathspecs=("${programs[@]}" packaging clippy.toml) ;;
         # These also run the commands of guides, or compare their figures.
-        clients | programs | recovery | deployment | thorough)
+        clients | recovery | deployment | thorough)
             pathspecs=(. ':!.github' ':!ARCHITECTURE.md' ':!CONTRIBUTING.md' ':!SECURITY.md')
             ;;
     esac

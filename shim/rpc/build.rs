@@ -11,7 +11,8 @@ use tonic_build::CodeGenBuilder;
 fn main() {
     let generator = CodeGenBuilder::new();
     let services = SERVICES.iter().map(|(package, name, calls)| Service::new(package, name, calls));
-    let clients: String = services.map(|service| generator.generate_client(&service, "").to_string()).collect();
+    let hidden_client = |service| format!("#[doc(hidden)] {}", generator.generate_client(&service, ""));
+    let clients: String = services.map(hidden_client).collect();
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo gives an OUT_DIR"));
     fs::write(out.join("services.rs"), clients).expect("OUT_DIR can be written");
     println!("cargo::rerun-if-changed=build.rs");

@@ -25,9 +25,11 @@ pub fn directory(names: &[&str]) -> io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// Returns whether this process is a test or a benchmark, which cargo runs from `PROFILE/deps`.
+/// Returns whether this process is a test or a benchmark, which cargo runs as `PROFILE/deps/NAME-HASH`.
 pub fn is_test() -> bool {
-    is_in("deps")
+    let own = env::current_exe().unwrap_or_default();
+    let suffix = own.to_str().and_then(|path| path.rsplit('-').next()).unwrap_or_default();
+    is_in("deps") && suffix.len() == 16 && u64::from_str_radix(suffix, 16).is_ok()
 }
 
 /// Returns the root of the workspace, if `cargo run --release` has started this process from it.
