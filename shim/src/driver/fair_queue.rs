@@ -24,7 +24,7 @@ use self::window::Window;
 /// Waiting requests never take the use of memory beyond this share of the limit, except within their own budget.
 const SPARE_BELOW_PERCENT: u64 = 70;
 /// More would hardly be written within a request's timeout.
-const SPARE_BYTES_MAX: u64 = 1 << 30;
+const SPARE_BYTES_MAX: usize = 1 << 30;
 /// The cost of a call, in a unit that is about the CPU time of one operation of a transaction, or of a KiB.
 const CALL_COST: u64 = 2;
 /// What a waiting request takes beside its message.
@@ -41,12 +41,19 @@ pub(crate) struct QueueLimits {
     pub busy_cost_per_s: u64,
     /// The memory for waiting requests.
     pub bytes_max: usize,
+    /// The most that they may take while memory is free, if that is more.
+    pub spare_bytes_max: usize,
 }
 
 impl Default for QueueLimits {
     /// The window holds 85 small puts, or 256 KiB.
     fn default() -> QueueLimits {
-        QueueLimits { window_min: 256, busy_cost_per_s: 20_000, bytes_max: usize::MAX }
+        QueueLimits {
+            window_min: 256,
+            busy_cost_per_s: 20_000,
+            bytes_max: usize::MAX,
+            spare_bytes_max: SPARE_BYTES_MAX,
+        }
     }
 }
 
@@ -181,6 +188,7 @@ pub(crate) struct FairQueue<T> {
     bytes_max: usize,
     /// The limit that free memory allows, which may be higher.
     spare_bytes: usize,
+    spare_bytes_max: usize,
 }
 
 impl<T> FairQueue<T> {
@@ -197,6 +205,7 @@ impl<T> FairQueue<T> {
             bytes: 0,
             bytes_max: limits.bytes_max,
             spare_bytes: 0,
+            spare_bytes_max: limits.spare_bytes_max,
         }
     }
 
@@ -246,7 +255,7 @@ impl<T> FairQueue<T> {
     pub fn set_memory(&mut self, memory: MemoryUse) {
         let others = memory.used_bytes.saturating_sub(self.bytes as u64);
         let free = memory.share_bytes(SPARE_BELOW_PERCENT).saturating_sub(others);
-        self.spare_bytes = (free / 2).min(SPARE_BYTES_MAX) as usize;
+        self.spare_bytes = (free / 2).min(self.spare_bytes_max as u64) as usize;
     }
 
     /// Opens the window fully while puts wait in the node for the quota. They take no CPU, and deletions must pass.

@@ -177,10 +177,12 @@ impl Launch {
         let driver =
             catch_unwind(AssertUnwindSafe(open)).map_err(|_| io::Error::other("the node failed during startup"))?;
         let usual = QueueLimits::default();
+        let ceiling = host.limit(Limit::WaitingBytes, usize::MAX);
         let limits = QueueLimits {
             window_min: host.simulated().and_then(|it| it.admission_window()).unwrap_or(usual.window_min),
             busy_cost_per_s: host.limit(Limit::BusyCost, usual.busy_cost_per_s as usize) as u64,
-            bytes_max: self.queue_bytes,
+            bytes_max: self.queue_bytes.min(ceiling),
+            spare_bytes_max: usual.spare_bytes_max.min(ceiling),
         };
         let driver = driver.with_queue_limits(limits).publishing_to(Arc::clone(&published));
         host.dedicated("hashes", hashing::run(host.clone(), hash_queue, Arc::clone(&published), Arc::clone(&inbox)))?;

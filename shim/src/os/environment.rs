@@ -115,6 +115,8 @@ pub enum Limit {
     ResponsePiece,
     /// The number of open watch streams.
     WatchStreams,
+    /// A ceiling on the memory of the requests that wait for their turn, in bytes, whatever the memory limit allows.
+    WaitingBytes,
     /// The cost of the requests per second below which a member does not count as busy.
     BusyCost,
 }

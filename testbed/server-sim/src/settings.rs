@@ -121,6 +121,8 @@ impl Settings {
 }
 
 pub(crate) const LIMIT_BYTES: u64 = 100 << 30;
+/// The memory for waiting requests. A drill could not fill the share that a member takes of [`LIMIT_BYTES`].
+pub(crate) const WAITING_BYTES_MAX: usize = 128 << 20;
 
 const OVERLOAD_LIMIT_BYTES: u64 = 2 << 20;
 

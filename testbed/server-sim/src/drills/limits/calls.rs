@@ -17,8 +17,8 @@ use super::{expect, refused};
 use crate::clients::raw::{End, KEEP_ALIVE, Protocol, RANGE, encode};
 use crate::drills::{Drill, DrillResult, skip_unless};
 use crate::host::world::{MS, SECOND, sleep, within};
+use crate::settings::WAITING_BYTES_MAX;
 
-const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The size of a request that fits every memory budget. The window of a fair queue admits two requests of any size.
 const LARGE_REQUEST_BYTES: usize = 900_000;
 const ADMITTED: usize = 2;
