@@ -18,7 +18,8 @@ pub(crate) struct Interval {
 
 /// Returns an interval for each operation and watcher, from its first event to its last.
 pub(crate) fn intervals(timeline: &Timeline, evidence: &Evidence) -> Vec<Interval> {
-    let (mut all, mut open) = (Vec::new(), SortedMap::new());
+    let mut all = Vec::new();
+    let mut open = SortedMap::new();
     let events = timeline.lines.iter().enumerate().flat_map(|(at, it)| std::iter::repeat(at).zip(&it.facts.history));
     for (at, event) in events {
         let (who, kind, label) = match event {

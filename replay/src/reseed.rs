@@ -58,7 +58,8 @@ pub(crate) fn failures(
         std::thread::spawn(move || seeds.try_for_each(|seed| sender.send((seed, ending(seed))).ok()));
     }
     drop(sender);
-    let (mut failed, mut left) = (SortedMap::new(), seeds.end - seeds.start);
+    let mut failed = SortedMap::new();
+    let mut left = seeds.end - seeds.start;
     while left > 0 && !is_over() {
         match endings.recv_timeout(POLL) {
             Ok((seed, ending)) => {

@@ -25,7 +25,8 @@ fn run(programs: &Path, directory: &Path, line: &str) -> (Option<i32>, String) {
 
 #[test]
 fn a_server_level_failure_is_found_resumed_and_replayed() {
-    let (programs, directory) = (launch::programs(&PROGRAMS), tempdir().expect("a directory"));
+    let programs = launch::programs(&PROGRAMS);
+    let directory = tempdir().expect("a directory");
     let run = |line: &str| run(&programs, directory.path(), line);
     fs::write(directory.path().join("failing.toml"), FAILING).expect("written");
 
@@ -45,7 +46,8 @@ fn a_server_level_failure_is_found_resumed_and_replayed() {
 
 #[test]
 fn every_level_is_listed_and_a_missing_program_is_named() {
-    let (programs, directory) = (launch::programs(&PROGRAMS), tempdir().expect("a directory"));
+    let programs = launch::programs(&PROGRAMS);
+    let directory = tempdir().expect("a directory");
     let run = |line: &str| run(&programs, directory.path(), line);
     let (_, list) = run("detcd-sim list");
     for (name, level) in [("server-swarm", "[server level]"), ("mixed-swarm", "[mixed"), ("clients", "[for `serve`]")] {

@@ -225,7 +225,10 @@ fn events_from(mvcc: &Mvcc, first: Revision) -> Vec<Contents<'_>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(crate::testing::sized(128, 512)) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(crate::testing::sized(128, 512))
+    })]
 
     /// No read depends on the progress of the sweep.
     #[test]

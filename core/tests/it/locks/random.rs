@@ -126,7 +126,10 @@ impl Contest {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(crate::sized(500, 2_000)) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(crate::sized(500, 2_000))
+    })]
 
     #[test]
     fn a_lock_has_one_owner_at_a_time_and_every_call_ends(steps in prop::collection::vec(step(), 1..60)) {

@@ -80,7 +80,8 @@ pub fn message(text: &str) -> (&str, bool) {
 
 /// `lease_grant` for `LeaseGrant`, `hash_kv` for `HashKV`.
 pub fn snake(name: &str) -> String {
-    let (mut snake, mut after_small) = (String::new(), false);
+    let mut snake = String::new();
+    let mut after_small = false;
     for letter in name.chars() {
         if after_small && letter.is_uppercase() {
             snake.push('_');

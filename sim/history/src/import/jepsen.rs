@@ -33,7 +33,8 @@ const TYPES: [&str; 4] = ["invoke", "ok", "fail", "info"];
 type Entry<'a> = [Edn<'a>; 5];
 
 pub(crate) fn read(text: &str, dialect: Dialect) -> Result<History, BadLine> {
-    let (mut history, mut open) = (History::default(), SortedMap::new());
+    let mut history = History::default();
+    let mut open = SortedMap::new();
     let mut unknown = Vec::new();
     entries(text, &mut |line, entry| {
         // An entry whose process is not a number belongs to the nemesis, and is skipped.

@@ -207,7 +207,8 @@ impl Watcher<'_> {
         let last = got.last().map_or(header, |(revision, ..)| *revision);
         let first = if self.next > 0 { self.next } else { got.first().map_or(Revision::MAX, |change| change.0) };
         self.next = self.next.max(if last > 0 { last.saturating_add(1) } else { 0 });
-        let (known, got) = (claims.changes.range((first, 0, Bytes::new())..), SortedSet::from_iter(&got));
+        let known = claims.changes.range((first, 0, Bytes::new())..);
+        let got = SortedSet::from_iter(&got);
         let missed = known.map(|(it, _)| it).take_while(|it| it.0 <= last).find(|it| wants(it) && !got.contains(it));
         missed.map_or(Ok(()), |missed| Err(finding!("it reached revision {last} but missed {}", said(missed))))
     }

@@ -27,7 +27,8 @@ macro_rules! entry {
 /// The states are fixed, because 32-bit hashes of drawn ones could collide by chance.
 #[test]
 fn states_that_differ_in_one_item_have_different_digests() {
-    let (mut digests, mut hashes) = (SortedMap::new(), SortedMap::new());
+    let mut digests = SortedMap::new();
+    let mut hashes = SortedMap::new();
     let hashed = keys_leases_and_alarms().into_iter().map(|variant| (variant, true));
     for ((what, entries), is_hashed) in hashed.chain(members_and_users().into_iter().map(|variant| (variant, false))) {
         let mut state = StateMachine::genesis(CLUSTER, &members(2));

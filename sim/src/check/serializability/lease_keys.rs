@@ -42,7 +42,8 @@ impl Serializability {
             return Ok(());
         }
         let list = |keys: &mut dyn Iterator<Item = &Bytes>| keys.map(|key| show(key)).collect::<Vec<_>>().join(" ");
-        let (got, wanted) = (list(&mut response.keys.iter()), list(&mut keys.iter().copied()));
+        let got = list(&mut response.keys.iter());
+        let wanted = list(&mut keys.iter().copied());
         Err(finding!("at revision {header} it has the keys [{got}]").instead_of(Source::Model, format!("[{wanted}]")))
     }
 

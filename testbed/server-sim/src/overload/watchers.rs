@@ -48,7 +48,8 @@ impl Overload {
             Ok(())
         });
         self.expect(Request::DeleteRange(deletion("t"))).await?;
-        let (began, mut received) = (self.world.now(), SortedSet::new());
+        let began = self.world.now();
+        let mut received = SortedSet::new();
         while (received.len() as u64) < events {
             let response: pb::WatchResponse = stream.receive().await.map_err(broken)?;
             ensure(!response.canceled, "fairness", || "a watcher whose client reads promptly is canceled".into())?;
