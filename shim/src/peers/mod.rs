@@ -17,6 +17,7 @@ mod links;
 mod member_list;
 mod outbound;
 mod receive;
+mod redial;
 mod return_path;
 mod round_trip;
 mod starting;

@@ -5,7 +5,6 @@ use std::io::{self, Read as _, Write as _};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use detcd_core::Input;
@@ -17,6 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use super::dialer::{Dialer, Dialled};
 use super::receive::{HEARTBEAT_INTERVAL, Receiver};
+use super::redial::Redial;
 use super::return_path::ReturnPath;
 use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_frame, read_welcome, write_hello};
 use super::{Identity, introduction};
@@ -29,9 +29,6 @@ use crate::os::urls::Url;
 /// The limits of the queue to one peer. Further frames are dropped.
 pub(super) const FRAMES_MAX: usize = 4_096;
 pub(super) const BYTES_MAX: usize = 64 << 20;
-/// The pause between attempts to dial, which doubles after each failure.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -263,21 +260,17 @@ pub async fn dial(
 ) {
     let host = &dialer.host;
     let receiver = Receiver::new(host.clone(), peer, Arc::clone(&inbox), outbox.counted.clone());
-    let mut pause = PAUSE_MIN;
+    let mut redial = Redial::new(&dialer, urls);
     // Each URL's error is logged when it changes, and not at each attempt.
     let mut logged = BTreeMap::new();
-    for attempt in 0.. {
-        let Some(url) = turn(&urls.borrow(), attempt) else {
-            host.sleep(PAUSE_MAX).await;
-            continue;
-        };
-        let (error, other_cluster) = match connect(&dialer, &identity, peer, &url).await {
+    loop {
+        let (url, opened) = redial.next().await;
+        let (error, other_cluster) = match greet(&dialer, &identity, peer, &url, opened).await {
             Ok((stream, Welcome { verdict: HandshakeStatus::Taken | HandshakeStatus::Unknown, .. })) => {
                 let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox };
                 link.run(stream, &receiver.trusting(url.is_tls() || dialer.accepts_plain)).await;
                 logged.clear();
-                pause = PAUSE_MIN;
-                host.sleep(pause).await;
+                redial.restart();
                 continue;
             }
             Ok((mut stream, Welcome { verdict: HandshakeStatus::Removed, local: from, .. })) => {
@@ -288,7 +281,6 @@ pub async fn dial(
                     Ok(None) => inbox.enqueue(Input::Removed { by: peer }.into()),
                     Err(_) => {}
                 }
-                host.sleep(PAUSE_MAX).await;
                 continue;
             }
             Ok((_, Welcome { verdict: HandshakeStatus::Empty, .. })) => {
@@ -317,20 +309,19 @@ pub async fn dial(
                 ),
             }
         }
-        pause = (pause * 2).min(PAUSE_MAX);
-        // Each URL is dialled once in that time, on which a sole founder relies.
-        let turns = u32::try_from(urls.borrow().len()).unwrap_or(u32::MAX);
-        host.sleep(pause / turns.max(1)).await;
+        redial.back_off();
     }
 }
 
-/// Returns the URL for this attempt, round-robin.
-fn turn(urls: &[Url], attempt: usize) -> Option<Url> {
-    urls.get(attempt.checked_rem(urls.len())?).cloned()
-}
-
-async fn connect(dialer: &Dialer, identity: &Identity, peer: NodeId, url: &Url) -> io::Result<(Dialled, Welcome)> {
-    let stream = dialer.open(url).await?;
+/// Performs the handshake, if a connection was `opened`.
+async fn greet(
+    dialer: &Dialer,
+    identity: &Identity,
+    peer: NodeId,
+    url: &Url,
+    opened: io::Result<Stream>,
+) -> io::Result<(Dialled, Welcome)> {
+    let stream = opened?;
     let exchange = async {
         let mut stream = dialer.secure(stream, url).await?;
         write_hello(&mut stream, Hello { cluster: identity.cluster, from: identity.local, to: peer }).await?;
