@@ -118,8 +118,11 @@ def exercised_series(program, folder):
 def compare_metrics(detcd, etcd, folder):
     ours, our_fractions, our_names = exercised_series(detcd, folder / "counted-detcd")
     theirs, their_fractions, _ = exercised_series(etcd, folder / "counted-etcd")
-    missing = sorted(series for series in theirs - ours if series[0] in our_names)
-    whole = sorted(their_fractions & our_names - our_fractions)
+    # detcd has no entry by which etcd's members publish their attributes.
+    internal = {(name, labels) for name, labels in theirs if "ClusterMemberAttrSet" in dict(labels).values()}
+    missing = sorted(series for series in theirs - ours - internal if series[0] in our_names)
+    # Linux reports the time of its boot in whole seconds, so etcd's fraction is no more exact.
+    whole = sorted(their_fractions & our_names - our_fractions - {"process_start_time_seconds"})
     assert not missing and not whole, f"labels that only etcd has: {missing}; without fractions: {whole}"
     print(f"{len(ours & theirs)} series have etcd's label values and resolution")
 

@@ -37,7 +37,7 @@ pub struct CallMetrics {
 }
 
 /// The length prefix of a gRPC message.
-const PREFIX_BYTES: u64 = 5;
+pub(crate) const PREFIX_BYTES: u64 = 5;
 /// The maximum number of distinct version labels. Clients choose the value, so it must be bounded.
 const VERSIONS_MAX: usize = 16;
 /// The maximum length of a version label. No real version is longer.
@@ -168,10 +168,12 @@ impl CallMetrics {
         // The messages of streams were counted as they passed.
         let (has_counted_requests, has_counted_responses) = of_method.map_or((false, false), |method| method.streams);
         if let Some(of_method) = of_method {
-            if !has_counted_requests && report.received_bytes > 0 {
+            let has_request = report.received_bytes > 0;
+            if !has_counted_requests && has_request {
                 of_method.messages_received.inc();
             }
-            if !has_counted_responses && report.code == Code::Ok {
+            // etcd counts an error as a response, too.
+            if !has_counted_responses && has_request {
                 of_method.messages_sent.inc();
             }
             of_method.ended[report.code as usize].inc();

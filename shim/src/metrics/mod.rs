@@ -30,6 +30,7 @@ use prometheus::{
 };
 
 pub use self::archive::ArchiveMetrics;
+pub(crate) use self::calls::PREFIX_BYTES;
 pub use self::calls::{CallMetrics, MethodInfo};
 pub use self::disk::DiskMetrics;
 pub use self::followers::FollowerMetrics;
@@ -207,7 +208,8 @@ impl Metrics {
         gauges.quota.set(config.quota_bytes);
         feature_gates(&registry, config);
         fact(&registry, "etcd_server_version", "The server's version.", "server_version", version::SERVER);
-        fact(&registry, "etcd_cluster_version", "The cluster's version.", "cluster_version", version::CLUSTER);
+        let major_minor = version::CLUSTER.trim_end_matches(".0");
+        fact(&registry, "etcd_cluster_version", "The cluster's version.", "cluster_version", major_minor);
         let counter = |name: &str, help: &str| counter(&registry, name, help);
         let probes = (
             self::gauges(&registry, "etcd_server_healthcheck", "Whether a check last passed.", &["type", "name"]),

@@ -31,6 +31,7 @@ use super::routes::{METHODS, Row};
 use super::status::to_grpc;
 use super::{CallMetadata, SHORT_BYTES_MAX, Services};
 use crate::logging::audit::AuditEvent;
+use crate::metrics::PREFIX_BYTES;
 use crate::net::cors::is_websocket;
 use crate::os::host::Host;
 
@@ -349,7 +350,7 @@ impl Gateway {
             return Ok((call.row.many(services, metadata, Messages::new(requests)), stream::empty().boxed()));
         }
         let request = requests.next().await.transpose()?.unwrap_or_default();
-        call.report.edit().received_bytes += request.len() as u64;
+        call.report.edit().received_bytes += PREFIX_BYTES + request.len() as u64;
         Ok((call.row.one(services, metadata, request), requests))
     }
 
