@@ -48,6 +48,18 @@ fn a_single_run_explains_its_outage_in_the_times_of_its_file() {
 }
 
 #[test]
+fn an_outage_names_the_step_that_raised_its_alarm_and_the_member_that_clients_wait_for() {
+    for (incident, part) in [
+        ("quota-exceeded", "after fill 1000 keys"),
+        ("quota-raised", "meanwhile also a NOSPACE alarm"),
+        ("unstarted-member", "clients waiting for m2 to find the leader"),
+    ] {
+        let said = sim(folder().path(), &format!("run {incident} --seed 1"), 0);
+        assert!(said.contains(part), "{part} in {said}");
+    }
+}
+
+#[test]
 fn the_variants_of_a_sweep_share_their_axes_and_the_command_repeats_the_worst_run() {
     detcd_programs::directory(&["detcd-replay"]).expect("it builds");
     let folder = folder();

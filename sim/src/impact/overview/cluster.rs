@@ -74,6 +74,8 @@ pub(super) enum Cause {
     ClientsCutOff,
     Fsync(Machines),
     Replication,
+    /// The others serve, but the clients of these members wait.
+    Leaderless(Machines),
 }
 
 impl fmt::Display for Cause {
@@ -91,6 +93,7 @@ impl fmt::Display for Cause {
             Cause::Fsync(member) if member.count() == 1 => write!(f, "waiting for {member}'s fsync"),
             Cause::Fsync(members) => write!(f, "waiting for the fsyncs of {members}"),
             Cause::Replication => f.write_str("waiting for replication"),
+            Cause::Leaderless(members) => write!(f, "clients waiting for {members} to find the leader"),
         }
     }
 }
@@ -252,8 +255,14 @@ impl Cluster {
             _ if is_write && reached.count() - full.count() < quorum => Some(Cause::DiskFull(full)),
             (Some(alarm), _) if is_write || alarm == AlarmType::Corrupt => Some(Cause::Alarm(alarm)),
             (_, Some(status)) => Some(Cause::Refused(status)),
-            _ => self.commit_obstacle(&newest.status?, reached, quorum),
+            _ => newest.status.and_then(|it| self.commit_obstacle(&it, reached, quorum)).or_else(|| self.leaderless()),
         }
+    }
+
+    fn leaderless(&self) -> Option<Cause> {
+        let members =
+            Machines::from_iter(self.members.keys().copied()).filter(|it| self.state(it) == State::Leaderless);
+        (members.count() > 0).then_some(Cause::Leaderless(members))
     }
 
     /// Returns what the leader's first uncommitted entry waits for, if there is one.

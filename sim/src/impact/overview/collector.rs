@@ -182,11 +182,11 @@ impl Collector {
             periods.ended.sort_by_key(|(from, ..)| *from);
         }
         for mut outage in outages {
+            let periods = &self.periods[usize::from(!outage.is_of_writes)].ended;
             if self.cluster.is_observed() {
-                outage.causes =
-                    outage::causes(&self.periods[usize::from(!outage.is_of_writes)].ended, outage.from, outage.to);
+                outage.causes = outage::causes(periods, outage.from, outage.to);
             }
-            outage.name_faults(&overview);
+            outage.name_faults(&overview, periods);
             overview.outages.push(outage);
         }
         overview.outages.sort_by_key(|outage| Reverse(outage.length()));

@@ -85,13 +85,17 @@ fn labels(bars: &[&Bar]) -> Vec<String> {
 
 impl Outage {
     /// Names the faults that were active at its start and a later step, or else the fault that has ended last.
-    pub(super) fn name_faults(&mut self, overview: &Overview) {
+    pub(super) fn name_faults(&mut self, overview: &Overview, periods: &[(Nanos, Nanos, Cause)]) {
         // It begins when the first operation is due that a fault then catches in flight.
         let latest = self.to.min(self.from + 3 * overview.usual_latency() + 20 * MS);
         let is_recent = |bar: &&Bar| bar.from <= latest && bar.to + RECENT >= self.from;
         let faults = overview.faults.iter().rev().filter(is_recent);
         let mut named = Vec::from_iter(faults.clone().filter(|fault| fault.to >= self.from));
-        let step = overview.steps.iter().filter(is_recent).rfind(|step| is_disruptive(&step.label));
+        // A step that follows an alarm has not raised it.
+        let mut alarms = periods.iter().filter(|(.., cause)| matches!(cause, Cause::Alarm(_)));
+        let raised = alarms.find(|(from, to, _)| (*from..*to).contains(&self.from)).map_or(latest, |(from, ..)| *from);
+        let step =
+            overview.steps.iter().filter(is_recent).rfind(|step| step.from <= raised && is_disruptive(&step.label));
         named.extend(step.filter(|step| step.to >= self.from || named.iter().all(|fault| fault.from < step.from)));
         named.sort_by_key(|bar| Reverse(bar.from));
         let ended = faults.max_by_key(|fault| fault.to).map(|fault| format!("the end of {}", fault.label));
@@ -160,7 +164,18 @@ impl Overview {
             }
         }
         let causes = outage.causes.iter().map(|(cause, ns)| format!("{cause} for {}", duration(*ns)));
-        [when, Vec::from_iter(causes).join("; ")]
+        [when, Vec::from_iter(causes.chain(self.hidden_alarm(outage))).join("; ")]
+    }
+
+    /// Names an alarm that lasted for most of an outage of writes, if other causes came first.
+    fn hidden_alarm(&self, outage: &Outage) -> Option<String> {
+        let first = (outage.from / self.bucket_ns) as usize;
+        let buckets = self.buckets.iter().take(outage.to.div_ceil(self.bucket_ns) as usize).skip(first);
+        let mut alarms = buckets.clone().filter_map(|bucket| bucket.alarm);
+        let is_lasting = alarms.clone().count() * 2 > buckets.count();
+        let alarm = Cause::Alarm(alarms.next()?).to_string();
+        let is_named = outage.causes.iter().any(|(cause, _)| *cause == alarm);
+        (outage.is_of_writes && is_lasting && !is_named).then(|| format!("meanwhile also a {alarm}"))
     }
 }
 
