@@ -52,7 +52,7 @@ fn an_outage_names_the_step_that_raised_its_alarm_and_the_member_that_clients_wa
     for (incident, part) in [
         ("quota-exceeded", "after fill 1000 keys"),
         ("quota-raised", "meanwhile also a NOSPACE alarm"),
-        ("unstarted-member", "clients waiting for m2 to find the leader"),
+        ("unstarted-member", "clients waiting for m2 to finish joining"),
     ] {
         let said = sim(folder().path(), &format!("run {incident} --seed 1"), 0);
         assert!(said.contains(part), "{part} in {said}");

@@ -4,7 +4,7 @@ use std::fmt;
 
 use detcd_core::api::Status;
 use detcd_core::proto::etcdserverpb::AlarmType;
-use detcd_core::{NodeStatus, Note, Phase, Role};
+use detcd_core::{NodeStatus, Note, Phase, Role, Standing};
 
 use super::{Bucket, MemberSummary, State};
 use crate::facts::Facts;
@@ -76,6 +76,8 @@ pub(super) enum Cause {
     Replication,
     /// The others serve, but the clients of these members wait.
     Leaderless(Machines),
+    /// Likewise, until the cluster has bound their data directories.
+    Joining(Machines),
 }
 
 impl fmt::Display for Cause {
@@ -94,6 +96,7 @@ impl fmt::Display for Cause {
             Cause::Fsync(members) => write!(f, "waiting for the fsyncs of {members}"),
             Cause::Replication => f.write_str("waiting for replication"),
             Cause::Leaderless(members) => write!(f, "clients waiting for {members} to find the leader"),
+            Cause::Joining(members) => write!(f, "clients waiting for {members} to finish joining"),
         }
     }
 }
@@ -255,14 +258,22 @@ impl Cluster {
             _ if is_write && reached.count() - full.count() < quorum => Some(Cause::DiskFull(full)),
             (Some(alarm), _) if is_write || alarm == AlarmType::Corrupt => Some(Cause::Alarm(alarm)),
             (_, Some(status)) => Some(Cause::Refused(status)),
-            _ => newest.status.and_then(|it| self.commit_obstacle(&it, reached, quorum)).or_else(|| self.leaderless()),
+            _ => newest
+                .status
+                .and_then(|it| self.commit_obstacle(&it, reached, quorum))
+                .or_else(|| self.unready_members()),
         }
     }
 
-    fn leaderless(&self) -> Option<Cause> {
-        let members =
-            Machines::from_iter(self.members.keys().copied()).filter(|it| self.state(it) == State::Leaderless);
-        (members.count() > 0).then_some(Cause::Leaderless(members))
+    fn unready_members(&self) -> Option<Cause> {
+        let running = Machines::from_iter(self.members.keys().copied()).filter(|it| self.state(it) < State::Paused);
+        let leaderless = running.filter(|it| self.state(it) == State::Leaderless);
+        let joining = running.filter(|it| self.members[&it].status.is_some_and(|it| it.standing == Standing::Unbound));
+        match (leaderless.count(), joining.count()) {
+            (0, 0) => None,
+            (0, _) => Some(Cause::Joining(joining)),
+            _ => Some(Cause::Leaderless(leaderless)),
+        }
     }
 
     /// Returns what the leader's first uncommitted entry waits for, if there is one.
