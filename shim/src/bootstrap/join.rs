@@ -32,7 +32,8 @@ pub enum JoinError {
     /// The member has been started before, but its data directory is now empty.
     #[error(
         "member {0} has already been bootstrapped, but --data-dir is empty; restore its data, or remove the member \
-        and add it again, or start it with --auto-replace"
+        and add it again, or start it with --auto-replace. If no quorum has data, stop all members, and start the one \
+        that `detcd verify DIR...` names with --force-new-cluster"
     )]
     Bootstrapped(NodeId),
     /// The member at these peer URLs has started under another name.

@@ -299,8 +299,9 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         _ => (true, "decided how to start"),
     };
     let hint = matches!(rule, Rule::OtherCluster | Rule::ClusterExists).then_some(
-        "start or add the members of that cluster, or update their peer URLs; to found a new one instead, stop all \
-         members, and empty their data directories, including member/unusable",
+        "start or add the members of that cluster, or update their peer URLs; if no quorum has data, stop all \
+         members, and start the one that `detcd verify DIR...` names with --force-new-cluster; to found a new cluster \
+         instead, stop all members, and empty their data directories, including member/unusable",
     );
     let hint = hint.or((rule == Rule::NoLeader).then_some(
         "if no quorum is left, stop all members, and start the one that `detcd verify DIR...` names with \
