@@ -119,10 +119,10 @@ impl Processes {
         ]
     }
 
-    /// Runs a program with the path of the backup as its last argument. An error has what it has printed.
-    async fn run_on_backup(&self, program: &Path, arguments: Vec<String>) -> Result<(), String> {
+    /// Runs a program's subcommand on the backup. An error has what it has printed.
+    async fn run_on_backup(&self, program: &Path, subcommand: &str, flags: Vec<String>) -> Result<(), String> {
         let mut command = Command::new(program);
-        command.args(arguments).arg(self.cluster.borrow().folder().join(BACKUP));
+        command.args(subcommand.split(' ')).arg(self.cluster.borrow().folder().join(BACKUP)).args(flags);
         let output = tokio::task::spawn_blocking(move || command.output()).await.expect("it does not panic");
         match self.checked(output.map_err(|error| format!("this sequence needs {}: {error}", program.display()))) {
             Some(output) if output.status.success() => Ok(()),
@@ -202,15 +202,14 @@ impl Hosts for Processes {
     }
 
     async fn back_up(&self, host: MachineId) -> bool {
-        let arguments = ["--command-timeout=10s", "--endpoints", &self.client_url(host), "snapshot", "save"];
-        self.run_on_backup("etcdctl".as_ref(), arguments.map(String::from).into()).await.is_ok()
+        let flags = vec!["--command-timeout=10s".into(), format!("--endpoints={}", self.client_url(host))];
+        self.run_on_backup("etcdctl".as_ref(), "snapshot save", flags).await.is_ok()
     }
 
     async fn restore(&self, host: MachineId, flags: &HostFlags) -> Result<(), String> {
         let program = if self.is_detcd { &self.program } else { Path::new("etcdutl") };
         let command = if self.is_detcd { "restore" } else { "snapshot restore" };
-        let arguments = command.split(' ').map(String::from).chain(self.identity(host, flags));
-        self.run_on_backup(program, arguments.collect()).await
+        self.run_on_backup(program, command, self.identity(host, flags)).await
     }
 
     fn peer_url(&self, host: MachineId) -> String {

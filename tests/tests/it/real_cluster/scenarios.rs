@@ -36,6 +36,20 @@ fn wrapped(directory: &Path, first: &str) -> PathBuf {
 }
 
 #[test]
+fn a_sequence_restores_its_backup() {
+    let Some(etcdctl) = etcd::etcdctl("restores a backup in a sequence") else { return };
+    if etcd::lacks_linux("`detcd-sim real`") {
+        return;
+    }
+    let scenario = "nodes = 1\nserver.operator.sequence = \
+        ['start m1', 'expect m1', 'backup m1', 'stop m1', 'restore m1', 'start m1', 'expect m1']";
+    let directory = tempdir().expect("a directory");
+    let mut command = real(directory.path(), &launch::detcd(), scenario);
+    let result = result(command.env("PATH", etcdctl.parent().expect("a directory")), 0);
+    assert_eq!(result["servers"][0]["serving"], json!(["m1"]), "{result}");
+}
+
+#[test]
 fn links_and_partitions_apply_to_both_peer_protocols() {
     if etcd::lacks_linux("`detcd-sim real`") {
         return;
