@@ -27,6 +27,11 @@ pub fn is_requested() -> bool {
     IS_REQUESTED.load(Ordering::Relaxed)
 }
 
+/// Acts like the first Ctrl-C.
+pub(crate) fn request() {
+    IS_REQUESTED.store(true, Ordering::Relaxed);
+}
+
 // Former names, which keep working.
 #[doc(hidden)]
 pub use self::is_requested as has_come;

@@ -19,5 +19,6 @@ pub mod runner;
 pub mod seeds;
 pub mod signature;
 pub mod summary;
+pub(crate) mod watchdog;
 
 pub use plan::Plan;

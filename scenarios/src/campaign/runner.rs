@@ -22,6 +22,9 @@ use crate::failure::{Build, Ending, Failure};
 /// The checker name that is reported when two runs of the same seed differ.
 pub const DETERMINISM: &str = "determinism";
 
+/// The checker name that is reported for a run that does not end.
+pub const TIMEOUT: &str = "timeout";
+
 /// The outcome of one run of a campaign.
 #[derive(Clone, Debug)]
 pub struct RunOutcome {
@@ -82,6 +85,32 @@ pub fn run_seed_with(
     let ending = |detail| Ending { kind: Verdict::Safety, checker: DETERMINISM.to_string(), detail, at_ns: 0 };
     let difference = differs(&report).map(ending);
     finish_run(source, options, report, difference, began, out)
+}
+
+/// Returns the outcome of a run that was abandoned at the simulated time `at_ns`. It has no failure file, because a
+/// replay would not end either.
+pub(crate) fn timed_out(source: &Source, seed: u64, at_ns: u64, began: Instant) -> RunOutcome {
+    let detail = "the run does not end, and its simulated time stands still".to_string();
+    let ending = Ending { kind: Verdict::Liveness, checker: TIMEOUT.into(), detail, at_ns };
+    let notice = format!("{} (seed {seed}): {}", source.scenario.name, describe(&ending));
+    let row = RunResult {
+        scenario: source.scenario.name.clone(),
+        seed,
+        sim_ms: at_ns / 1_000_000,
+        wall_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+        verdict: ending.kind,
+        checker: Some(ending.checker),
+        detail: Some(ending.detail),
+        ..RunResult::default()
+    };
+    RunOutcome {
+        row,
+        shortfalls: Vec::new(),
+        marks: BTreeMap::new(),
+        states: Vec::new(),
+        measured: Measurements::default(),
+        notice: Some(notice),
+    }
 }
 
 fn finish_run(

@@ -273,9 +273,12 @@ pub struct RunArgs {
     /// Split the seeds into N shards, for example one per machine, and run only shard I (from 1 to N)
     #[arg(long, value_name = "I/N", value_parser = parse_shard, allow_hyphen_values = true)]
     pub shard: Option<Shard>,
-    /// Run each seed twice, and fail if the two runs do not produce the same events
+    /// Run each seed twice, and fail if the two runs do not produce the same events (default: one seed in fifty)
     #[arg(long)]
     pub verify_determinism: bool,
+    /// Record a run as a timeout, and go on, if its simulated time stands still for this long (default: 10m)
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    pub timeout: Option<Duration>,
     /// Print one line of JSON for each run
     #[arg(long)]
     pub json: bool,
@@ -318,6 +321,7 @@ impl Default for RunArgs {
             jobs: None,
             shard: None,
             verify_determinism: false,
+            timeout: None,
             json: false,
             out: None,
             junit: None,

@@ -1,4 +1,4 @@
-//! Shows how far the runs of `run` and `sweep` are, and stops them at Ctrl-C.
+//! Shows how far the runs of `run` and `sweep` are, and stops them at Ctrl-C or if they hang.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -12,11 +12,19 @@ use indicatif::{FormattedDuration, ProgressBar, ProgressStyle};
 
 use crate::campaign::plan::Plan;
 use crate::campaign::runner::{self, RunOutcome};
+use crate::campaign::watchdog;
 use crate::catalogue::Source;
 use crate::interrupt;
 
 /// The seconds between two progress lines of a run, if stderr is no terminal.
 const LOG_INTERVAL_S: u64 = 30;
+
+/// How long the simulated time of a run may stand still by default.
+pub(super) const TIMEOUT_DEFAULT: Duration = Duration::from_mins(10);
+
+/// Each abandoned run may keep a CPU busy, so a process starts no further runs after this many.
+const ABANDONED_MAX: u64 = 16;
+static ABANDONED: AtomicU64 = AtomicU64::new(0);
 
 /// Returns a progress bar with the elapsed time. It also shows the share of finished runs, if their total is known.
 pub(super) fn bar(plan: &Plan) -> ProgressBar {
@@ -41,29 +49,51 @@ pub(super) enum Ended {
     Interrupted(RunOutcome),
 }
 
-/// Like [`runner::run_seed`], but shows the virtual time of a long run, and stops at Ctrl-C.
-pub(super) fn run_seed(
-    source: &Source,
-    seed: u64,
-    verify: bool,
-    has_overview: bool,
-    out: &Path,
-    bar: &ProgressBar,
-) -> Ended {
+/// How a run is made.
+#[derive(Clone, Copy)]
+pub(super) struct Settings {
+    /// Whether it is repeated, to check that it is deterministic.
+    pub verifies: bool,
+    pub has_overview: bool,
+    pub timeout: Duration,
+}
+
+/// Like [`runner::run_seed`], but shows the virtual time of a long run, and stops at Ctrl-C or the timeout.
+pub(super) fn run_seed(source: &Source, seed: u64, settings: Settings, out: &Path, bar: &ProgressBar) -> Ended {
+    let Settings { verifies, has_overview, timeout } = settings;
     let progress = Arc::new(Progress {
         title: format!("{} (seed {seed})", source.scenario.name),
         bar: bar.clone(),
         began: Instant::now(),
         shown_s: AtomicU64::new(0),
+        now: AtomicU64::new(0),
         has_stopped: AtomicBool::new(false),
     });
-    let has_stopped = || progress.has_stopped.load(Relaxed);
-    let options = RunOptions { monitor: Some(progress.clone()), has_overview, ..RunOptions::default() };
-    let outcome = runner::run_seed_monitored(source, seed, verify, out, options, has_stopped);
+    let work = {
+        let source = source.clone();
+        let out = out.to_path_buf();
+        let progress = Arc::clone(&progress);
+        move || {
+            let options = RunOptions { monitor: Some(progress.clone()), has_overview, ..RunOptions::default() };
+            runner::run_seed_monitored(&source, seed, verifies, &out, options, || progress.has_stopped.load(Relaxed))
+        }
+    };
+    let outcome = watchdog::watch(timeout, || progress.now.load(Relaxed), work);
     if progress.shown_s.load(Relaxed) > 0 {
         bar.set_prefix("");
     }
-    if has_stopped() && outcome.notice.is_none() { Ended::Interrupted(outcome) } else { Ended::Finished(outcome) }
+    match outcome {
+        Some(outcome) if progress.has_stopped.load(Relaxed) && outcome.notice.is_none() => Ended::Interrupted(outcome),
+        Some(outcome) => Ended::Finished(outcome),
+        None => {
+            progress.has_stopped.store(true, Relaxed);
+            if ABANDONED.fetch_add(1, Relaxed) + 1 == ABANDONED_MAX {
+                let _ = bar.suspend(|| writeln!(io::stderr(), "stopping, because {ABANDONED_MAX} runs have timed out"));
+                interrupt::request();
+            }
+            Ended::Finished(runner::timed_out(source, seed, progress.now.load(Relaxed), progress.began))
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -73,11 +103,14 @@ struct Progress {
     began: Instant,
     /// The elapsed seconds at the last update.
     shown_s: AtomicU64,
+    /// The simulated time.
+    now: AtomicU64,
     has_stopped: AtomicBool,
 }
 
 impl Monitor for Progress {
     fn should_stop(&self, now: u64, heal_at: u64) -> bool {
+        self.now.store(now, Relaxed);
         let elapsed_s = self.began.elapsed().as_secs();
         if self.shown_s.swap(elapsed_s, Relaxed) != elapsed_s {
             let [now, end] = [now, heal_at.max(now)].map(|ns| FormattedDuration(Duration::from_nanos(ns)));
@@ -88,8 +121,7 @@ impl Monitor for Progress {
                 let _ = writeln!(io::stderr(), "{text}");
             }
         }
-        let should_stop = interrupt::is_requested();
-        self.has_stopped.store(should_stop, Relaxed);
-        should_stop
+        self.has_stopped.fetch_or(interrupt::is_requested(), Relaxed);
+        self.has_stopped.load(Relaxed)
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use detcd_sim::prng::{below, nth};
 use detcd_sim::scenario::Mix;
 use indicatif::ProgressBar;
 
@@ -123,8 +124,11 @@ fn execute(
         }
     }
     let has_overview = args.html.is_some() || reporter.is_single && !args.json;
+    let is_single = reporter.is_single;
+    let timeout = args.timeout.unwrap_or(progress::TIMEOUT_DEFAULT);
     let make = |index: usize, seed| {
-        progress::run_seed(&sources[index], seed, args.verify_determinism, has_overview, out, &bar)
+        let verifies = args.verify_determinism || !is_single && is_repeated(seed);
+        progress::run_seed(&sources[index], seed, progress::Settings { verifies, has_overview, timeout }, out, &bar)
     };
     plan.execute(make, |ended| match ended {
         Ended::Finished(outcome) => reporter.add(&outcome),
@@ -133,6 +137,11 @@ fn execute(
     let status = reporter.finish(args)?;
     reporter.write_html(args, sources, out)?;
     Ok(status)
+}
+
+/// Selects one seed in fifty, evenly in every shard.
+fn is_repeated(seed: u64) -> bool {
+    below(nth(seed, 0), 50) == 0
 }
 
 /// Loads the scenarios. When a campaign is resumed, checks that they are the ones it was started with.

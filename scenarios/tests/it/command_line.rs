@@ -150,6 +150,20 @@ fn the_same_seeds_give_the_same_rows_whatever_runs_at_once() {
 }
 
 #[test]
+fn runs_that_time_out_keep_their_places_in_a_campaign_that_resumes() {
+    let (folder, _) = folder_with("brief.toml", BRIEF);
+    // Planning ten minutes outlasts this timeout.
+    let line = "run brief.toml --set phases.faults=10m --timeout 1ms --seeds 3..6 --campaign c --json";
+    let args = Vec::from_iter(line.split(' '));
+    let output = detcd_sim(folder.path(), &args);
+    let results = Vec::from_iter(rows(&output).into_iter().map(|row| (row.seed, row.checker)));
+    assert_eq!(results, [3, 4, 5].map(|seed| (seed, Some("timeout".to_string()))));
+    assert_eq!(output.status.code(), Some(2));
+    let resumed = detcd_sim(folder.path(), &args);
+    assert_eq!((rows(&resumed).len(), resumed.status.code()), (0, Some(2)));
+}
+
+#[test]
 fn determinism_is_verified_and_nothing_is_left_behind() {
     let (folder, _) = folder_with("brief.toml", BRIEF);
     let output = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..2", "--verify-determinism"]);

@@ -89,9 +89,9 @@ fn run(args: &SweepArgs, axis: &Axis, variants: &mut [Variant], page: &mut Page)
     interrupt::catch();
     // Each variant has its own directory, because their failure files would have the same names.
     let out = |index: usize| args.out.join(format!("variant-{}", index + 1));
-    let run = |index: usize, seed| {
-        (index, progress::run_seed(&sources[index], seed, false, args.html.is_some(), &out(index), &bar))
-    };
+    let settings =
+        progress::Settings { verifies: false, has_overview: args.html.is_some(), timeout: progress::TIMEOUT_DEFAULT };
+    let run = |index: usize, seed| (index, progress::run_seed(&sources[index], seed, settings, &out(index), &bar));
     plan.execute(run, |(index, ended)| {
         if index == 0 {
             of_seed.clear();
