@@ -8,7 +8,7 @@ use crate::subjects::{Subject, named_in};
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 64] = [
+const INVARIANTS: [(&str, &str); 65] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -34,6 +34,7 @@ const INVARIANTS: [(&str, &str); 64] = [
     ("hashes", "All members report the same hash for the same history."),
     ("kernel", "The simulation terminates."),
     ("leaks", "When all clients are gone, a member has no task, socket, call or watcher left for them."),
+    ("latency", "Without faults, most requests take no longer than their messages and fsyncs explain."),
     ("leases", "A lease lasts for its TTL after each acknowledged renewal, then expires and its keys are deleted."),
     ("links", "A member connects to every peer that it can reach, and receives only frames that were sent to it."),
     ("lives", "Reads are monotonic across restarts: a restarted member never serves older state than before."),

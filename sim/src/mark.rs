@@ -85,6 +85,8 @@ detcd_core::marks! {
         ArchiveObjectExpired = "archive: an object expired",
         /// The object store lost an object.
         ArchiveObjectLost = "archive: an object was lost",
+        /// A member has read an object that the store has damaged.
+        ArchiveDamageRead = "archive: a damaged object was read",
         /// An audit found that the chain from the newest base is broken.
         ArchiveBroken = "archive: a break was found",
         /// An audit found that the member's keys do not open the archive.

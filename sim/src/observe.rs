@@ -16,7 +16,8 @@ use detcd_core::{DiskAction, Instant, MemoryUse, NodeConfig, NodeStatus, Note, S
 pub use self::frame::{PeerFrame, RaftHeader};
 #[doc(hidden)]
 pub use self::kernel::{
-    ArchiveChange, Conditions, ExecutedRead, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey, Task,
+    ArchiveChange, Conditions, Delay, ExecutedRead, HostState, KernelEvent, Pending, StepInput, StepOutput, Survey,
+    Task,
 };
 use crate::disk::{Disk, WalRecord};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, WatcherId};

@@ -104,6 +104,11 @@ impl Plan {
         self.faults.iter().chain(&self.script.faults)
     }
 
+    /// Returns whether only the workload happens to the members.
+    pub(crate) fn is_undisturbed(&self) -> bool {
+        self.faults.is_empty() && self.script.steps.is_empty() && self.members.is_none()
+    }
+
     /// Returns the members' configurations and those that steps give them.
     pub(crate) fn all_configs(&self) -> impl Iterator<Item = &NodeConfig> {
         self.nodes.iter().chain(&self.script.configs)

@@ -111,13 +111,14 @@ impl PlantedBug {
         self.expect.is_empty() || self.expect.iter().any(|expected| expected == checker)
     }
 
-    /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug. A bug that only the
-    /// checker `archive` catches gets that scenario, because few runs of `swarm` have an archive.
+    /// Returns those of [`SCENARIOS`] that have a checker that is expected to catch this bug. A bug that only
+    /// `archive` or `latency` catches gets a scenario of its own, because few runs of `swarm` have these checkers.
     pub fn scenarios(&self) -> &'static [&'static str] {
-        if self.expect == ["archive"] {
-            return &["archive"];
+        match &self.expect[..] {
+            [only] if only == "archive" => &["archive"],
+            [only] if only == "latency" => &["calm"],
+            _ => self.scenarios_of(&SCENARIOS, &[&[drills::NAME]]),
         }
-        self.scenarios_of(&SCENARIOS, &[&[drills::NAME]])
     }
 
     /// Returns those of [`SERVER_SCENARIOS`] that have a checker that is expected to catch this bug.

@@ -68,6 +68,8 @@ pub struct SimulationConfig {
     pub(super) quota_bytes_min: Option<i64>,
     /// See [`CheckConfig::is_simulated`].
     pub(super) is_core_level: bool,
+    /// Whether the run has no faults, steps or membership changes, and no knob makes few requests queue.
+    pub(super) is_unhindered: bool,
     /// The longest time that a write and its fsync take on a disk without faults.
     pub(super) durable_within: Nanos,
     /// The longest usual latency of a peer message on a link without faults, and the longest tail latency.
@@ -176,6 +178,7 @@ pub fn check_config(plan: &Plan) -> CheckConfig {
             quota_bytes: plan.workload.quota_bytes,
             quota_bytes_min: quotas.min().filter(|_| plan.has_quota() || plan.has_low_memory()),
             is_core_level: true,
+            is_unhindered: plan.is_undisturbed() && plan.nodes.iter().all(super::latency::has_wide_windows),
             durable_within: plan.disk.access_ns + plan.disk.sync_ns + plan.disk.tail_ns,
             delivered_within: plan.topology.max_between(|odds| odds.delay_min_ns + odds.delay_spread_ns),
             tail_latency: plan.topology.max_between(|odds| odds.tail_ns),

@@ -149,6 +149,9 @@ excuses! {
     Excuses ArchiveNotAudited = "archive: not audited yet",
     /// In a history that a clone has written to, only shared revisions and new reports are restored.
     Skips ArchiveOfClone = "archive: clone",
+    /// Latencies are not judged behind 16 pending requests or one of over 16 KiB, or once a message was lost or a
+    /// member has stopped.
+    Skips LatencyNotJudged = "latency: overload or loss",
 
     /// A request may time out after a fault of the process, clock or disk of its member, the leader, or too many
     /// voters.

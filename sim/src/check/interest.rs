@@ -50,6 +50,9 @@ pub enum Kind {
     /// The commit index of the cluster advances.
     #[doc(hidden)]
     Commit,
+    /// The network or a disk draws a delay.
+    #[doc(hidden)]
+    Delay,
     /// Anything else that only the simulation kernel can observe.
     #[doc(hidden)]
     Kernel,
@@ -78,6 +81,7 @@ impl Kind {
         Kind::Call,
         Kind::KernelStep,
         Kind::Commit,
+        Kind::Delay,
         Kind::Kernel,
     ];
 
@@ -120,6 +124,7 @@ impl Kind {
                 Kind::KernelStep
             }
             Observation::Kernel(KernelEvent::Committed { .. }) => Kind::Commit,
+            Observation::Kernel(KernelEvent::Delayed(..)) => Kind::Delay,
             Observation::Kernel(_) => Kind::Kernel,
             Observation::Opened { .. }
             | Observation::Crashed { .. }
@@ -180,6 +185,8 @@ impl Interest {
     pub(super) const KERNEL_STEPS: Interest = Interest::in_kinds(&[Kind::KernelStep]);
     /// The advances of the cluster's commit index.
     pub(super) const COMMITS: Interest = Interest::in_kinds(&[Kind::Commit]);
+    /// The delays of the network and the disks.
+    pub(super) const DELAYS: Interest = Interest::in_kinds(&[Kind::Delay]);
     /// The other observations of the simulation kernel.
     pub(super) const KERNEL: Interest = Interest::in_kinds(&[Kind::Kernel]);
     /// All observations.

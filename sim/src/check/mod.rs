@@ -43,6 +43,7 @@ mod generated;
 #[doc(hidden)]
 pub mod hashes;
 mod interest;
+mod latency;
 #[doc(hidden)]
 pub mod leases;
 mod lineage;
@@ -201,6 +202,7 @@ pub fn all(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
     all.extend(others);
     all.extend(permissions::Permissions::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all.push(Box::new(work::Work::new(config)));
+    all.extend(latency::Latency::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     all.extend(archive::Archived::new(config).map(|checker| Box::new(checker) as Box<dyn Checker>));
     if config.has_drills {
         all.push(Box::new(drills::Drills::default()));
@@ -222,7 +224,7 @@ pub(crate) fn essential(config: &CheckConfig) -> Vec<Box<dyn Checker>> {
 #[doc(hidden)]
 pub fn names() -> Vec<&'static str> {
     let all = all(&CheckConfig { token_ttl: Some(1), has_drills: true, ..CheckConfig::new(1) });
-    all.iter().map(|checker| checker.name()).chain([requests::TIMERS, archive::NAME]).collect()
+    all.iter().map(|checker| checker.name()).chain([requests::TIMERS, archive::NAME, latency::NAME]).collect()
 }
 
 /// The kind of property that was violated.

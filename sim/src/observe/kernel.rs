@@ -75,6 +75,8 @@ pub enum KernelEvent<'a> {
     },
     /// A snapshot chunk waits for bandwidth until this time, and the leader has no quorum without its receiver.
     SnapshotQueued(Nanos),
+    /// The network or a disk has drawn this delay, which begins now. Only a run without faults reports it.
+    Delayed(Delay, Nanos),
     /// The network has lost a peer message at random.
     MessageLost,
     /// A peer message waits for bandwidth until this time.
@@ -85,6 +87,17 @@ pub enum KernelEvent<'a> {
     Surveyed(&'a Survey<'a>),
     /// The contents of the object store, and the reason why they are shown.
     Archive(&'a BTreeMap<String, Bytes>, ArchiveChange<'a>),
+}
+
+/// What takes time in a simulation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delay {
+    /// A peer message, including its wait for bandwidth.
+    Message,
+    /// A disk operation other than an fsync.
+    Write,
+    /// An fsync.
+    Fsync,
 }
 
 /// An event of continuous backup.
@@ -105,6 +118,12 @@ pub enum ArchiveChange<'a> {
     Stored(&'a str),
     /// This object was deleted.
     Deleted(&'a str),
+    /// From now on the store serves these bytes for this object. It is still shown intact.
+    Damaged(&'a str, &'a Bytes),
+    /// The store has served this object to a member.
+    Served(MachineId, &'a str),
+    /// A member reports, as in its metrics, that it has read what restores this point.
+    Verified(MachineId, History, Point),
     /// A clone, which shares the revisions up to this one, is writing to this history.
     Cloned(History, detcd_core::types::Revision),
     /// A member reports, as in its metrics, that a point can be restored.

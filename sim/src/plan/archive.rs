@@ -25,6 +25,7 @@ pub struct ArchivePlan {
     pub(crate) page_names: usize,
     pub(crate) denies_gets: bool,
     pub(crate) losses_per_minute: u64,
+    pub(crate) damages_per_minute: u64,
     pub(crate) clones_per_minute: u64,
     clock_jump_permille: u64,
     clock_draw: u64,
@@ -51,6 +52,7 @@ impl ArchivePlan {
             page_names: usize::try_from(pick(12, spec.page_names)).expect("it is bounded"),
             denies_gets: permille(draw(13), 400),
             losses_per_minute: pick(14, spec.losses_per_minute),
+            damages_per_minute: pick(18, spec.damages_per_minute),
             clones_per_minute: pick(15, spec.clones_per_minute),
             clock_jump_permille: pick(16, spec.clock_jump_permille),
             clock_draw: draw(17),
@@ -83,6 +85,7 @@ pub(super) fn of_swarm(prng: Prng) -> Option<ArchiveSpec> {
         page_names: sometimes(1, Span::new(2, 20), usual.page_names),
         clock_jump_permille: sometimes(2, Span::new(300, 1_000), usual.clock_jump_permille),
         losses_per_minute: sometimes(3, Span::new(4, 20), usual.losses_per_minute),
+        damages_per_minute: sometimes(6, Span::new(2, 10), usual.damages_per_minute),
         clones_per_minute: sometimes(4, Span::new(1, 4), usual.clones_per_minute),
         // An outage of six times the lag makes a member abandon its base.
         max_lag_ms: sometimes(5, Span::new(400, 900), usual.max_lag_ms),

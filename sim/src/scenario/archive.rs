@@ -31,6 +31,8 @@ section! {
         clock_jump_permille: Span = Span::fixed(0), 0..=1_000;
         /// How many recent objects the store loses in a minute.
         losses_per_minute: Span = Span::fixed(0), 0..=60;
+        /// How many recent objects the store damages in a minute: it flips a bit, truncates one, or serves another.
+        damages_per_minute: Span = Span::fixed(0), 0..=60;
         /// How many clones of the cluster start to write to the store in a minute. The operator follows the manual.
         clones_per_minute: Span = Span::fixed(0), 0..=60;
     }

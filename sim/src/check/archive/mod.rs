@@ -10,13 +10,16 @@
 //! * A member uploads nothing that was archived before it started, and with a key no plaintext. None takes its own
 //!   cluster's objects for foreign.
 //! * An encrypted archive stays so until encryption is turned off.
+//! * A restore never uses a damaged object, does without it if it can, and otherwise names it.
+//! * What a member reports as read through restores, despite the damage that it was served or that is older.
 //!
-//! All rules but the first are checked on a copy of the store that loses nothing. Listings and restores are sampled, so
-//! that their cost stays proportional to what was archived.
+//! All rules but the first are checked on a copy of the store that loses nothing, and only the last two with damage.
+//! Listings and restores are sampled, so that their cost stays proportional to what was archived.
 
 // `archive` requires: 7 An archive restores every revision
 // `archive` forbids: 7 An archive restores every revision
 
+mod damage;
 mod listings;
 mod names;
 mod restores;
@@ -74,6 +77,11 @@ struct Process {
     /// The keys that it has had, and whether it has made a report since its start or the last damage.
     keys: BTreeSet<u64>,
     has_reported: bool,
+    /// When it has last reported a read-through. The next began after that.
+    verified_at: Nanos,
+    /// The objects that it has been served since, and whether each was damaged the first time. A member may fetch one
+    /// again only to see whether the store works.
+    served: BTreeMap<String, bool>,
 }
 
 /// What is expected of one history.
@@ -101,6 +109,8 @@ pub(super) struct Archived {
     kept_keys: BTreeMap<MachineId, BTreeSet<u64>>,
     histories: BTreeMap<History, Expected>,
     lossless: Store,
+    /// What is served for the damaged objects, and since when.
+    damaged: BTreeMap<String, (Nanos, Bytes)>,
     stored_at: BTreeMap<String, Nanos>,
     /// The steps in which the uploader of each segment has applied its entries.
     uploads: BTreeMap<Bytes, Vec<Step>>,
@@ -120,6 +130,7 @@ impl Archived {
             kept_keys: BTreeMap::new(),
             histories: BTreeMap::new(),
             lossless: Store::new(),
+            damaged: BTreeMap::new(),
             stored_at: BTreeMap::new(),
             uploads: BTreeMap::new(),
             has_had_plaintext: false,
@@ -176,6 +187,7 @@ impl Archived {
             ArchiveChange::Sent { machine, name, body, .. } => return self.sent(machine, name, body, objects),
             ArchiveChange::Stored(name) => {
                 self.lossless.insert(name.into(), objects[name].clone());
+                self.damaged.remove(name);
                 self.stored_at.insert(name.into(), now);
                 self.has_had_plaintext |= is_plaintext(name, &objects[name]);
                 self.history_of(name)?
@@ -183,6 +195,19 @@ impl Archived {
             ArchiveChange::Deleted(name) => {
                 self.deleted(name, objects);
                 self.history_of(name)?
+            }
+            ArchiveChange::Damaged(name, body) => {
+                let since = self.damaged.get(name).map_or(now, |(since, _)| *since);
+                self.damaged.insert(name.into(), (since, body.clone()));
+                return self.check_damaged_restore(name, body);
+            }
+            ArchiveChange::Served(machine, name) => {
+                let served = &mut self.processes.entry(machine).or_default().served;
+                served.entry(name.into()).or_insert(self.damaged.contains_key(name));
+                return Ok(());
+            }
+            ArchiveChange::Verified(machine, history, point) => {
+                return self.check_read_through(now, machine, history, point.revision);
             }
             ArchiveChange::Cloned(history, revision) => {
                 let forked_at = self.histories.entry(history).or_default().forked_at.get_or_insert(revision);
@@ -266,6 +291,7 @@ impl Archived {
     /// Deletes an object from the copy, and the lost bases that would have been deleted before it.
     fn deleted(&mut self, name: &str, objects: &Store) {
         self.lossless.remove(name);
+        self.damaged.remove(name);
         let index = Object::parse(name).map(|object| object.index());
         self.lossless.retain(|other, _| {
             objects.contains_key(other)

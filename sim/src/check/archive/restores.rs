@@ -24,7 +24,11 @@ use crate::prng::{below, nth};
 /// How many restores to a time are repeated after each restart.
 const REPEATS: usize = 2;
 
-fn open(objects: &Store, history: History, keys: impl IntoIterator<Item = u64>) -> Result<Archive<'_>, String> {
+pub(super) fn open(
+    objects: &Store,
+    history: History,
+    keys: impl IntoIterator<Item = u64>,
+) -> Result<Archive<'_>, String> {
     let previous = keys.into_iter().map(|number| MasterKey::new(&key_bytes(number))).collect();
     Archive::open(objects, history, &Keyring { previous, ..Keyring::default() })
 }
@@ -139,7 +143,7 @@ impl Archived {
         Ok(())
     }
 
-    fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), Finding> {
+    pub(super) fn check_revision(&self, archive: &mut Archive<'_>, revision: Revision) -> Result<(), Finding> {
         match archive.restore(Target::Revision(revision)) {
             Ok(view) if view.revision() == revision => self.check_state(&view),
             Ok(view) => Err(finding!("revision {revision} is restored as revision {}", view.revision())

@@ -1,5 +1,7 @@
-//! What happens to an archive from outside: lost objects, a clone of the cluster, and the operator's remedy for that.
+//! What happens to an archive from outside: lost and damaged objects, a clone of the cluster, and the
+//! operator's remedy for that.
 
+use bytes::Bytes;
 use detcd_core::archive::{Archiver, Backlog, MemberState, Request};
 use detcd_core::encryption::Entropy;
 use detcd_core::log::{Entry, EntryKind};
@@ -38,7 +40,8 @@ pub(super) struct ClonedCluster {
 impl World<'_> {
     /// Schedules the next tick, if the run has accidents.
     pub(in crate::world) fn schedule_archive_tick(&mut self) {
-        if self.run.plan.archive.is_some_and(|plan| plan.losses_per_minute + plan.clones_per_minute > 0) {
+        let accidents = |plan: ArchivePlan| plan.losses_per_minute + plan.damages_per_minute + plan.clones_per_minute;
+        if self.run.plan.archive.map_or(0, accidents) > 0 {
             self.run.after(TICK_NS, Event::ArchiveTick);
         }
     }
@@ -53,6 +56,9 @@ impl World<'_> {
         if happens(0, plan.losses_per_minute) {
             self.lose_object(nth(draw, 1));
         }
+        if happens(5, plan.damages_per_minute) {
+            self.damage_object(nth(draw, 6));
+        }
         let clone = self.archiving.clone.take().filter(|clone| has_faults && now < clone.ends_at);
         if let Some(mut clone) =
             clone.or_else(|| happens(2, plan.clones_per_minute).then(|| self.clone_member(nth(draw, 3)))?)
@@ -65,13 +71,42 @@ impl World<'_> {
         self.schedule_archive_tick();
     }
 
-    /// Removes one of the newest segments, parts or bases.
-    fn lose_object(&mut self, draw: u64) {
-        let objects = &mut self.archiving.store.objects;
+    /// Draws one of the newest segments, parts or bases.
+    fn recent_object(&self, draw: u64) -> Option<String> {
         let dir = ["/log/0", "/log/0", "/parts/", "/bases/"][below(draw, 4) as usize];
-        let mut names = objects.keys().rev().filter(|name| name.contains(dir));
-        let Some(name) = names.nth(below(nth(draw, 0), 3) as usize).cloned() else { return };
-        objects.remove(&name);
+        let mut names = self.archiving.store.objects.keys().rev().filter(|name| name.contains(dir));
+        names.nth(below(nth(draw, 0), 3) as usize).cloned()
+    }
+
+    fn damage_object(&mut self, draw: u64) {
+        let Some(name) = self.recent_object(draw) else { return };
+        let objects = &self.archiving.store.objects;
+        let mut body = objects[&name].to_vec();
+        let at = below(nth(draw, 1), body.len() as u64) as usize;
+        let how = match self.recent_object(nth(draw, 2)) {
+            Some(other) if other != name && below(nth(draw, 3), 4) == 0 => {
+                body = objects[&other].to_vec();
+                format!("serves {other} as")
+            }
+            _ if below(nth(draw, 4), 3) == 0 => {
+                body.truncate(at);
+                "truncates".into()
+            }
+            _ => {
+                body[at] ^= 1 << below(nth(draw, 5), 8);
+                "flips a bit of".into()
+            }
+        };
+        let body = Bytes::from(body);
+        self.run.record.say(|| format!("the archive {how} {name}"));
+        self.show_archive(ArchiveChange::Damaged(&name, &body));
+        self.archiving.store.damaged.insert(name, body);
+    }
+
+    fn lose_object(&mut self, draw: u64) {
+        let Some(name) = self.recent_object(draw) else { return };
+        self.archiving.store.objects.remove(&name);
+        self.archiving.store.damaged.remove(&name);
         self.run.record.say(|| format!("the archive loses {name}"));
         self.run.mark(Mark::ArchiveObjectLost);
         self.surprise_archivers();

@@ -152,6 +152,13 @@ impl World<'_> {
                 member.wanted_keys.extend((1..=KEYS).find(|number| MasterKey::new(&key_bytes(*number)).id() == id));
                 self.run.mark(Mark::ArchiveWrongKey);
             }
+            ArchiverEvent::Verified => {
+                if let Some((history, point)) = member.archiver.history().zip(member.archiver.restorable())
+                    && member.archiver.health().is_restorable()
+                {
+                    self.show_archive(ArchiveChange::Verified(machine, history, point));
+                }
+            }
             ArchiverEvent::DemandMet(base) => {
                 member.demand.take_if(|index| *index <= base.index);
                 self.run.mark(Mark::ArchiveDemandMet);
@@ -189,6 +196,15 @@ impl World<'_> {
     pub(super) fn serve_archiver(&mut self, machine: MachineId, reply_to: Option<u32>, request: Request) {
         self.run.begin(tag::ARCHIVE, Some(machine));
         let begins_audit = matches!(&request, Request::List { after, .. } if after.ends_with("/bases"));
+        if let Request::Get { name } = &request
+            && reply_to == Some(self.cluster[machine].process.boot)
+            && !self.archive_plan().denies_gets
+        {
+            if self.archiving.store.damaged.contains_key(name) {
+                self.run.mark(Mark::ArchiveDamageRead);
+            }
+            self.show_archive(ArchiveChange::Served(machine, name));
+        }
         let reply = match request {
             Request::CatchUp => {
                 (self.cluster[machine].process.status.applied >= self.cluster.commit).then_some(Reply::Done)

@@ -15,6 +15,8 @@ use crate::world::World;
 #[derive(Default)]
 pub(super) struct Store {
     pub objects: BTreeMap<String, Bytes>,
+    /// What is served in place of some of them.
+    pub damaged: BTreeMap<String, Bytes>,
     modified_ms: BTreeMap<String, u64>,
 }
 
@@ -22,7 +24,7 @@ impl World<'_> {
     /// Executes a request to the store. Returns `None` if it is denied, or is one to the cluster.
     pub(super) fn execute_in_store(&mut self, request: Request) -> Option<Reply> {
         let plan = self.archive_plan();
-        let Store { objects, modified_ms } = &mut self.archiving.store;
+        let Store { objects, damaged, modified_ms } = &mut self.archiving.store;
         Some(match request {
             Request::ListHistories => Reply::Histories(objects.histories()),
             Request::List { dir, after } => {
@@ -32,11 +34,14 @@ impl World<'_> {
                 let objects = listed.by_ref().take(plan.page_names).collect();
                 Reply::Page(Page { objects, has_more: listed.next().is_some() })
             }
-            Request::Get { name } if !plan.denies_gets => Reply::Object(objects.get(&name).cloned().ok_or(MISSING)),
+            Request::Get { name } if !plan.denies_gets => {
+                Reply::Object(damaged.get(&name).or(objects.get(&name)).cloned().ok_or(MISSING))
+            }
             Request::Put { name, body } => {
                 self.run.record.say(|| format!("stores {name} in the archive"));
                 self.run.record.bytes(name.as_bytes());
                 objects.insert(name.clone(), body);
+                damaged.remove(&name);
                 modified_ms.insert(name.clone(), ArchivePlan::true_unix_ms(self.run.now()));
                 self.show_archive(ArchiveChange::Stored(&name));
                 Reply::Done
@@ -46,6 +51,7 @@ impl World<'_> {
                 self.run.record.bytes(name.as_bytes());
                 self.run.mark(Mark::ArchiveObjectExpired);
                 objects.remove(&name);
+                damaged.remove(&name);
                 modified_ms.remove(&name);
                 self.show_archive(ArchiveChange::Deleted(&name));
                 Reply::Done

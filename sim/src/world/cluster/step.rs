@@ -14,7 +14,9 @@ use crate::disk::{Durable, WalReader};
 use crate::facts::Io;
 use crate::machine::MachineId;
 use crate::mark::Mark;
-use crate::observe::{IoEvent, KernelEvent, Notes, Observation, PeerFrame, StepEnd, StepInput, StepOutput, Task};
+use crate::observe::{
+    Delay, IoEvent, KernelEvent, Notes, Observation, PeerFrame, StepEnd, StepInput, StepOutput, Task,
+};
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
 use crate::tag;
@@ -25,6 +27,12 @@ use crate::world::run::Run;
 impl Run<'_> {
     pub(super) fn observe_io(&mut self, machine: MachineId, event: IoEvent<'_>) {
         self.observe(Observation::Io { machine, event });
+    }
+
+    fn report_delay(&mut self, delay: Delay, ns: u64) {
+        if self.plan.is_undisturbed() {
+            self.report(KernelEvent::Delayed(delay, ns));
+        }
     }
 
     /// Shows the checkers an input that comes from a peer or a client. `frame` is its decoded frame.
@@ -272,6 +280,7 @@ impl World<'_> {
             self.run.record.say(|| "which is lost".into());
             return;
         }
+        self.run.report_delay(Delay::Message, sent_at + fate.delay_ns - self.run.now());
         let departure = self.cluster.departure(from, sent_at, fate.delay_ns);
         if fate.doubled {
             let echo_ns = fate.delay_ns + self.cluster.network.echo_delay_ns(from, to, self.run.now(), fate);
@@ -315,7 +324,9 @@ impl World<'_> {
         }
         let host = &mut self.cluster[machine];
         self.run.observe_io(machine, IoEvent::DiskIssued { op, action: &action, disk: &host.drive.disk });
+        let is_fsync = matches!(action, DiskAction::Sync { .. } | DiskAction::SyncDir { .. });
         let (done, takes_ns) = host.drive.issue(machine, action, self.run.now(), &self.run.plan.disk, self.run.prng);
+        self.run.report_delay(if is_fsync { Delay::Fsync } else { Delay::Write }, takes_ns);
         let boot = host.process.boot;
         let event = Event::DiskDone { machine, boot, op, reply: done.reply, durable: done.durable };
         self.run.after(takes_ns, event);

@@ -1,0 +1,201 @@
+//! The `latency` checker: without faults, a request takes no longer than its messages and fsyncs explain.
+//!
+//! The budget of a put or a linearizable read is its longest usual chain of delays. Each counts with the longest value
+//! that the network or any disk has drawn while the request was pending. Single requests may exceed that, for example
+//! while the WAL starts a segment, so the rule is about the majority of consecutive ones.
+
+// `latency` requires: 1 Duration of a write or a linearizable read
+
+use std::collections::VecDeque;
+
+use detcd_core::NodeConfig;
+use detcd_core::api::Request;
+use detcd_core::types::CallId;
+use prost::Message as _;
+
+use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
+use crate::history::{MS, Nanos};
+use crate::machine::MachineId;
+use crate::observe::{Delay, IoEvent, KernelEvent, Observation, Observed};
+
+pub(super) const NAME: &str = "latency";
+
+/// To the leader and back, the round in flight, and the request's own round.
+const MESSAGES: u64 = 6;
+/// The WAL write in flight, and the request's own.
+const FSYNCS: u64 = 2;
+/// How many consecutive requests of a kind are judged together.
+const WINDOW: u32 = 50;
+/// A request that arrives behind this many may wait for flow control.
+const PENDING_MAX: usize = 16;
+/// So may one behind a larger request than this.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+
+const KINDS: [&str; 2] = ["puts", "linearizable reads"];
+
+/// Returns whether a member sends and writes all pending requests at once.
+pub(super) fn has_wide_windows(config: &NodeConfig) -> bool {
+    config.appends_in_flight_max.min(config.forwards_in_flight_max) >= PENDING_MAX
+        && config.wal_write_bytes_max >= PENDING_MAX * REQUEST_BYTES_MAX
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    machine: MachineId,
+    call: CallId,
+    arrived_at: Nanos,
+    /// Its position in [`KINDS`].
+    kind: usize,
+}
+
+/// Delays with their ends. One that is no longer and ends no later than its successor is dropped.
+#[derive(Debug, Default)]
+struct Longest(VecDeque<(Nanos, Nanos)>);
+
+impl Longest {
+    fn add(&mut self, now: Nanos, ns: Nanos, needed_from: Nanos) {
+        while self.0.pop_front_if(|(end, _)| *end < needed_from).is_some() {}
+        while self.0.pop_back_if(|(end, other)| *end <= now + ns && *other <= ns).is_some() {}
+        self.0.push_back((now + ns, ns));
+    }
+
+    fn since(&self, at: Nanos) -> Nanos {
+        self.0.iter().filter(|(end, _)| *end >= at).map(|(_, ns)| *ns).max().unwrap_or(0)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    requests: u32,
+    slow: u32,
+}
+
+/// Compares the latencies at the members with the delays that were drawn.
+#[derive(Debug, Default)]
+pub(super) struct Latency {
+    /// The judged requests, oldest first.
+    pending: Vec<Pending>,
+    /// By [`Delay`].
+    delays: [Longest; 3],
+    windows: [Window; 2],
+    /// Whether a message was lost, or a member has stopped.
+    is_disturbed: bool,
+    excuses: Excuses,
+}
+
+impl Latency {
+    /// Returns `None` for a run with faults or narrow windows.
+    pub(super) fn new(config: &CheckConfig) -> Option<Latency> {
+        config.simulation.is_unhindered.then(Latency::default)
+    }
+
+    fn called(&mut self, now: Nanos, machine: MachineId, call: CallId, request: &Request) {
+        let (kind, bytes) = match request {
+            Request::Put(put) => (Some(0), put.encoded_len()),
+            Request::Range(range) if !range.serializable => (Some(1), 0),
+            Request::Txn(txn) => (None, txn.encoded_len()),
+            _ => return,
+        };
+        if self.is_disturbed || self.pending.len() == PENDING_MAX || bytes > REQUEST_BYTES_MAX {
+            self.excuses.count(Excuse::LatencyNotJudged);
+            self.pending.clear();
+            self.windows = Default::default();
+        } else if let Some(kind) = kind {
+            self.pending.push(Pending { machine, call, arrived_at: now, kind });
+        }
+    }
+
+    fn take(&mut self, machine: MachineId, call: CallId) -> Option<Pending> {
+        let place = self.pending.iter().position(|it| it.machine == machine && it.call == call)?;
+        Some(self.pending.remove(place))
+    }
+
+    fn answered(&mut self, now: Nanos, request: Pending) -> Result<(), Finding> {
+        let longest = |delay: Delay| self.delays[delay as usize].since(request.arrived_at);
+        let budget_ns = MESSAGES * longest(Delay::Message) + FSYNCS * (longest(Delay::Write) + longest(Delay::Fsync));
+        let took_ns = now - request.arrived_at;
+        let window = &mut self.windows[request.kind];
+        window.requests += 1;
+        window.slow += u32::from(took_ns > budget_ns);
+        if window.slow > WINDOW / 2 {
+            let Window { requests, slow } = std::mem::take(window);
+            let [took, budget] = [took_ns, budget_ns].map(|ns| format!("{}.{} ms", ns / MS, ns % MS * 10 / MS));
+            return Err(finding!("{slow} of {requests} {} were slow, and the last took {took}", KINDS[request.kind])
+                .although(Source::Frames, format!("its messages and fsyncs explain at most {budget}"))
+                .about(request.machine));
+        }
+        if window.requests == WINDOW {
+            *window = Window::default();
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Latency {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn interest(&self) -> Interest {
+        Interest::CALLS.and(Interest::DELAYS).and(Interest::FATES).and(Interest::KERNEL)
+    }
+
+    fn excuses(&self) -> Option<&Excuses> {
+        Some(&self.excuses)
+    }
+
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        match seen.what {
+            Observation::Kernel(KernelEvent::Delayed(delay, ns)) => {
+                let needed_from = self.pending.first().map_or(seen.at, |oldest| oldest.arrived_at);
+                self.delays[delay as usize].add(seen.at, ns, needed_from);
+            }
+            Observation::Kernel(KernelEvent::MessageLost) | Observation::Crashed { .. } => self.is_disturbed = true,
+            Observation::Io { machine, event: IoEvent::Called { call, request, .. } } => {
+                self.called(seen.at, machine, call, request);
+            }
+            Observation::Io { machine, event: IoEvent::Answered { call, error: None } } => {
+                if let Some(request) = self.take(machine, call) {
+                    return self.answered(seen.at, request).map_err(|finding| finding.liveness(NAME, seen.at));
+                }
+            }
+            Observation::Io { machine, event: IoEvent::Answered { call, .. } | IoEvent::Canceled(call) } => {
+                self.take(machine, call);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::observations::judge;
+    use crate::machine::M1;
+
+    /// Each put meets a message of 1 ms and an fsync of 2 ms. Of each ten, `slow` take `slow_ms`.
+    fn violation(slow: u64, slow_ms: u64, loses_message: bool) -> Option<String> {
+        let verdict = judge(Latency::default(), |run| {
+            if loses_message {
+                run.kernel(KernelEvent::MessageLost);
+            }
+            for number in 0..100 {
+                run.at_ms(100 * number).call(M1, &Request::Put(Default::default()));
+                run.kernel(KernelEvent::Delayed(Delay::Message, MS)).kernel(KernelEvent::Delayed(Delay::Fsync, 2 * MS));
+                run.at_ms(100 * number + if number % 10 < slow { slow_ms } else { 4 }).answer(M1, None);
+            }
+        });
+        verdict.err().map(|violation| violation.detail)
+    }
+
+    #[test]
+    fn most_puts_must_take_no_longer_than_their_delays_explain() {
+        assert_eq!(violation(10, 10, false), None);
+        assert_eq!(violation(5, 90, false), None);
+        assert_eq!(violation(10, 90, true), None);
+        let expected = "26 of 42 puts were slow, and the last took 11.0 ms, although its messages and fsyncs explain \
+                        at most 10.0 ms";
+        assert_eq!(violation(6, 11, false).as_deref(), Some(expected));
+    }
+}
