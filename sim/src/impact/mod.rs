@@ -21,7 +21,7 @@ use self::overview::{Overview, file_time};
 
 /// What the clients of a run experienced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default = "Impact::default")]
 pub struct Impact {
     /// The longest time in which clients wanted to write and no write succeeded.
     pub write_outage_ms: u64,
