@@ -11,7 +11,6 @@ use super::error::StartError;
 use super::join::{JoinError, Joining};
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, Marker, lost, wal_dir};
-use crate::os::durable;
 use crate::os::fs::{fs, names_in};
 use crate::os::host::Host;
 use crate::os::urls::Url;
@@ -113,12 +112,12 @@ pub(super) fn record(config: &Config, marker: Marker) {
 
 /// Marks an empty directory as lost. The marker has the peer URLs of the other members in the list that proves it.
 pub(super) fn record_loss(config: &Config, proof: &Report, own: Option<NodeId>) {
-    record(config, Marker::Unusable);
     let urls = proof.members.iter().filter(|member| Some(member.id) != own).flat_map(|member| &member.peer_urls);
     let text = serde_json::to_vec(&Vec::from_iter(urls)).expect("strings are JSON");
-    // A torn list does not parse, and the marker then never lapses.
-    if let Err(error) = durable::write(&Marker::Unusable.path(&config.data_dir), &text) {
+    if let Err(error) = Marker::Unusable.write(&config.data_dir, &text) {
         tracing::warn!(%error, "failed to record which members have shown that this one has lost its data");
+        // An empty marker needs no disk space, but never lapses.
+        record(config, Marker::Unusable);
     }
 }
 

@@ -58,6 +58,14 @@ impl Marker {
         self.is_set(data_dir) && count(data_dir) == 1 && count(&data_dir.join("member")) == 1
     }
 
+    /// Durably creates it with `contents`. A crash leaves all of them, or no marker.
+    pub(crate) fn write(self, data_dir: &Path, contents: &[u8]) -> Result<(), DataDirError> {
+        let file = self.path(data_dir);
+        create(&data_dir.join("member"))?;
+        sync_with_ancestors(data_dir)?;
+        durable::replace(&file, contents).map_err(refused("write", &file))
+    }
+
     /// Durably creates or removes it.
     pub(crate) fn set(self, data_dir: &Path, is_set: bool) -> Result<(), DataDirError> {
         if is_set == self.is_set(data_dir) {

@@ -208,12 +208,17 @@ fn members_with_auto_tls_found_a_cluster_once_each_has_been_emptied() {
     for place in 0..2 {
         cluster.kill(place);
         empty(&cluster, place);
-        cluster.launch(place).expect("it starts");
         let dir = cluster.members()[place].data_dir().to_owned();
+        // What a kill leaves while the marker is being written.
+        std::fs::create_dir_all(dir.join("member")).expect("created");
+        std::fs::write(dir.join("member/unusable.tmp"), "[").expect("written");
+        cluster.launch(place).expect("it starts");
         wait_for("the marker", || dir.join("member/unusable").exists());
+        cluster.kill(place);
+        assert!(std::fs::read(dir.join("member/unusable")).expect("it exists").ends_with(b"]"));
         assert!(dir.join("fixtures").exists());
     }
-    (0..3).for_each(|place| cluster.kill(place));
+    cluster.kill(2);
     empty(&cluster, 2);
     cluster.start_all().expect("they found a cluster");
 }
