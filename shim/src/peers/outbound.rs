@@ -267,6 +267,7 @@ pub async fn dial(
         let (url, opened) = redial.next().await;
         let (error, other_cluster) = match greet(&dialer, &identity, peer, &url, opened).await {
             Ok((stream, Welcome { verdict: HandshakeStatus::Taken | HandshakeStatus::Unknown, .. })) => {
+                redial.cancel_pending();
                 let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox };
                 link.run(stream, &receiver.trusting(url.is_tls() || dialer.accepts_plain)).await;
                 logged.clear();

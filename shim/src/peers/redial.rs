@@ -35,7 +35,7 @@ impl<'a> Redial<'a> {
         Redial { dialer, urls, pending: FuturesUnordered::new(), attempts: 0, pause: PAUSE_MIN, due: dialer.host.now() }
     }
 
-    /// Returns the next attempt that ends. A success cancels the others.
+    /// Returns the next attempt that ends.
     pub async fn next(&mut self) -> (Url, io::Result<Stream>) {
         let host = &self.dialer.host;
         loop {
@@ -45,13 +45,15 @@ impl<'a> Redial<'a> {
             let wait = self.due.since(host.now());
             if self.pending.is_empty() {
                 host.sleep(wait).await;
-            } else if let Some(Some((url, opened))) = host.within(wait, self.pending.next()).await {
-                if opened.is_ok() {
-                    self.pending.clear();
-                }
-                return (url, opened);
+            } else if let Some(Some(attempt)) = host.within(wait, self.pending.next()).await {
+                return attempt;
             }
         }
+    }
+
+    /// Cancels the pending attempts, once a handshake has succeeded. An open connection alone may lead to anybody.
+    pub fn cancel_pending(&mut self) {
+        self.pending.clear();
     }
 
     /// Schedules the attempt after a failure.
