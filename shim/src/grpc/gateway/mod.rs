@@ -157,6 +157,7 @@ impl JsonStream {
         if let Some((pieces, transcoder)) = long {
             let Some(piece) = pieces.next().await.transpose()? else {
                 *long = None;
+                call.report.edit().sent_bytes += PREFIX_BYTES;
                 return Ok(Part::Message(if parts.is_some() { AFTER.into() } else { Bytes::new() }));
             };
             call.report.edit().sent_bytes += piece.len() as u64;
@@ -356,7 +357,7 @@ impl Gateway {
 
     async fn translate(&self, call: &mut GatewayCall, answer: Box<dyn Reply>) -> Vec<u8> {
         let length = answer.length();
-        call.report.edit().sent_bytes += length as u64;
+        call.report.edit().sent_bytes += PREFIX_BYTES + length as u64;
         if length <= SHORT_BYTES_MAX {
             return call.translation.response(&*answer);
         }
