@@ -13,6 +13,10 @@ use crate::disk::{DataDir, DataDirError, Marker};
 use crate::os::urls::Url;
 use crate::peers::{MemberList, peer_urls};
 
+/// What an operator does after the loss of a quorum.
+pub(super) const FORCE_ADVICE: &str =
+    "stop all members, and start the one that `detcd verify DIR...` names with --force-new-cluster";
+
 /// The reason why a member cannot join or bootstrap, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -32,8 +36,7 @@ pub enum JoinError {
     /// The member has been started before, but its data directory is now empty.
     #[error(
         "member {0} has already been bootstrapped, but --data-dir is empty; restore its data, or remove the member \
-        and add it again, or start it with --auto-replace. If no quorum has data, stop all members, and start the one \
-        that `detcd verify DIR...` names with --force-new-cluster"
+        and add it again, or start it with --auto-replace. If no quorum has data, {FORCE_ADVICE}"
     )]
     Bootstrapped(NodeId),
     /// The member at these peer URLs has started under another name.
@@ -61,8 +64,8 @@ pub enum JoinError {
     /// The member has lost data that it had acknowledged. The value is its data directory.
     #[error(
         "this member lost data that it had acknowledged, so it must not vote. Start it with --auto-replace, or remove \
-        it and add it again with an empty directory. If no quorum is left, stop all members, and start the one that \
-        `detcd verify DIR...` names with --force-new-cluster. If you have put its current data back, delete {}",
+        it and add it again with an empty directory. If no quorum is left, {FORCE_ADVICE}. If you have put its \
+        current data back, delete {}",
         Marker::Unusable.path(.0).display()
     )]
     RolledBack(PathBuf),

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::error::StartError;
 use super::initial_cluster::list;
-use super::join::{JoinError, Joining};
+use super::join::{FORCE_ADVICE, JoinError, Joining};
 use super::survey::Survey;
 use super::{directory, etcdutl, force_new_cluster, restore};
 use crate::config::{Config, ids};
@@ -298,15 +298,17 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         }
         _ => (true, "decided how to start"),
     };
-    let hint = matches!(rule, Rule::OtherCluster | Rule::ClusterExists).then_some(
-        "start or add the members of that cluster, or update their peer URLs; if no quorum has data, stop all \
-         members, and start the one that `detcd verify DIR...` names with --force-new-cluster; to found a new cluster \
-         instead, stop all members, and empty their data directories, including member/unusable",
-    );
-    let hint = hint.or((rule == Rule::NoLeader).then_some(
-        "if no quorum is left, stop all members, and start the one that `detcd verify DIR...` names with \
-         --force-new-cluster; if the cluster was forced or restored, move this data away",
-    ));
+    let hint = match rule {
+        Rule::OtherCluster | Rule::ClusterExists => Some(format!(
+            "start or add the members of that cluster, or update their peer URLs; if no quorum has data, \
+             {FORCE_ADVICE}; to found a new cluster instead, stop all members, and empty their data directories, \
+             including member/unusable"
+        )),
+        Rule::NoLeader => Some(format!(
+            "if no quorum is left, {FORCE_ADVICE}; if the cluster was forced or restored, move this data away"
+        )),
+        _ => None,
+    };
     match is_usual {
         true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),
         false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),
