@@ -139,7 +139,7 @@ pub struct RunRecord {
     /// Set only for the canary run: whether its failure was reported correctly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<bool>,
-    /// The impact, the costs and the knobs. `None` in results that older builds wrote.
+    /// The impact, the costs and the knobs. `None` if the run did not end, and in results that older builds wrote.
     #[serde(flatten)]
     pub measured: Option<Measurements>,
 }
@@ -150,13 +150,15 @@ impl RunRecord {
         let row = outcome.row.clone();
         let shortfalls = outcome.shortfalls.clone();
         let marks = outcome.marks.iter().map(|(mark, count)| (mark.to_string(), *count)).collect();
+        // A timeout, or a panic of the simulator, leaves no report.
+        let has_figures = row.events > 0 || outcome.measured != Measurements::default();
         RunRecord {
             signature: signature_of(&row),
             row,
             shortfalls,
             marks,
             planted: None,
-            measured: Some(outcome.measured.clone()),
+            measured: has_figures.then(|| outcome.measured.clone()),
         }
     }
 

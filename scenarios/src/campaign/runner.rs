@@ -105,7 +105,7 @@ pub(crate) fn timed_out(source: &Source, seed: u64, at_ns: u64, began: Instant) 
     };
     RunOutcome {
         row,
-        shortfalls: Vec::new(),
+        shortfalls: vec!["the run did not end".to_string()],
         marks: BTreeMap::new(),
         states: Vec::new(),
         measured: Measurements::default(),

@@ -125,6 +125,9 @@ pub struct SweepArgs {
     /// Write a page with the distribution of each figure, the failures, and each variant's worst run over time
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Record a run as a timeout, and go on, if its simulated time stands still for this long (default: 10m)
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    pub timeout: Option<Duration>,
     /// Print one line of JSON for each variant
     #[arg(long)]
     pub json: bool,

@@ -164,6 +164,16 @@ fn runs_that_time_out_keep_their_places_in_a_campaign_that_resumes() {
 }
 
 #[test]
+fn a_run_that_times_out_has_no_figures_in_a_sweep() {
+    let (folder, _) = folder_with("brief.toml", BRIEF);
+    let line = "sweep brief.toml --vary phases.faults=10m --timeout 1ms --seeds 3..4 --json";
+    let output = detcd_sim(folder.path(), &Vec::from_iter(line.split(' ')));
+    let variant: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one line of JSON");
+    assert_eq!(["runs", "valid", "failures"].map(|key| variant[key].as_u64()), [1, 0, 1].map(Some));
+    assert!(variant["write_outage_ms"]["p50"].is_null(), "{variant}");
+}
+
+#[test]
 fn determinism_is_verified_and_nothing_is_left_behind() {
     let (folder, _) = folder_with("brief.toml", BRIEF);
     let output = detcd_sim(folder.path(), &["run", "brief.toml", "--seeds", "0..2", "--verify-determinism"]);

@@ -47,7 +47,7 @@ pub fn sweep(args: &SweepArgs, mut to: impl Write) -> Result<u8, UsageError> {
         page.add_group(label, &super::html::arguments(&args.scenarios[index / axis.steps], settings), &[]);
     }
     let worst = run(args, &axis, &mut variants, &mut page);
-    if variants[0].runs.count() == 0 {
+    if variants[0].seeds == 0 {
         let _ = writeln!(io::stderr(), "interrupted before all variants had finished their first seed");
         return Ok(if worst == Verdict::Ok { EXIT_INTERRUPTED } else { worst.exit_status() });
     }
@@ -89,8 +89,8 @@ fn run(args: &SweepArgs, axis: &Axis, variants: &mut [Variant], page: &mut Page)
     interrupt::catch();
     // Each variant has its own directory, because their failure files would have the same names.
     let out = |index: usize| args.out.join(format!("variant-{}", index + 1));
-    let settings =
-        progress::Settings { verifies: false, has_overview: args.html.is_some(), timeout: progress::TIMEOUT_DEFAULT };
+    let timeout = args.timeout.unwrap_or(progress::TIMEOUT_DEFAULT);
+    let settings = progress::Settings { verifies: false, has_overview: args.html.is_some(), timeout };
     let run = |index: usize, seed| (index, progress::run_seed(&sources[index], seed, settings, &out(index), &bar));
     plan.execute(run, |(index, ended)| {
         if index == 0 {
@@ -106,10 +106,10 @@ fn run(args: &SweepArgs, axis: &Axis, variants: &mut [Variant], page: &mut Page)
             let _ = bar.suspend(|| writeln!(io::stderr(), "with {label}: {notice}"));
         }
         worst = worst.max(outcome.row.verdict);
-        of_seed.push((outcome, record));
+        of_seed.push(record);
         if of_seed.len() == variants.len() {
-            for (index, (outcome, record)) in of_seed.iter().enumerate() {
-                variants[index].add(outcome, record.is_valid());
+            for (index, record) in of_seed.iter().enumerate() {
+                variants[index].add(record);
                 page.add(index, record);
             }
         }
@@ -120,13 +120,12 @@ fn run(args: &SweepArgs, axis: &Axis, variants: &mut [Variant], page: &mut Page)
 }
 
 fn json_line(variant: &Variant) -> String {
-    let Variant { source, values, runs, regions, valid, failures, .. } = variant;
+    let Variant { source, values, seeds, runs, regions, valid, failures, .. } = variant;
     let name = &source.scenario.name;
-    let mut line =
-        json!({"scenario": name, "values": values, "runs": runs.count(), "valid": valid, "failures": failures});
+    let mut line = json!({"scenario": name, "values": values, "runs": seeds, "valid": valid, "failures": failures});
     let add_figures = |object: &mut Value, runs: &Runs| {
         for (index, (key, ..)) in FIGURES.iter().enumerate() {
-            let [p50, p90, max] = runs.summary(index);
+            let [p50, p90, max] = if runs.count() == 0 { [None; 3] } else { runs.summary(index).map(Some) };
             object[key] = json!({"p50": p50, "p90": p90, "max": max});
         }
     };
@@ -140,7 +139,10 @@ fn table(axis: &Axis, variants: &[Variant]) -> String {
     let row = |title: &str, cell: &dyn Fn(&Variant) -> String| -> Vec<String> {
         [title.to_string()].into_iter().chain(variants.iter().map(cell)).collect()
     };
-    let cell = |runs: &Runs, index| runs.summary(index).map(rounded)[..2].join("/");
+    let cell = |runs: &Runs, index| match runs.count() {
+        0 => "-".into(),
+        _ => runs.summary(index).map(rounded)[..2].join("/"),
+    };
     let mut rows = Vec::from_iter(axis.varied().into_iter().map(|field| row(field, &|it| unquoted(&it.values[field]))));
     if rows.is_empty() {
         rows.push(row("scenario", &|it| it.label.clone()));
@@ -159,7 +161,7 @@ fn table(axis: &Axis, variants: &[Variant]) -> String {
     rows.push(row("failed runs", &|it| it.failures.to_string()));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let name = if axis.steps > 1 { format!("{}: ", variants[0].source.scenario.name) } else { String::new() };
-    let mut text = format!("{name}median/90th percentile of {} seeds{}\n", variants[0].runs.count(), axis.settings());
+    let mut text = format!("{name}median/90th percentile of {} seeds{}\n", variants[0].seeds, axis.settings());
     for row in &rows {
         text += &format!("{:<1$}", row[0], width(0));
         text.extend((1..row.len()).map(|column| format!("  {:>1$}", row[column], width(column))));

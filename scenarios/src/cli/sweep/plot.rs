@@ -35,7 +35,7 @@ pub(super) fn svg(axis: &str, settings: &str, series: &[&[Variant]]) -> String {
         svg += &format!("<tspan fill='{colour}'>● {} </tspan>", variants[0].source.scenario.name);
     }
     let axis = escaped(axis);
-    let seeds = first[0].runs.count();
+    let seeds = first[0].seeds;
     svg += &format!("by {axis}{}</text>\n<text x='16' y='46'>Lower is better. ", escaped(settings));
     svg += &format!("Line: median of {seeds} seeds. Band: up to their 90th percentile.");
     if series.iter().copied().flatten().any(is_doubtful) {
@@ -83,5 +83,5 @@ fn panel(index: usize, axis: &str, step: usize, series: &[&[Variant]]) -> String
 }
 
 fn is_doubtful(variant: &Variant) -> bool {
-    variant.failures > 0 || variant.valid < variant.runs.count() as u64
+    variant.failures > 0 || variant.valid < variant.seeds
 }

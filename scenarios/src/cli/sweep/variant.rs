@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use detcd_sim::scenario::is_same_field;
 use toml::{Table, Value};
 
-use crate::campaign::runner::RunOutcome;
+use crate::campaign::results::RunRecord;
+use crate::campaign::run_result::Verdict;
 use crate::catalogue::{self, Source};
 use crate::charts::figures::Runs;
 use crate::cli::edit;
@@ -22,6 +23,8 @@ pub(super) struct Variant {
     pub values: Table,
     /// The same as values of `run --set`.
     pub settings: Vec<String>,
+    pub seeds: u64,
+    /// The figures of the runs that have ended.
     pub runs: Runs,
     /// The same for the clients of each region.
     pub regions: BTreeMap<String, Runs>,
@@ -31,13 +34,15 @@ pub(super) struct Variant {
 }
 
 impl Variant {
-    pub fn add(&mut self, outcome: &RunOutcome, is_valid: bool) {
-        self.runs.add(&outcome.measured.impact, outcome.row.leader_changes);
-        for (name, impact) in &outcome.measured.impact.regions {
-            self.regions.entry(name.clone()).or_default().add(impact, outcome.row.leader_changes);
+    pub fn add(&mut self, record: &RunRecord) {
+        self.seeds += 1;
+        self.valid += u64::from(record.is_valid());
+        self.failures += u64::from(record.row.verdict != Verdict::Ok);
+        let Some(measured) = &record.measured else { return };
+        self.runs.add(&measured.impact, record.row.leader_changes);
+        for (name, impact) in &measured.impact.regions {
+            self.regions.entry(name.clone()).or_default().add(impact, record.row.leader_changes);
         }
-        self.valid += u64::from(is_valid);
-        self.failures += u64::from(outcome.notice.is_some());
     }
 }
 
@@ -125,6 +130,7 @@ impl Axis {
             label,
             values,
             settings,
+            seeds: 0,
             runs: Runs::default(),
             regions: BTreeMap::new(),
             valid: 0,
