@@ -149,7 +149,9 @@ excuses! {
     Excuses ArchiveNotAudited = "archive: not audited yet",
     /// In a history that a clone has written to, only shared revisions and new reports are restored.
     Skips ArchiveOfClone = "archive: clone",
-    /// Latencies are not judged behind 16 pending requests or one of over 16 KiB, or once a message was lost or a
+    /// A read-through is not judged if the member reports at the same time that the archive cannot be restored.
+    Skips ArchiveUnhealthy = "archive: reported as unhealthy",
+    /// Latencies are not judged behind 1,024 pending requests or one of over 16 KiB, or once a message was lost or a
     /// member has stopped.
     Skips LatencyNotJudged = "latency: overload or loss",
 

@@ -3,6 +3,9 @@
 //! The budget of a put or a linearizable read is its longest usual chain of delays. Each counts with the longest value
 //! that the network or any disk has drawn while the request was pending. Single requests may exceed that, for example
 //! while the WAL starts a segment, so the rule is about the majority of consecutive ones.
+//!
+//! A request that arrives behind a backlog gets one more budget for each full batch of it. A slow server's own backlog
+//! therefore does not excuse it, as long as less than a batch arrives within one budget.
 
 // `latency` requires: 1 Duration of a write or a linearizable read
 
@@ -26,17 +29,19 @@ const MESSAGES: u64 = 6;
 const FSYNCS: u64 = 2;
 /// How many consecutive requests of a kind are judged together.
 const WINDOW: u32 = 50;
-/// A request that arrives behind this many may wait for flow control.
-const PENDING_MAX: usize = 16;
-/// So may one behind a larger request than this.
+/// Flow control lets at least this many requests proceed at once.
+const BATCH: usize = 16;
+/// Bounds the checker's work under overload.
+const PENDING_MAX: usize = 1_024;
+/// A request behind a larger one than this may wait for flow control.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 const KINDS: [&str; 2] = ["puts", "linearizable reads"];
 
-/// Returns whether a member sends and writes all pending requests at once.
+/// Returns whether a member sends and writes a whole batch at once.
 pub(super) fn has_wide_windows(config: &NodeConfig) -> bool {
-    config.appends_in_flight_max.min(config.forwards_in_flight_max) >= PENDING_MAX
-        && config.wal_write_bytes_max >= PENDING_MAX * REQUEST_BYTES_MAX
+    config.appends_in_flight_max.min(config.forwards_in_flight_max) >= BATCH
+        && config.wal_write_bytes_max >= BATCH * REQUEST_BYTES_MAX
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +51,8 @@ struct Pending {
     arrived_at: Nanos,
     /// Its position in [`KINDS`].
     kind: usize,
+    /// How many full batches were pending when it arrived.
+    batches_ahead: u64,
 }
 
 /// Delays with their ends. One that is no longer and ends no later than its successor is dropped.
@@ -101,7 +108,8 @@ impl Latency {
             self.pending.clear();
             self.windows = Default::default();
         } else if let Some(kind) = kind {
-            self.pending.push(Pending { machine, call, arrived_at: now, kind });
+            let batches_ahead = (self.pending.len() / BATCH) as u64;
+            self.pending.push(Pending { machine, call, arrived_at: now, kind, batches_ahead });
         }
     }
 
@@ -112,7 +120,8 @@ impl Latency {
 
     fn answered(&mut self, now: Nanos, request: Pending) -> Result<(), Finding> {
         let longest = |delay: Delay| self.delays[delay as usize].since(request.arrived_at);
-        let budget_ns = MESSAGES * longest(Delay::Message) + FSYNCS * (longest(Delay::Write) + longest(Delay::Fsync));
+        let batch_ns = MESSAGES * longest(Delay::Message) + FSYNCS * (longest(Delay::Write) + longest(Delay::Fsync));
+        let budget_ns = (1 + request.batches_ahead) * batch_ns;
         let took_ns = now - request.arrived_at;
         let window = &mut self.windows[request.kind];
         window.requests += 1;
@@ -197,5 +206,23 @@ mod tests {
         let expected = "26 of 42 puts were slow, and the last took 11.0 ms, although its messages and fsyncs explain \
                         at most 10.0 ms";
         assert_eq!(violation(6, 11, false).as_deref(), Some(expected));
+    }
+
+    /// A put arrives every `gap_us`, and is answered when `backlog` more have arrived. Its budget is 6 ms.
+    fn is_excused(gap_us: u64, backlog: u64) -> bool {
+        let mut checker = Latency::default();
+        (0..500).all(|number| {
+            let now = number * gap_us * 1_000;
+            checker.called(now, M1, CallId(number), &Request::Put(Default::default()));
+            checker.delays[Delay::Message as usize].add(now, MS, 0);
+            let oldest = number.checked_sub(backlog).and_then(|number| checker.take(M1, CallId(number)));
+            oldest.is_none_or(|request| checker.answered(now, request).is_ok())
+        })
+    }
+
+    #[test]
+    fn a_backlog_excuses_a_server_only_under_a_heavy_load() {
+        assert!(is_excused(300, 50));
+        assert!(!is_excused(1_000, 50));
     }
 }

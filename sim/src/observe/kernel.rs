@@ -124,6 +124,8 @@ pub enum ArchiveChange<'a> {
     Served(MachineId, &'a str),
     /// A member reports, as in its metrics, that it has read what restores this point.
     Verified(MachineId, History, Point),
+    /// The same, but it also reports that the archive cannot be restored.
+    VerifiedButUnhealthy,
     /// A clone, which shares the revisions up to this one, is writing to this history.
     Cloned(History, detcd_core::types::Revision),
     /// A member reports, as in its metrics, that a point can be restored.

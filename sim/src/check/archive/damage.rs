@@ -6,7 +6,7 @@ use detcd_core::types::Revision;
 
 use super::restores::open;
 use super::{Archived, Store};
-use crate::check::{Finding, Source};
+use crate::check::{Excuse, Finding, Source};
 use crate::history::Nanos;
 use crate::key_file::KEYS;
 use crate::machine::MachineId;
@@ -17,13 +17,14 @@ fn restores(objects: &Store, history: History, revision: Revision) -> Result<boo
 
 impl Archived {
     /// Compares a restore of the newest revision with one from a store that has lost the object.
-    pub(super) fn check_damaged_restore(&self, name: &str, body: &Bytes) -> Result<(), Finding> {
+    pub(super) fn check_damaged_restore(&mut self, name: &str, body: &Bytes) -> Result<(), Finding> {
         let history = self.history_of(name)?;
-        let newest = open(&self.lossless, history, 1..=KEYS)?.spans().last().map(|span| span.last.revision);
-        let Some(revision) = newest else { return Ok(()) };
         if self.is_cloned(history) {
+            self.excuses.count(Excuse::ArchiveOfClone);
             return Ok(());
         }
+        let newest = open(&self.lossless, history, 1..=KEYS)?.spans().last().map(|span| span.last.revision);
+        let Some(revision) = newest else { return Ok(()) };
         let mut objects = self.lossless.clone();
         objects.remove(name);
         let is_needed = !restores(&objects, history, revision)?;
@@ -62,6 +63,7 @@ impl Archived {
             .filter(|(name, (at, _))| *at < began_after || served.get(*name) == Some(&true))
             .peekable();
         if met.peek().is_none() || self.is_cloned(history) {
+            self.excuses.count_if(met.peek().is_some(), Excuse::ArchiveOfClone);
             return Ok(());
         }
         let mut objects = self.lossless.clone();

@@ -209,6 +209,10 @@ impl Archived {
             ArchiveChange::Verified(machine, history, point) => {
                 return self.check_read_through(now, machine, history, point.revision);
             }
+            ArchiveChange::VerifiedButUnhealthy => {
+                self.excuses.count(Excuse::ArchiveUnhealthy);
+                return Ok(());
+            }
             ArchiveChange::Cloned(history, revision) => {
                 let forked_at = self.histories.entry(history).or_default().forked_at.get_or_insert(revision);
                 *forked_at = revision.min(*forked_at);

@@ -157,6 +157,8 @@ impl World<'_> {
                     && member.archiver.health().is_restorable()
                 {
                     self.show_archive(ArchiveChange::Verified(machine, history, point));
+                } else {
+                    self.show_archive(ArchiveChange::VerifiedButUnhealthy);
                 }
             }
             ArchiverEvent::DemandMet(base) => {
