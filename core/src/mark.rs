@@ -23,6 +23,7 @@ macro_rules! marks {
             pub const ALL: &'static [$Mark] = &[$($Mark::$name),+];
 
             /// Returns the mark's name in results, scenarios and command lines, of the form `subject: event`.
+            #[inline]
             pub const fn text(self) -> &'static str {
                 match self {
                     $($Mark::$name => $text,)+

@@ -13,6 +13,7 @@ use detcd_core::types::{CallId, DiskOp, LogIndex, NodeId, Revision, StreamId};
 use detcd_core::watch::WatchMessage;
 use detcd_core::{DiskAction, Instant, MemoryUse, NodeConfig, NodeStatus, Note, StoreView, StreamOp};
 
+pub(crate) use self::frame::{DecodedFrame, asks_for_read_index, read_index_of};
 pub use self::frame::{PeerFrame, RaftHeader};
 #[doc(hidden)]
 pub use self::kernel::{
@@ -255,6 +256,7 @@ pub enum Novelty {
 pub struct Notes<'a> {
     all: &'a [Note],
     novelty: Novelty,
+    is_of_log_step: bool,
 }
 
 impl<'a> Notes<'a> {
@@ -262,12 +264,23 @@ impl<'a> Notes<'a> {
     pub fn new(all: &'a [Note]) -> Notes<'a> {
         let is_rare =
             |note: &Note| !matches!(note, Note::Appended { .. } | Note::Applied { .. } | Note::Durable { .. });
-        Notes { all, novelty: if all.iter().any(is_rare) { Novelty::Rare } else { Novelty::Plain } }
+        let novelty = if all.iter().any(is_rare) { Novelty::Rare } else { Novelty::Plain };
+        Notes { all, novelty, is_of_log_step: false }
+    }
+
+    /// Like [`Notes::new`], for a step after which the member differs only in its last, durable or commit index.
+    pub(crate) fn of_same_state(all: &'a [Note]) -> Notes<'a> {
+        let is_of_log_step = all.iter().all(|note| matches!(note, Note::Appended { .. } | Note::Durable { .. }));
+        Notes { is_of_log_step, ..Notes::new(all) }
+    }
+
+    pub(crate) fn is_of_log_step(self) -> bool {
+        self.is_of_log_step
     }
 
     /// Returns the empty notes of a step that changed nothing.
     pub fn of_idle_step() -> Notes<'a> {
-        Notes { all: &[], novelty: Novelty::None }
+        Notes { all: &[], novelty: Novelty::None, is_of_log_step: false }
     }
 
     /// Returns all notes.

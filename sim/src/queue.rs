@@ -5,10 +5,10 @@ use std::collections::BinaryHeap;
 
 /// The number of bits of a slot index, which limits the number of pending events.
 const SLOT_BITS: u32 = 24;
-/// A time bucket is 2^16 ns, or 65 µs, long. The events of a bucket are sorted when it becomes the current one.
-const BUCKET_BITS: u32 = 16;
+/// A time bucket is 2^20 ns, or 1 ms, long. The events of a bucket are sorted when it becomes the current one.
+const BUCKET_BITS: u32 = 20;
 /// The number of future buckets in `soon`, which together cover a quarter of a second.
-const BUCKETS: u64 = 4_096;
+const BUCKETS: u64 = 256;
 
 /// The sort key of an event: its time, sequence number and slot, from the highest bits to the lowest.
 type Planned = u128;

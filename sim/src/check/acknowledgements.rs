@@ -28,7 +28,7 @@ use raft::eraftpb::MessageType;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::fsynced_terms::FsyncedTerms;
 use super::lineage::{Lineage, Position};
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
@@ -211,7 +211,8 @@ impl ModelChecker for AcknowledgementsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
+        use Detail::{AppendResponseSent, AppendSent, Frame, Fsynced, HeartbeatResponseSent, HeartbeatSent};
+        Interest::CHANGES.with(&[Fsynced, Frame, AppendSent, AppendResponseSent, HeartbeatSent, HeartbeatResponseSent])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

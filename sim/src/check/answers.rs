@@ -17,7 +17,7 @@ use detcd_core::{Note, Phase, Readiness, Role};
 
 use super::cluster_model::ClusterModel;
 use super::requests::is_timeout;
-use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, SimulationConfig};
+use super::{CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, SimulationConfig};
 use super::{Source, Standalone, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::{MachineId, PerMachine};
@@ -245,7 +245,8 @@ impl ModelChecker for AnswersCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS.and(Interest::CALLS).and(Interest::FRAMES).and(Interest::DISKS).and(Interest::KERNEL)
+        use Detail::{ForwardReply, Kernel, MessageFate};
+        Interest::MEMBERS.and(Interest::CALLS).and(Interest::DISKS).with(&[ForwardReply, Kernel, MessageFate])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

@@ -22,7 +22,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::lineage::{BOOTSTRAP_TERM, Position};
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 
@@ -170,7 +170,8 @@ impl ModelChecker for CommitRuleCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
+        use Detail::{AppendReceived, HeartbeatReceived, HeartbeatResponseReceived};
+        Interest::CHANGES.and(Interest::RAFT).without(&[AppendReceived, HeartbeatReceived, HeartbeatResponseReceived])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -24,7 +24,7 @@ use detcd_core::proto::mvccpb::{Event, KeyValue, event::EventType};
 use detcd_core::types::Revision;
 use prost::Message as _;
 
-use super::{Checker, Excuse, Excuses, Finding, Interest, Source, Topic, Violation};
+use super::{Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Topic, Violation};
 use crate::describe;
 use crate::history::{HistoryEvent, Outcome};
 use crate::observe::{IoEvent, Observation, Observed};
@@ -225,7 +225,7 @@ impl Checker for Contents {
     }
 
     fn interest(&self) -> Interest {
-        Interest::RARE_STEPS.and(Interest::CLIENTS_BUT_KV).and(Interest::WALS)
+        Interest::RARE_STEPS.with(&[Detail::Revision, Detail::Return, Detail::Wal])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

@@ -271,7 +271,7 @@ impl ModelChecker for DurabilityCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::RETURNS).and(Interest::CALLS)
+        Interest::CHANGES.and(Interest::RETURNS).and(Interest::CALLS)
     }
 
     fn excuses(&self) -> Option<&Excuses> {

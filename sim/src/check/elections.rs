@@ -25,7 +25,9 @@ use detcd_core::{Note, Role};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{
+    CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation,
+};
 use crate::disk::WalRecord;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -243,7 +245,7 @@ impl ModelChecker for ElectionsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
+        Interest::CHANGES.and(Interest::WALS).with(&[Detail::Frame])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

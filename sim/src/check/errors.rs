@@ -23,7 +23,9 @@ use detcd_core::types::CallId;
 use detcd_core::{NodeStatus, Note, Phase, Role, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{
+    CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation,
+};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, KernelEvent, Observation, Observed};
 use crate::sorted::SortedMap;
@@ -247,8 +249,8 @@ impl ModelChecker for ErrorsCheck {
     }
 
     fn interest(&self) -> Interest {
-        let interest = Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS);
-        if self.has_previous_release { interest.and(Interest::KERNEL_STEPS) } else { interest }
+        let interest = Interest::CHANGES.and(Interest::CALLS);
+        if self.has_previous_release { interest.with(&[Detail::Output]) } else { interest }
     }
 
     fn excuses(&self) -> Option<&Excuses> {

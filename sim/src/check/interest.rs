@@ -1,16 +1,14 @@
 //! Lets a checker subscribe to only the kinds of observations that it needs.
 
-use detcd_core::api::{Request, Response};
-
-use crate::history::{HistoryEvent, Outcome};
-use crate::observe::{IoEvent, KernelEvent, Novelty, Observation};
+use super::Detail;
+use crate::observe::Observation;
 
 /// A kind of observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A step of a member that changed nothing.
     IdleStep,
-    /// A step of a member that has no rare notes. See [`Novelty::Plain`].
+    /// A step of a member that has no rare notes. See [`crate::observe::Novelty::Plain`].
     PlainStep,
     /// Any other step.
     RareStep,
@@ -90,58 +88,13 @@ impl Kind {
 
     /// Returns the kind of `what`.
     pub fn of(what: &Observation<'_>) -> Kind {
-        match what {
-            Observation::Stepped { notes, .. } => match notes.novelty() {
-                Novelty::None => Kind::IdleStep,
-                Novelty::Plain => Kind::PlainStep,
-                Novelty::Rare => Kind::RareStep,
-            },
-            Observation::History(HistoryEvent::Invoke { request: Request::Compact(_), .. }) => Kind::InvokeCompaction,
-            Observation::History(HistoryEvent::Invoke { .. }) => Kind::Invoke,
-            Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(response), .. }) if is_of_kv(response) => {
-                Kind::KvAnswer
-            }
-            Observation::History(HistoryEvent::Return { .. }) => Kind::Return,
-            Observation::History(HistoryEvent::Revision { .. }) => Kind::Revision,
-            Observation::History(_) => Kind::OtherHistory,
-            Observation::Asks { .. } => Kind::Caller,
-            Observation::Lock(_) => Kind::Lock,
-            Observation::Io { event: IoEvent::StepEnded(_), .. } => Kind::StepEnd,
-            Observation::Io {
-                event: IoEvent::StreamInput { .. } | IoEvent::Pushed { .. } | IoEvent::StreamEnded(_),
-                ..
-            } => Kind::Stream,
-            Observation::Io {
-                event: IoEvent::Keys(_) | IoEvent::Recovered(_) | IoEvent::Fsynced(_) | IoEvent::Down { .. },
-                ..
-            } => Kind::Wal,
-            Observation::Io { event: IoEvent::DiskIssued { .. } | IoEvent::DiskDone { .. }, .. } => Kind::Disk,
-            Observation::Io { event: IoEvent::JobStarted | IoEvent::JobDone, .. } => Kind::Disk,
-            Observation::Io { event: IoEvent::Received { .. } | IoEvent::Sent { .. }, .. } => Kind::Frame,
-            Observation::Io { event: IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. }, .. } => Kind::Frame,
-            Observation::Io { .. } => Kind::Call,
-            Observation::Kernel(KernelEvent::Input(_) | KernelEvent::Output(_) | KernelEvent::Read(_)) => {
-                Kind::KernelStep
-            }
-            Observation::Kernel(KernelEvent::Committed { .. }) => Kind::Commit,
-            Observation::Kernel(KernelEvent::Delayed(..)) => Kind::Delay,
-            Observation::Kernel(_) => Kind::Kernel,
-            Observation::Opened { .. }
-            | Observation::Crashed { .. }
-            | Observation::Damaged { .. }
-            | Observation::Healed => Kind::Fate,
-        }
+        Detail::of(what).kind()
     }
-}
-
-/// Returns whether `response` is that of a Range, Put, DeleteRange or Txn.
-fn is_of_kv(response: &Response) -> bool {
-    matches!(response, Response::Range(_) | Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_))
 }
 
 /// The set of observation kinds that a checker needs. A checker must ignore other kinds if it receives them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Interest(u32);
+pub struct Interest(u64);
 
 impl Interest {
     /// Starts, crashes and disk corruption of members, and the end of all faults.
@@ -181,24 +134,41 @@ impl Interest {
     pub const STREAMS: Interest = Interest::in_kinds(&[Kind::Stream]);
     /// The end of each step, with the member's clock and its next wakeup.
     pub const STEP_ENDS: Interest = Interest::in_kinds(&[Kind::StepEnd]);
-    /// The input and the output of each step, and the result of each read.
-    pub(super) const KERNEL_STEPS: Interest = Interest::in_kinds(&[Kind::KernelStep]);
-    /// The advances of the cluster's commit index.
-    pub(super) const COMMITS: Interest = Interest::in_kinds(&[Kind::Commit]);
-    /// The delays of the network and the disks.
-    pub(super) const DELAYS: Interest = Interest::in_kinds(&[Kind::Delay]);
-    /// The other observations of the simulation kernel.
-    pub(super) const KERNEL: Interest = Interest::in_kinds(&[Kind::Kernel]);
+    /// [`Interest::CHANGES`], without the steps that only append, fsync or commit entries.
+    pub(super) const STATES: Interest = Interest::CHANGES.without(&[Detail::LogStep]);
+    /// The Raft messages that members send and receive.
+    pub(super) const RAFT: Interest = Interest::FRAMES.without(&[Detail::Forward, Detail::ForwardReply]);
+    /// The rare observations of the simulation kernel.
+    pub(super) const KERNEL: Interest = Interest(0).with(&[Detail::Kernel]);
     /// All observations.
     pub const ALL: Interest = Interest::in_kinds(&Kind::ALL);
 
     const fn in_kinds(kinds: &[Kind]) -> Interest {
-        let (mut bits, mut place) = (0, 0);
-        while place < kinds.len() {
-            bits |= 1 << kinds[place] as u32;
-            place += 1;
+        let mut interest = Interest(0);
+        let mut pair = 0;
+        while pair < kinds.len() * Detail::ALL.len() {
+            let detail = Detail::ALL[pair / kinds.len()];
+            if detail.kind() as u32 == kinds[pair % kinds.len()] as u32 {
+                interest = interest.with(&[detail]);
+            }
+            pair += 1;
         }
-        Interest(bits)
+        interest
+    }
+
+    pub(super) const fn with(self, details: &[Detail]) -> Interest {
+        match details {
+            [] => self,
+            [first, rest @ ..] => Interest(self.0 | 1 << *first as u32).with(rest),
+        }
+    }
+
+    pub(super) const fn without(self, details: &[Detail]) -> Interest {
+        Interest(self.0 & !Interest(0).with(details).0)
+    }
+
+    pub(super) fn has(self, detail: Detail) -> bool {
+        self.0 & 1 << detail as u32 != 0
     }
 
     /// Returns the union of this set and `more`.
@@ -207,14 +177,14 @@ impl Interest {
         Interest(self.0 | more.0)
     }
 
-    /// Returns whether the set contains `kind`.
+    /// Returns whether the set contains any observation of `kind`.
     pub fn includes(self, kind: Kind) -> bool {
-        self.0 & 1 << kind as u32 != 0
+        Detail::ALL.iter().any(|detail| detail.kind() == kind && self.has(*detail))
     }
 
-    /// Returns whether the set contains the kind of `what`.
+    /// Returns whether the set contains `what`.
     pub fn covers(self, what: &Observation<'_>) -> bool {
-        self.includes(Kind::of(what))
+        self.has(Detail::of(what))
     }
 
     /// Returns whether the checker needs any part of the client history.
@@ -225,8 +195,10 @@ impl Interest {
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::api::Response;
+
     use super::*;
-    use crate::observe::Notes;
+    use crate::observe::{KernelEvent, Notes};
 
     #[test]
     fn a_step_that_changed_nothing_is_for_those_who_want_all_steps() {
@@ -271,6 +243,13 @@ mod tests {
             Kind::of(what.borrow())
         }
         assert_eq!(kind_of(Observation::Kernel(KernelEvent::SnapshotQueued(0))), Kind::Kernel);
+    }
+
+    #[test]
+    fn a_public_interest_has_whole_kinds() {
+        for interest in [Interest::ALL, Interest::CHANGES, Interest::CLIENTS_BUT_KV, Interest::IO, Interest::DISKS] {
+            assert!(Detail::ALL.iter().all(|detail| interest.has(*detail) == interest.includes(detail.kind())));
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use detcd_core::api::Request;
 use detcd_core::types::CallId;
 use prost::Message as _;
 
-use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Delay, IoEvent, KernelEvent, Observation, Observed};
@@ -146,7 +146,7 @@ impl Checker for Latency {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CALLS.and(Interest::DELAYS).and(Interest::FATES).and(Interest::KERNEL)
+        Interest::CALLS.and(Interest::FATES).with(&[Detail::Delay, Detail::MessageFate])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

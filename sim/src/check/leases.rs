@@ -48,7 +48,7 @@ use detcd_core::{Note, Role, StoreView};
 use self::deadlines::Deadlines;
 use self::lifetimes::Lifetimes;
 use super::serializability::leases_of;
-use super::{CheckConfig, Checker, Excuses, Finding, Interest, RevisionSource, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuses, Finding, Interest, RevisionSource, Source, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::MachineId;
 use crate::members::Members;
@@ -587,7 +587,7 @@ impl Checker for Leases {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::CLIENTS).and(Interest::WALS).and(Interest::KERNEL_STEPS)
+        Interest::STATES.and(Interest::OPERATIONS).with(&[Detail::Revision, Detail::Wal, Detail::Output])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

@@ -289,7 +289,7 @@ impl ModelChecker for LogMatchingCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS)
+        Interest::CHANGES
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -124,7 +124,7 @@ impl ModelChecker for MembersAgreeCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::KERNEL)
+        Interest::STATES.and(Interest::KERNEL)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

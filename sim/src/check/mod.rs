@@ -25,6 +25,7 @@ mod configurations;
 #[doc(hidden)]
 pub mod contents;
 mod convergence;
+mod detail;
 #[doc(hidden)]
 pub mod drills;
 #[doc(hidden)]
@@ -106,6 +107,7 @@ pub use config::{CheckConfig, RevisionSource, Witness};
 pub use config::{SimulationConfig, check_config};
 #[doc(hidden)]
 pub use convergence::Ending;
+use detail::Detail;
 pub use excuses::{Excuse, ExcuseKind, Excuses};
 #[doc(hidden)]
 pub use finding::{Expectation, Finding, Source, Subject, Topic};
@@ -128,6 +130,12 @@ pub trait Checker {
     /// # Errors
     /// Returns the violation that this observation reveals.
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation>;
+
+    /// Like [`Checker::interest`], for [`Checker::check`].
+    #[doc(hidden)]
+    fn interest_with_model(&self) -> Interest {
+        self.interest()
+    }
 
     /// Like [`Checker::observe`], with the model that all checkers of a simulation share.
     #[doc(hidden)]

@@ -49,7 +49,7 @@ impl Checker for MonotonicReads {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES
+        Interest::STATES
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -152,7 +152,7 @@ impl ModelChecker for NoHaltCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::KERNEL)
+        Interest::STATES.and(Interest::KERNEL)
     }
 
     fn excuses(&self) -> Option<&Excuses> {

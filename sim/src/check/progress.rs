@@ -29,7 +29,7 @@ use detcd_core::types::LogIndex;
 use detcd_core::{DiskAction, NodeStatus};
 
 use super::alarms::DELETION_BYTES_MAX;
-use super::{CheckConfig, Checker, Excuse, Excuses, Interest, SimulationConfig, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Interest, SimulationConfig, Source, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Conditions, HostState, IoEvent, KernelEvent, Observation, Observed};
@@ -130,7 +130,7 @@ impl Checker for Progress {
     }
 
     fn interest(&self) -> Interest {
-        Interest::KERNEL.and(Interest::COMMITS).and(Interest::DISKS)
+        Interest::KERNEL.with(&[Detail::Commit, Detail::DiskIssued])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

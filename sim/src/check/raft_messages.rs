@@ -285,7 +285,7 @@ impl ModelChecker for RaftMessagesCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::STEP_ENDS)
+        Interest::CHANGES.and(Interest::RAFT).and(Interest::STEP_ENDS)
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -27,11 +27,10 @@ use detcd_core::{Effect, Outputs, Role};
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::requests::read_index_of;
 use super::serializability::{is_linearizable, may_write};
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::machine::{MachineId, PerMachine};
-use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput};
+use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepOutput, read_index_of};
 use crate::sorted::SortedMap;
 
 /// The checker's name.
@@ -251,7 +250,14 @@ impl ModelChecker for ReadQuorumCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::FRAMES).and(Interest::CALLS).and(Interest::KERNEL_STEPS)
+        use Detail::{Forward, ForwardReply, HeartbeatResponseReceived, HeartbeatSent, Output};
+        Interest::CHANGES.and(Interest::CALLS).with(&[
+            HeartbeatSent,
+            HeartbeatResponseReceived,
+            Forward,
+            ForwardReply,
+            Output,
+        ])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

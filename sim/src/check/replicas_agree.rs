@@ -180,7 +180,7 @@ impl Checker for ReplicasAgree {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::KERNEL)
+        Interest::STATES.and(Interest::KERNEL)
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

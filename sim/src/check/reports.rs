@@ -27,7 +27,7 @@ use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel, members_digest};
 use super::configurations::show;
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, RaftHeader};
 use crate::sorted::{SortedMap, SortedSet};
@@ -263,7 +263,7 @@ impl ModelChecker for ReportsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::FRAMES)
+        Interest::CHANGES.and(Interest::RAFT).with(&[Detail::Fsynced])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

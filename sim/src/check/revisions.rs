@@ -26,7 +26,7 @@ use detcd_core::{NodeStatus, StoreView};
 
 use super::serializability::header;
 use super::window::Window;
-use super::{CheckConfig, Checker, Finding, Interest, Violation};
+use super::{CheckConfig, Checker, Detail, Finding, Interest, Violation};
 use crate::history::{ClientId, HistoryEvent, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -275,7 +275,7 @@ impl Checker for Revisions {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::CLIENTS)
+        Interest::STATES.and(Interest::OPERATIONS).with(&[Detail::Revision])
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

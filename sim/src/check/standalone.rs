@@ -8,6 +8,7 @@ use crate::observe::Observed;
 pub trait ModelChecker {
     fn name(&self) -> &'static str;
 
+    /// The model follows its own observations, so they need not be among these.
     fn interest(&self) -> Interest;
 
     /// Processes an observation with which `cluster` has already been updated.
@@ -53,6 +54,10 @@ impl<C: ModelChecker> Checker for Standalone<C> {
     }
 
     fn interest(&self) -> Interest {
+        self.checker.interest().and(Interest::MEMBERS).and(Interest::WALS)
+    }
+
+    fn interest_with_model(&self) -> Interest {
         self.checker.interest()
     }
 

@@ -1,7 +1,7 @@
 //! Passes the observations of a run to its checkers, and keeps the first violation.
 
 use super::cluster_model::ClusterModel;
-use super::{CheckConfig, Checker, Ending, Excuse, Excuses, Kind, Violation, ViolationKind};
+use super::{CheckConfig, Checker, Detail, Ending, Excuse, Excuses, Interest, Violation, ViolationKind};
 use crate::history::Nanos;
 use crate::observe::Observed;
 
@@ -9,8 +9,10 @@ use crate::observe::Observed;
 pub(crate) struct Suite<'a> {
     cluster: ClusterModel,
     all: Vec<Box<dyn Checker + 'a>>,
-    /// For each kind of observation, the positions in `all` of the checkers that need it.
-    interested: [Vec<usize>; Kind::COUNT],
+    /// For each detail, the positions in `all` of the checkers that need it.
+    interested: [Vec<usize>; Detail::ALL.len()],
+    /// How often a checker has been called.
+    pub calls: u64,
     /// The uses of the excuses that apply to all checkers.
     excuses: Excuses,
     /// The first violation that was found.
@@ -23,7 +25,8 @@ impl<'a> Suite<'a> {
         let mut suite = Suite {
             cluster,
             all: Vec::new(),
-            interested: Default::default(),
+            interested: std::array::from_fn(|_| Vec::new()),
+            calls: 0,
             excuses: Excuses::default(),
             violation: None,
         };
@@ -33,16 +36,27 @@ impl<'a> Suite<'a> {
 
     /// Adds a checker, which receives the observations that it is interested in.
     pub fn add(&mut self, checker: Box<dyn Checker + 'a>) {
-        for kind in Kind::ALL.into_iter().filter(|kind| checker.interest().includes(*kind)) {
-            self.interested[kind as usize].push(self.all.len());
+        let interest = checker.interest_with_model();
+        for detail in Detail::ALL.iter().filter(|detail| interest.has(**detail)) {
+            self.interested[*detail as usize].push(self.all.len());
         }
         self.all.push(checker);
     }
 
     /// Updates the model, and passes the observation to the interested checkers.
+    #[inline(always)]
     pub fn dispatch(&mut self, seen: &Observed<'_>) {
-        self.cluster.update(&seen.what);
-        for place in &self.interested[Kind::of(&seen.what) as usize] {
+        let detail = Detail::of(&seen.what);
+        if Interest::MEMBERS.and(Interest::WALS).has(detail) {
+            self.cluster.update(&seen.what);
+        }
+        self.notify(seen, detail);
+    }
+
+    fn notify(&mut self, seen: &Observed<'_>, detail: Detail) {
+        let interested = &self.interested[detail as usize];
+        self.calls += interested.len() as u64;
+        for place in interested {
             if let Err(mut found) = self.all[*place].check(seen, &self.cluster) {
                 found.finding.locate(&seen.what);
                 self.violation.get_or_insert(found);

@@ -23,7 +23,7 @@ use detcd_core::{Readiness, StoreView};
 
 use super::elapsed::Clocks;
 use super::reconfiguration::CHANGES_SINCE;
-use super::{CheckConfig, Checker, Finding, Interest, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Finding, Interest, Source, Violation};
 use crate::history::Nanos;
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -161,7 +161,7 @@ impl Checker for Versions {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS).and(Interest::CALLS)
+        Interest::CHANGES.with(&[Detail::Wal, Detail::Call, Detail::CallEnd])
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -28,7 +28,7 @@ impl Checker for CompleteHistory {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES
+        Interest::STATES
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

@@ -16,7 +16,7 @@ use detcd_core::types::LogIndex;
 use detcd_core::{NodeConfig, Note};
 
 use super::cluster_model::ClusterModel;
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::HistoryEvent;
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{Observation, Observed};
@@ -137,8 +137,7 @@ impl ModelChecker for WorkCheck {
     }
 
     fn interest(&self) -> Interest {
-        let steps = Interest::CHANGES.and(Interest::WALS);
-        if self.quota.is_some() { steps.and(Interest::HISTORY) } else { steps }
+        if self.quota.is_some() { Interest::STATES.with(&[Detail::Revision]) } else { Interest::STATES }
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

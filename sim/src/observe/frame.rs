@@ -1,10 +1,11 @@
 //! Decodes the parts of a peer frame that checkers need. It shares no code with the core's decoder, and skips the data
 //! of entries, so that its cost does not depend on their size.
 
+use std::ops::Range;
+
 use detcd_core::proto::detcdpeer::{Refused, refused::Reason};
 use detcd_core::types::{LogIndex, Term};
 use prost::Message as _;
-use prost::encoding::decode_varint;
 use raft::eraftpb::MessageType;
 
 /// A peer frame that is relevant to safety.
@@ -67,26 +68,45 @@ enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Returns the fields of a protobuf message with their tags, up to the first malformed one.
-fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u64, Value<'_>)> {
-    std::iter::from_fn(move || {
-        if rest.is_empty() {
-            return None;
+/// The fields of a protobuf message with their tags, up to the first malformed one.
+struct Fields<'a>(&'a [u8]);
+
+impl Fields<'_> {
+    /// prost's decoder is a call for each number, and took most of the time.
+    #[inline(always)]
+    fn varint(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
         }
-        let (key, number) = (decode_varint(&mut rest).ok()?, decode_varint(&mut rest).ok()?);
+        None
+    }
+}
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = (u64, Value<'a>);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<(u64, Value<'a>)> {
+        let key = self.varint()?;
+        let number = self.varint()?;
         let value = match key & 7 {
             0 => Value::Number(number),
-            2 => Value::Bytes(rest.split_off(..usize::try_from(number).ok()?)?),
+            2 => Value::Bytes(self.0.split_off(..usize::try_from(number).ok()?)?),
             _ => return None,
         };
         Some((key >> 3, value))
-    })
+    }
 }
 
 /// Returns the values of two numeric fields, and the contents of the last message field that is one of `choices`.
 fn summarize<'a>(message: &'a [u8], tags: (u64, u64), choices: &[u64]) -> ((u64, u64), Option<&'a [u8]>) {
     let (mut numbers, mut choice) = ((0, 0), None);
-    for field in fields(message) {
+    for field in Fields(message) {
         match field {
             (tag, Value::Number(number)) if tag == tags.0 => numbers.0 = number,
             (tag, Value::Number(number)) if tag == tags.1 => numbers.1 = number,
@@ -100,9 +120,10 @@ fn summarize<'a>(message: &'a [u8], tags: (u64, u64), choices: &[u64]) -> ((u64,
 impl<'a> PeerFrame<'a> {
     /// Decodes a `detcdpeer.Frame`. Returns `None` for other bodies, such as snapshot chunks.
     pub fn decode(frame: &'a [u8]) -> Option<PeerFrame<'a>> {
-        fields(frame).find_map(|field| match field {
+        let mut rest = Fields(frame);
+        match rest.find(|(tag, _)| (4..=6).contains(tag))? {
             (4, Value::Bytes(body)) => {
-                let ((directory, _), _) = summarize(frame, (12, 0), &[]);
+                let directory = number(rest.0, 12).unwrap_or(0);
                 Some(PeerFrame::Raft(RaftHeader { directory, ..RaftHeader::decode(body)? }))
             }
             (5, Value::Bytes(body)) => {
@@ -115,7 +136,70 @@ impl<'a> PeerFrame<'a> {
                 Some(PeerFrame::ForwardReply { id, refusal })
             }
             _ => None,
-        })
+        }
+    }
+}
+
+/// Returns the value of a numeric field.
+fn number(message: &[u8], wanted: u64) -> Option<u64> {
+    match Fields(message).find(|(tag, _)| *tag == wanted)? {
+        (_, Value::Number(number)) => Some(number),
+        (_, Value::Bytes(_)) => None,
+    }
+}
+
+/// Returns the contents of a message field.
+fn nested(message: &[u8], wanted: u64) -> Option<&[u8]> {
+    match Fields(message).find(|(tag, _)| *tag == wanted)? {
+        (_, Value::Bytes(bytes)) => Some(bytes),
+        (_, Value::Number(_)) => None,
+    }
+}
+
+/// Returns whether `frame` forwards a request for a read index.
+pub(crate) fn asks_for_read_index(frame: &[u8]) -> bool {
+    nested(frame, 5).and_then(|request| nested(request, 5)).is_some()
+}
+
+/// Returns the read index in a leader's reply to a forwarded request, if it has one.
+pub(crate) fn read_index_of(frame: &[u8]) -> Option<LogIndex> {
+    number(nested(frame, 6)?, 4).map(LogIndex)
+}
+
+/// A [`PeerFrame`] that has positions in place of its slices, so that it can be stored beside its bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct DecodedFrame {
+    frame: PeerFrame<'static>,
+    context: Range<usize>,
+    encoded: Range<usize>,
+}
+
+impl DecodedFrame {
+    pub fn new(bytes: &[u8]) -> Option<DecodedFrame> {
+        let range_of = |part: &[u8]| {
+            let start = part.first().and_then(|first| bytes.element_offset(first)).unwrap_or(0);
+            start..start + part.len()
+        };
+        let frame = match PeerFrame::decode(bytes)? {
+            PeerFrame::Raft(header) => {
+                let frame = PeerFrame::Raft(RaftHeader { context: &[], encoded: &[], ..header });
+                let context = range_of(header.context);
+                return Some(DecodedFrame { frame, context, encoded: range_of(header.encoded) });
+            }
+            PeerFrame::Forward { id, is_read } => PeerFrame::Forward { id, is_read },
+            PeerFrame::ForwardReply { id, refusal } => PeerFrame::ForwardReply { id, refusal },
+        };
+        Some(DecodedFrame { frame, context: 0..0, encoded: 0..0 })
+    }
+
+    /// Returns the frame, given the bytes from which it was decoded.
+    pub fn of<'a>(&self, bytes: &'a [u8]) -> PeerFrame<'a> {
+        let mut frame = self.frame;
+        if let PeerFrame::Raft(header) = &mut frame {
+            header.context = &bytes[self.context.clone()];
+            header.encoded = &bytes[self.encoded.clone()];
+        }
+        frame
     }
 }
 
@@ -129,7 +213,7 @@ impl<'a> RaftHeader<'a> {
 
     /// Decodes the entries of an append.
     pub(crate) fn entries(&self) -> impl Iterator<Item = SentEntry<'a>> {
-        fields(self.encoded).filter_map(|field| {
+        Fields(self.encoded).filter_map(|field| {
             let (7, Value::Bytes(entry)) = field else { return None };
             let ((index, kind), data) = summarize(entry, (3, 1), &[4]);
             Some(SentEntry { index: LogIndex(index), is_change: kind != 0, data: data.unwrap_or_default() })
@@ -138,7 +222,7 @@ impl<'a> RaftHeader<'a> {
 
     fn decode(message: &'a [u8]) -> Option<RaftHeader<'a>> {
         let (mut header, mut last_entry) = (RaftHeader::new(MessageType::MsgHup, Term(0)), None);
-        for field in fields(message) {
+        for field in Fields(message) {
             match field {
                 #[expect(deprecated, reason = "the published raft-proto, which library users get, has no `TryFrom`")]
                 (1, Value::Number(kind)) => header.kind = MessageType::from_i32(i32::try_from(kind).ok()?)?,
@@ -186,6 +270,7 @@ mod tests {
             ..RaftHeader::new(MessageType::MsgAppend, Term(4))
         };
         assert_eq!(PeerFrame::decode(&frame), Some(PeerFrame::Raft(expected)));
+        assert_eq!(DecodedFrame::new(&frame).map(|it| it.of(&frame)), Some(PeerFrame::Raft(expected)));
         assert!(expected.entries().map(|entry| (entry.index.0, entry.data.len())).eq([(6, 200), (7, 200)]));
     }
 
@@ -197,5 +282,7 @@ mod tests {
         let what = Some(forward_reply::What::ReadIndex(8));
         let reply = encode(Body::ForwardReply(pb::ForwardReply { boot: 2, sequence: 3, what }));
         assert_eq!(PeerFrame::decode(&reply), Some(PeerFrame::ForwardReply { id: (2, 3), refusal: None }));
+        assert!(asks_for_read_index(&request) && !asks_for_read_index(&reply));
+        assert_eq!((read_index_of(&request), read_index_of(&reply)), (None, Some(LogIndex(8))));
     }
 }

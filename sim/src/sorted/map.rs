@@ -152,7 +152,10 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let Some((_, earlier)) = self.chunks.split_last() else { return Err(Position { chunk: 0, offset: 0 }) };
-        let chunk = earlier.partition_point(|entries| entries[entries.len() - 1].0.borrow() < key);
+        let is_before = |entries: &Vec<(K, V)>| entries[entries.len() - 1].0.borrow() < key;
+        // Most large maps have rising keys, of which the newest are used.
+        let is_recent = earlier.last().is_none_or(is_before);
+        let chunk = if is_recent { earlier.len() } else { earlier.partition_point(is_before) };
         match self.chunks[chunk].binary_search_by(|(other, _)| other.borrow().cmp(key)) {
             Ok(offset) => Ok(Position { chunk, offset }),
             Err(offset) => Err(Position { chunk, offset }),

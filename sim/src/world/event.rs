@@ -16,6 +16,14 @@ use crate::disk::Durable;
 use crate::faults::Timer;
 use crate::history::OpId;
 use crate::machine::MachineId;
+use crate::observe::DecodedFrame;
+
+/// A peer frame in flight, which was decoded when it was sent.
+#[derive(Clone, Debug)]
+pub(super) struct Frame {
+    pub bytes: Bytes,
+    pub decoded: Option<DecodedFrame>,
+}
 
 /// The time and the incarnation in which a message left its member. A crash before that time drops the message.
 #[derive(Clone, Copy, Debug)]
@@ -152,7 +160,7 @@ pub(super) enum Event {
     Frame {
         from: Departure,
         to: MachineId,
-        frame: Bytes,
+        frame: Box<Frame>,
     },
     MemoryDue {
         machine: MachineId,

@@ -51,6 +51,7 @@ impl Run<'_> {
     }
 
     /// Passes an observation to the checkers.
+    #[inline(always)]
     pub fn observe(&mut self, what: Observation<'_>) {
         if let Observation::Crashed { machine } = what {
             self.record.died(machine);
@@ -74,6 +75,7 @@ impl Run<'_> {
     }
 
     /// Passes an observation of the kernel to the checkers.
+    #[inline(always)]
     pub fn report(&mut self, event: KernelEvent<'_>) {
         self.checkers.report(&mut self.record, self.time.now(), event);
     }
@@ -118,6 +120,7 @@ impl Suite<'_> {
     /// Passes on an observation of the kernel. If it reveals a violation, the trace shows that in its place.
     ///
     /// Unlike [`Run::report`], this takes an event that borrows from the plan.
+    #[inline(always)]
     pub(super) fn report(&mut self, record: &mut Record<'_>, at: u64, event: KernelEvent<'_>) {
         let had_failed = self.violation.is_some();
         self.dispatch(&Observed { at, what: Observation::Kernel(event) });

@@ -112,9 +112,14 @@ struct Instance {
 impl Instance {
     fn new(config: &CheckConfig, name: &str) -> Instance {
         let checker = check::all(config).into_iter().find(|it| it.name() == name).expect("the run has the checker");
-        // Its own cluster model needs the other kinds.
-        let interest = checker.interest().and(Interest::MEMBERS).and(Interest::WALS);
+        // A falsified step keeps the classification of the true one.
+        let interest = checker.interest().and(Interest::MEMBERS);
         Instance { checker, interest }
+    }
+
+    /// Passes on only what the checker has subscribed to, so that a subscription that is too narrow fails a trial.
+    fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
+        if self.interest.covers(&seen.what) { self.checker.observe(seen) } else { Ok(()) }
     }
 }
 
@@ -130,7 +135,7 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn observe(&mut self, facts: &Facts, seen: &Observed<'_>) {
-        let checker = &mut self.instance.checker;
+        let checker = &mut self.instance;
         let mut verdict = Ok(());
         let may_apply = self.label.is_repeated || !self.is_falsified;
         let applied = may_apply.then(|| {
@@ -179,7 +184,7 @@ impl Checker for Trials<'_> {
             !trial.has_objected
         });
         self.facts.record(seen);
-        self.controls.iter_mut().filter(|it| it.interest.includes(kind)).try_for_each(|it| it.checker.observe(seen))
+        self.controls.iter_mut().try_for_each(|it| it.observe(seen))
     }
 
     fn finish(&mut self, at: Nanos) -> Result<(), Violation> {

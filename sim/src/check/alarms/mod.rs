@@ -41,7 +41,7 @@ pub(super) use self::quota::{LEASE_BYTES, PUT_BYTES, put_bytes};
 use self::resources::Resources;
 use super::cluster_model::ClusterModel;
 use super::model::Causes;
-use super::{CheckConfig, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{CheckConfig, Detail, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::members::Members;
 use crate::observe::{Observation, Observed};
@@ -460,8 +460,10 @@ impl ModelChecker for AlarmsCheck {
     fn interest(&self) -> Interest {
         let stores = Interest::OPERATIONS.and(Interest::CHANGES);
         match (&self.resources, &self.quota_use) {
-            (Some(_), _) => stores.and(Interest::IO).and(Interest::DISKS).and(Interest::STEP_ENDS),
-            (None, quota) if quota.is_some() || self.is_simulated => stores.and(Interest::WALS),
+            (Some(_), _) => {
+                stores.and(Interest::CALLS).and(Interest::DISKS).with(&[Detail::ForwardReply, Detail::StepEnd])
+            }
+            (None, quota) if quota.is_some() || self.is_simulated => stores,
             (None, _) => Interest::OPERATIONS,
         }
     }

@@ -37,7 +37,7 @@ use detcd_core::{NodeStatus, Note, Role, StoreView};
 
 use self::names::{Object, history_of};
 use self::times::Step;
-use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{HistoryEvent, Nanos};
 use crate::key_file::KeyFile;
 use crate::machine::MachineId;
@@ -336,7 +336,7 @@ impl Checker for Archived {
     }
 
     fn interest(&self) -> Interest {
-        Interest::RARE_STEPS.and(Interest::FATES).and(Interest::CLIENTS_BUT_KV).and(Interest::KERNEL)
+        Interest::RARE_STEPS.and(Interest::FATES).with(&[Detail::Revision, Detail::Archive])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

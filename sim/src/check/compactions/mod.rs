@@ -34,7 +34,7 @@ use detcd_core::types::{NodeId, Revision};
 use detcd_core::{Effect, Note, Phase, Role, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{CheckConfig, Detail, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome};
 use crate::machine::{MachineId, PerMachine};
 use crate::members::Members;
@@ -366,9 +366,9 @@ impl ModelChecker for CompactionsCheck {
     }
 
     fn interest(&self) -> Interest {
-        let always = Interest::CHANGES.and(Interest::CLIENTS_BUT_KV).and(Interest::WALS);
+        let always = Interest::STATES.and(Interest::CLIENTS_BUT_KV).without(&[Detail::WatchResponse]);
         let has_mode = self.members.iter().flat_map(PerMachine::iter).any(|it| it.mode != AutoCompaction::Off);
-        if has_mode { always.and(Interest::KERNEL_STEPS) } else { always }
+        if has_mode { always.with(&[Detail::Input, Detail::InternalInput, Detail::Output]) } else { always }
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -17,7 +17,7 @@ use ring::aead::LessSafeKey;
 
 pub(super) use self::at_rest::has_encrypted_files;
 use self::format::{Format, Message};
-use super::{CheckConfig, Checker, Finding, Interest, Violation};
+use super::{CheckConfig, Checker, Detail, Finding, Interest, Violation};
 use crate::disk::{Disk, MARKS_FILE};
 use crate::key_file::KeyFile;
 use crate::machine::{MachineId, PerMachine};
@@ -216,7 +216,7 @@ impl Checker for Encryption {
     }
 
     fn interest(&self) -> Interest {
-        let all = Interest::FATES.and(Interest::WALS).and(Interest::DISKS).and(Interest::STEP_ENDS);
+        let all = Interest::FATES.with(&[Detail::Wal, Detail::DiskIssued, Detail::StepEnd]);
         if self.is_used { all } else { Interest::FATES }
     }
 

@@ -50,7 +50,7 @@ use self::leading::Leading;
 use self::resigning::{deleted, resigned};
 use super::leases::shortest_life;
 use super::model::show;
-use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{ClientId, HistoryEvent, Nanos, OpId, Outcome};
 use crate::observe::{LockEvent, Observation, Observed};
 use crate::sorted::{SortedMap, SortedSet};
@@ -516,7 +516,7 @@ impl Checker for Locks {
     }
 
     fn interest(&self) -> Interest {
-        Interest::RARE_STEPS.and(Interest::CLIENTS)
+        Interest::RARE_STEPS.and(Interest::CLIENTS).without(&[Detail::WatchResponse])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

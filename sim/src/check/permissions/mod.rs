@@ -49,7 +49,9 @@ use self::token_uses::TokenUses;
 use super::cluster_model::ClusterModel;
 use super::model::{defects, has_effect, show};
 use super::serializability::{header_revision, is_linearizable, may_write, summary};
-use super::{CheckConfig, Excuse, Excuses, Finding, Interest, ModelChecker, Source, Standalone, Subject, Violation};
+use super::{
+    CheckConfig, Detail, Excuse, Excuses, Finding, Interest, ModelChecker, Source, Standalone, Subject, Violation,
+};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{CallerRequest, IoEvent, Observation, Observed};
@@ -522,7 +524,12 @@ impl ModelChecker for PermissionsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::HISTORY.and(Interest::MEMBERS).and(Interest::CALLERS).and(Interest::IO)
+        use Detail::{Forward, ForwardReply, Wal};
+        Interest::HISTORY.and(Interest::MEMBERS).and(Interest::CALLERS).and(Interest::CALLS).with(&[
+            Wal,
+            Forward,
+            ForwardReply,
+        ])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

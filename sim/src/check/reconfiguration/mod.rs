@@ -43,8 +43,8 @@ use super::cluster_model::{ClusterModel, MemberModel};
 use super::configurations::show;
 use super::elapsed::Clocks;
 use super::{
-    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic, Violation,
-    members,
+    CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Topic,
+    Violation, members,
 };
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, says_nothing_was_done};
 use crate::machine::{MachineId, PerMachine};
@@ -466,7 +466,12 @@ impl ModelChecker for ReconfigurationCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::MEMBERS.and(Interest::IO).and(Interest::OPERATIONS)
+        use Detail::{
+            AppendResponseSent, AppendSent, Call, CallEnd, HeartbeatResponseSent, HeartbeatSent, Invoke, Return,
+        };
+        Interest::MEMBERS
+            .and(Interest::FRAMES.without(&[AppendSent, AppendResponseSent, HeartbeatSent, HeartbeatResponseSent]))
+            .with(&[Call, CallEnd, Invoke, Return])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

@@ -24,7 +24,9 @@ use detcd_core::types::{LogIndex, Revision, Term};
 use detcd_core::{HaltReason, Note, Phase, StoreView};
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation};
+use super::{
+    CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Violation,
+};
 use crate::describe;
 use crate::disk::Disk;
 use crate::key_file::KeyFile;
@@ -203,7 +205,7 @@ impl ModelChecker for RecoveryCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CHANGES.and(Interest::WALS)
+        Interest::STATES.with(&[Detail::Wal])
     }
 
     fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel) -> Result<(), Violation> {

@@ -54,6 +54,10 @@ impl Forwards {
             (Cause::Cancel(call), batched) if batched == Some(call) => None,
             (_, batched) => batched,
         };
+        let messages = sent_proposals(step)?;
+        if write.is_none() && messages.is_empty() && self.tracked.is_empty() {
+            return Ok(());
+        }
         self.untrack(step, |message| {
             step.is_disrupted() || matches!(step.cause, Cause::Cancel(call) if call == message.call)
         });
@@ -63,7 +67,6 @@ impl Forwards {
             self.tracked.retain(|message| message.call != call);
         }
         let is_full = || self.tracked.iter().filter(|message| step.now < message.resend_at).count() >= limit;
-        let messages = sent_proposals(step)?;
         let new = messages.iter().flatten().filter(|proposal| proposal.sequence > self.last_sequence).count();
         if new > 0 && is_full() {
             return Err("exceeds its limit of forwarded messages in flight".into());

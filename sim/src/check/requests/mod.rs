@@ -20,17 +20,21 @@ mod timers;
 
 use bytes::Bytes;
 use detcd_core::api::{Caller, Request, Status};
-use detcd_core::proto::detcdpeer::{self as pb, forward_reply, forward_request, frame::Body};
+use detcd_core::proto::detcdpeer::{self as pb, frame::Body};
 use detcd_core::types::{CallId, LogIndex, NodeId};
 use detcd_core::{Effect, Input, Instant, NodeConfig, NodeStatus, Note, Outputs, Phase, Readiness, Role, StreamOp};
 use prost::Message as _;
 use raft::eraftpb::MessageType;
 
 use super::cluster_model::{ClusterModel, MemberModel};
-use super::{CheckConfig, Excuses, Finding, FromConfig, Interest, ModelChecker, Standalone, Subject, Violation};
+use super::{
+    CheckConfig, Detail, Excuses, Finding, FromConfig, Interest, ModelChecker, Standalone, Subject, Violation,
+};
 use crate::history::Nanos;
 use crate::machine::PerMachine;
-use crate::observe::{IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput};
+use crate::observe::{
+    IoEvent, KernelEvent, Observation, Observed, PeerFrame, StepInput, StepOutput, asks_for_read_index, read_index_of,
+};
 use appends::Appends;
 pub(super) use calls::is_timeout;
 use calls::{Call, Calls, Path};
@@ -134,16 +138,6 @@ impl Step<'_> {
 /// Decodes a `detcdpeer.Frame` completely.
 fn body_of(frame: &Bytes) -> Option<Body> {
     pb::Frame::decode(frame.clone()).ok()?.body
-}
-
-/// Returns the read index in a leader's reply to a forwarded request, if it has one.
-pub(super) fn read_index_of(frame: &Bytes) -> Option<LogIndex> {
-    match body_of(frame)? {
-        Body::ForwardReply(pb::ForwardReply { what: Some(forward_reply::What::ReadIndex(index)), .. }) => {
-            Some(LogIndex(index))
-        }
-        _ => None,
-    }
 }
 
 /// Returns the ID of the ReadIndex round in the context of a heartbeat or its response.
@@ -283,12 +277,7 @@ fn cause_of(member: &MemberModel, from: NodeId, frame: PeerFrame<'_>, bytes: &By
         }
         PeerFrame::ForwardReply { refusal: Some(_), .. } => Some(Cause::Refusal),
         PeerFrame::ForwardReply { id, .. } => Some(Cause::ReadIndex(id, read_index_of(bytes)?)),
-        PeerFrame::Forward { id, is_read: true } => match body_of(bytes)? {
-            Body::Forward(pb::ForwardRequest { what: Some(forward_request::What::ReadIndex(_)), .. }) => {
-                Some(Cause::ForwardedRead(from, id))
-            }
-            _ => None,
-        },
+        PeerFrame::Forward { id, is_read: true } if asks_for_read_index(bytes) => Some(Cause::ForwardedRead(from, id)),
         _ => None,
     }
 }
@@ -315,7 +304,8 @@ impl ModelChecker for RequestsCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS).and(Interest::CALLS).and(Interest::STEP_ENDS)
+        use Detail::{Call, Input, InternalInput, Output, StepEnd};
+        Interest::FATES.with(&[Input, InternalInput, Output, Call, StepEnd])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

@@ -57,6 +57,9 @@ impl Reads {
             let round = self.round.take().map(|round| Round { covers: None, ..round });
             *self = Reads { round, last_round: self.last_round, ..Reads::default() };
         }
+        if self.pending.is_empty() && self.confirmed.is_empty() {
+            return Ok(());
+        }
         while let Some((_, (reader, _))) = self.pending.first_key_value().filter(|(_, (_, until))| *until <= step.now) {
             self.finish(*reader);
         }

@@ -32,8 +32,8 @@ pub(super) use self::limits::entry_of;
 use self::maintenance::Transfer;
 use super::cluster_model::{ClusterModel, MemberModel};
 use super::{
-    CheckConfig, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Subject, Topic,
-    Violation,
+    CheckConfig, Detail, Excuse, Excuses, Finding, FromConfig, Interest, ModelChecker, Source, Standalone, Subject,
+    Topic, Violation,
 };
 use crate::machine::PerMachine;
 use crate::observe::{KernelEvent, Observation, Observed, StepInput, StepOutput};
@@ -305,7 +305,7 @@ impl ModelChecker for ResponsesCheck {
     }
 
     fn interest(&self) -> Interest {
-        Interest::KERNEL_STEPS.and(Interest::MEMBERS).and(Interest::WALS)
+        Interest::FATES.with(&[Detail::Input, Detail::Output, Detail::Read])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

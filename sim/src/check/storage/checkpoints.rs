@@ -171,14 +171,17 @@ impl Checkpoints {
     /// Returns whether a checkpoint of `view` is due, and the growth since the last one, if that is known.
     fn progress(&self, config: &NodeConfig, view: &StoreView) -> Option<(bool, Growth)> {
         let (state, log_bytes) = self.newest?;
-        let (entries, bytes) = (view.applied().0.saturating_sub(state.index.0), self.log_bytes - log_bytes);
+        let entries = view.applied().0.saturating_sub(state.index.0);
+        let bytes = self.log_bytes - log_bytes;
         let is_long = entries >= config.checkpoint_entries.max(1) || bytes >= config.log_bytes_max;
         let share_bytes = state.bytes / 100 * config.checkpoint_growth_percent;
         let due_bytes = share_bytes.min(config.log_bytes_max.saturating_mul(LOG_FACTOR_MAX));
-        let earlier = view.members().filter(|member| member.id < config.node_id.0).count() as u64;
-        let delay_percent = config.checkpoint_stagger_percent * earlier / view.members().count().max(1) as u64;
-        let has_grown = bytes >= due_bytes + due_bytes / 100 * delay_percent;
-        Some((view.version() > state.version || is_long && has_grown, Growth { entries, bytes, state }))
+        let has_grown = || {
+            let earlier = view.members().filter(|member| member.id < config.node_id.0).count() as u64;
+            let delay_percent = config.checkpoint_stagger_percent * earlier / view.members().count().max(1) as u64;
+            bytes >= due_bytes + due_bytes / 100 * delay_percent
+        };
+        Some((view.version() > state.version || is_long && has_grown(), Growth { entries, bytes, state }))
     }
 }
 

@@ -108,11 +108,14 @@ pub(super) struct Files {
     reserve_asked_before: u64,
     /// The size of the reserve that the current step removes.
     reserve_removed: Option<u64>,
+    /// Whether no file was obsolete, and neither the names nor the snapshot record have changed since.
+    are_names_checked: bool,
 }
 
 impl Files {
     pub(super) fn snapshot_recorded(&mut self, segment: &FileName, index: LogIndex) {
         self.snapshot_record = Some((segment.clone(), index));
+        self.are_names_checked = false;
     }
 
     pub(super) fn issued(
@@ -122,6 +125,7 @@ impl Files {
         action: &DiskAction,
         disk: &Disk,
     ) -> Result<(), Finding> {
+        self.are_names_checked &= matches!(action, DiskAction::Append { .. } | DiskAction::Sync { .. });
         match action {
             DiskAction::Sync { file } if is_segment(file) => {
                 self.fsyncs.push_back(op);
@@ -194,7 +198,10 @@ impl Files {
     }
 
     /// Checks that a member at rest has no file that it will never need.
-    pub(super) fn check_none_is_obsolete(&self, disk: &Disk) -> Result<(), Finding> {
+    pub(super) fn check_none_is_obsolete(&mut self, disk: &Disk) -> Result<(), Finding> {
+        if std::mem::replace(&mut self.are_names_checked, true) {
+            return Ok(());
+        }
         // Segments are released oldest first, and an overwritten log can make a later one start at a lower index.
         let mut segments = disk.files().filter(|file| is_segment(file));
         if let (Some(oldest), Some(next)) = (segments.next(), segments.next())
@@ -202,7 +209,8 @@ impl Files {
         {
             return Err(finding!("keeps the obsolete segment {oldest}").about_file(oldest));
         }
-        let (mut checkpoint, mut next_segment) = (None, None);
+        let mut checkpoint = None;
+        let mut next_segment = None;
         for file in disk.files() {
             let obsolete = if is_checkpoint(file) {
                 checkpoint.replace(file)

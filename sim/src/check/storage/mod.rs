@@ -28,7 +28,7 @@ use self::checkpoints::{Checkpoints, Replayed, States};
 use self::compression::Compression;
 use self::files::Files;
 use self::memory::Memory;
-use super::{CheckConfig, Checker, Excuse, Excuses, Finding, Interest, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::disk::{Disk, WalRecord, written_records};
 use crate::machine::{MachineId, PerMachine};
 use crate::observe::{IoEvent, Observation, Observed, PeerFrame, StepEnd};
@@ -324,7 +324,7 @@ impl Checker for Storage {
     }
 
     fn interest(&self) -> Interest {
-        Interest::FATES.and(Interest::WALS).and(Interest::FRAMES).and(Interest::DISKS).and(Interest::STEP_ENDS)
+        Interest::FATES.and(Interest::DISKS).with(&[Detail::Wal, Detail::AppendResponseReceived, Detail::StepEnd])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

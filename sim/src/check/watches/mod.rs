@@ -48,7 +48,7 @@ use detcd_core::types::Revision;
 use self::streams::Streams;
 use self::watcher::Watcher;
 use super::model::Store;
-use super::{CheckConfig, Checker, Finding, Interest, RevisionSource, Source, Violation};
+use super::{CheckConfig, Checker, Detail, Finding, Interest, RevisionSource, Source, Violation};
 use crate::history::{HistoryEvent, Nanos, OpId, Outcome, WatcherId};
 use crate::machine::PerMachine;
 use crate::observe::{IoEvent, Observation, Observed};
@@ -378,11 +378,7 @@ impl Checker for Watches {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CLIENTS_BUT_KV
-            .and(Interest::FATES)
-            .and(Interest::WALS)
-            .and(Interest::STREAMS)
-            .and(Interest::STEP_ENDS)
+        Interest::CLIENTS_BUT_KV.and(Interest::FATES).with(&[Detail::Wal, Detail::Stream, Detail::StepEnd])
     }
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {

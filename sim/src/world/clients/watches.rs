@@ -171,7 +171,8 @@ impl ClientSide<'_, '_> {
         if self.clients.sessions[session].discards(&response) {
             return;
         }
-        for place in self.clients.sessions[session].meant(&response) {
+        let meant = self.clients.sessions[session].meant(&response);
+        for (response, place) in std::iter::repeat_n(response, meant.len()).zip(meant) {
             let watch = &mut self.clients.sessions[session].watches[place];
             let watcher = watch.watcher.expect("somebody receives");
             self.run.begin(tag::WATCH_RESPONSE, None);
@@ -181,12 +182,14 @@ impl ClientSide<'_, '_> {
             if watch.learn(&response) {
                 self.run.mark(Mark::WatchResumedAcrossCompaction);
             }
-            self.run.history(&HistoryEvent::WatchReceive { watcher, response: response.clone() });
-            if let Some(step) = self.clients.sessions[session].step {
+            let is_canceled = response.canceled;
+            let for_step = self.clients.sessions[session].step.map(|step| (step, response.clone()));
+            self.run.history(&HistoryEvent::WatchReceive { watcher, response });
+            if let Some((step, response)) = for_step {
                 self.clients.sessions[session].watches[place].fix_start(&response);
-                self.pass_to_step(step, crate::steps::Input::Watched(response.clone()));
+                self.pass_to_step(step, crate::steps::Input::Watched(response));
             }
-            if response.canceled {
+            if is_canceled {
                 self.canceled(session, place);
             }
         }

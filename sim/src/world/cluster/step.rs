@@ -15,16 +15,18 @@ use crate::facts::Io;
 use crate::machine::MachineId;
 use crate::mark::Mark;
 use crate::observe::{
-    Delay, IoEvent, KernelEvent, Notes, Observation, PeerFrame, StepEnd, StepInput, StepOutput, Task,
+    DecodedFrame, Delay, IoEvent, KernelEvent, Notes, Novelty, Observation, PeerFrame, StepEnd, StepInput, StepOutput,
+    Task,
 };
 use crate::prng::{Domain, below, nth, permille};
 use crate::report::MessageKey;
 use crate::tag;
 use crate::world::World;
-use crate::world::event::{Answer, Departure, DiskAnswer, Event, PendingRead};
+use crate::world::event::{Answer, Departure, DiskAnswer, Event, Frame, PendingRead};
 use crate::world::run::Run;
 
 impl Run<'_> {
+    #[inline(always)]
     pub(super) fn observe_io(&mut self, machine: MachineId, event: IoEvent<'_>) {
         self.observe(Observation::Io { machine, event });
     }
@@ -65,27 +67,16 @@ impl Run<'_> {
             _ => {}
         }
     }
-
-    /// Shows the checkers an effect that goes to a peer or a client.
-    fn observe_output(&mut self, machine: MachineId, effect: &Effect) {
-        match effect {
-            Effect::Send { to, frame, .. } => {
-                if let Some(frame) = &PeerFrame::decode(frame) {
-                    self.observe_io(machine, IoEvent::Sent { to: *to, frame });
-                }
-            }
-            Effect::Reply { call, result } => {
-                self.observe_io(machine, IoEvent::Answered { call: *call, error: result.as_ref().err().copied() });
-            }
-            Effect::Read { call, .. } => self.observe_io(machine, IoEvent::Answered { call: *call, error: None }),
-            _ => {}
-        }
-    }
 }
 
 impl World<'_> {
     /// Steps the node with one input, and performs or schedules its effects.
     pub(in crate::world) fn step(&mut self, machine: MachineId, input: Input) {
+        self.step_decoded(machine, input, None);
+    }
+
+    /// `decoded` is the frame of `input`, if it has one.
+    fn step_decoded(&mut self, machine: MachineId, input: Input, decoded: Option<&DecodedFrame>) {
         let host = &mut self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_mut() else { return };
         let local = host.clock.local(self.run.now());
@@ -93,7 +84,7 @@ impl World<'_> {
         out.clear();
         self.run.record.say(|| describe::input(&input, &self.cluster.members));
         self.run.record.fact(|facts| facts.input(&input));
-        let frame = if let Input::Peer { frame, .. } = &input { PeerFrame::decode(frame) } else { None };
+        let frame = if let Input::Peer { frame, .. } = &input { decoded.map(|it| it.of(frame)) } else { None };
         self.run.observe_input(machine, &input, frame.as_ref());
         if let Some(node) = node.current() {
             self.run.report(KernelEvent::Input(&StepInput {
@@ -119,31 +110,31 @@ impl World<'_> {
         let node = host.process.node.as_ref().expect("only a living node steps");
         let view = node.view();
         let status = node.status();
-        let is_idle = out.notes.is_empty() && host.process.is_unchanged(&status, &view);
+        let notes = host.process.classify(&out.notes, &status, &view);
+        let wakeup = node.next_wakeup().at;
+        let now = host.clock.local(self.run.now());
         self.run.record.status(&status);
         self.run.record.store(&view);
         self.run.record.proposals(machine, || node.current().map(|node| node.proposals()).unwrap_or_default());
-        let notes = if is_idle { Notes::of_idle_step() } else { Notes::new(&out.notes) };
         self.report_fsyncs(machine, status.phase);
-        if !is_idle {
+        if notes.novelty() != Novelty::None {
             self.changed(machine, notes, &status, &view);
         }
         self.run.observe(Observation::Stepped { machine, notes, status: &status, view: &view });
         self.record_for_archive(machine, out, &view);
-        self.report_output(machine, out, &view);
+        self.report_output(machine, out, &view, now, wakeup);
         self.schedule_jobs(machine, out);
         self.perform_all(machine, out);
-        if let Some(wakeup) = self.cluster.plan_wakeup(&mut self.run, machine) {
-            self.report_step_end(machine, out, &status, &view, wakeup);
+        if self.cluster[machine].is_up() {
+            self.cluster.plan_wakeup_at(&mut self.run, machine, wakeup);
+            self.report_step_end(machine, out, &status, &view, now, wakeup);
         }
     }
 
     /// Shows the checkers the result of a step, before its effects are performed.
-    fn report_output(&mut self, machine: MachineId, out: &Outputs, view: &StoreView) {
+    fn report_output(&mut self, machine: MachineId, out: &Outputs, view: &StoreView, now: Instant, wakeup: Instant) {
         let host = &self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
-        let now = host.clock.local(self.run.now());
-        let wakeup = node.next_wakeup().at;
         let has_watchers = node.watcher_count() > 0;
         self.run.report(KernelEvent::Output(&StepOutput { machine, now, wakeup, out, view, has_watchers }));
     }
@@ -155,11 +146,11 @@ impl World<'_> {
         out: &Outputs,
         status: &NodeStatus,
         view: &StoreView,
+        now: Instant,
         wakeup: Instant,
     ) {
         let host = &self.cluster.hosts[machine];
         let Some(node) = host.process.node.as_ref().and_then(|node| node.current()) else { return };
-        let now = host.clock.local(self.run.now());
         let (log_base, log_bytes) = node.log_in_memory();
         let notes = &out.notes[..];
         let events = &out.activity.events[..];
@@ -219,14 +210,23 @@ impl World<'_> {
 
     /// Performs an effect, or schedules it.
     pub(in crate::world) fn perform(&mut self, machine: MachineId, effect: Effect) {
-        self.run.observe_output(machine, &effect);
         match effect {
-            // After a violation the recipient may not exist, and the panic would hide the checker's message.
-            Effect::Send { to, .. }
-                if self.run.checkers.violation.is_some() && self.cluster.members.machine_of(to).is_none() => {}
-            Effect::Send { to, kind, frame } => self.send(machine, self.cluster.machine_of(to), kind, frame),
-            Effect::Reply { call, result } => self.reply(machine, call, Answer::Result(Box::new(result))),
+            Effect::Send { to, kind, frame } => {
+                let decoded = DecodedFrame::new(&frame);
+                if let Some(decoded) = &decoded {
+                    self.run.observe_io(machine, IoEvent::Sent { to, frame: &decoded.of(&frame) });
+                }
+                // After a violation the recipient may not exist, and the panic would hide the checker's message.
+                if !self.run.has_failed() || self.cluster.members.machine_of(to).is_some() {
+                    self.send(machine, self.cluster.machine_of(to), kind, Box::new(Frame { bytes: frame, decoded }));
+                }
+            }
+            Effect::Reply { call, result } => {
+                self.run.observe_io(machine, IoEvent::Answered { call, error: result.as_ref().err().copied() });
+                self.reply(machine, call, Answer::Result(Box::new(result)));
+            }
             Effect::Read { call, request, view, header } => {
+                self.run.observe_io(machine, IoEvent::Answered { call, error: None });
                 let boot = self.cluster[machine].process.boot;
                 let draw = self.run.prng.draw(Domain::Read, &[machine.word(), self.run.now(), call.0]);
                 let wait_ns = if permille(draw, 20) { below(nth(draw, 0), 50_000_000) } else { below(draw, 200_000) };
@@ -250,12 +250,12 @@ impl World<'_> {
         }
     }
 
-    fn send(&mut self, from: MachineId, to: MachineId, kind: &str, frame: bytes::Bytes) {
+    fn send(&mut self, from: MachineId, to: MachineId, kind: &str, frame: Box<Frame>) {
         self.run.stats.messages += 1;
-        self.run.stats.message_bytes += frame.len() as u64;
+        self.run.stats.message_bytes += frame.bytes.len() as u64;
         let (mut fate, position) = self.cluster.network.fate(from, to, self.run.now());
         let is_snapshot = kind == "snapshot-chunk";
-        let bytes = frame.len() as u64 * if is_snapshot { self.run.plan.topology.snapshot_scale } else { 1 };
+        let bytes = frame.bytes.len() as u64 * if is_snapshot { self.run.plan.topology.snapshot_scale } else { 1 };
         let queued_ns = self.cluster.network.enqueue(from, to, self.run.now(), bytes);
         fate.lost |= queued_ns.is_none();
         let sent_at = self.run.now() + queued_ns.unwrap_or(0);
@@ -290,19 +290,21 @@ impl World<'_> {
         self.run.at(sent_at + fate.delay_ns, Event::Frame { from: departure, to, frame });
     }
 
-    pub(in crate::world) fn frame_arrives(&mut self, from: Departure, to: MachineId, frame: bytes::Bytes) {
+    pub(in crate::world) fn frame_arrives(&mut self, from: Departure, to: MachineId, frame: Frame) {
         let arrives = self.cluster[to].is_up()
             && self.cluster[from.machine].process.let_go(&from)
             && !self.cluster.network.is_cut(from.machine, to);
         if arrives && self.lost_message.take_if(|event| *event == self.run.record.events + 1).is_none() {
             self.run.begin(tag::FRAME, Some(to));
-            self.run.record.fact(|facts| (facts.from, facts.frame) = (Some(from.machine), Some(frame.clone())));
+            self.run.record.fact(|facts| facts.from = Some(from.machine));
+            self.run.record.fact(|facts| facts.frame = Some(frame.bytes.clone()));
             // The contents of the frame went into the digest when it was sent.
-            self.run.record.numbers([from.machine.word(), from.at, frame.len() as u64]);
+            self.run.record.numbers([from.machine.word(), from.at, frame.bytes.len() as u64]);
             if self.cluster.membership.has_removed(from.machine) && self.cluster.knows_removed(to, from.machine) {
                 return self.dismiss(from.machine, to);
             }
-            self.step(to, Input::Peer { from: self.cluster.members.on(from.machine), frame });
+            let input = Input::Peer { from: self.cluster.members.on(from.machine), frame: frame.bytes };
+            self.step_decoded(to, input, frame.decoded.as_ref());
         }
     }
 
@@ -385,7 +387,7 @@ impl World<'_> {
         let Some(node) = host.process.node.as_ref() else { return };
         let wakeup = node.next_wakeup();
         if host.clock.local(self.run.now()) < wakeup.at {
-            self.cluster.plan_wakeup(&mut self.run, machine);
+            self.cluster.plan_wakeup_at(&mut self.run, machine, wakeup.at);
             return;
         }
         self.run.begin(tag::WAKEUP, Some(machine));

@@ -18,11 +18,16 @@ const WAKE_STEP_NS: u64 = 1_000;
 const SLICE_NS_MAX: u64 = 5 * MS;
 
 impl Cluster {
-    /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned. Returns the time
-    /// that it asks for, or `None` if the member is down.
-    pub fn plan_wakeup(&mut self, run: &mut Run<'_>, machine: MachineId) -> Option<Instant> {
+    /// Plans the wake-up that the node asks for, if it is earlier than the one that is planned.
+    pub fn plan_wakeup(&mut self, run: &mut Run<'_>, machine: MachineId) {
+        if let Some(node) = &self[machine].process.node {
+            self.plan_wakeup_at(run, machine, node.next_wakeup().at);
+        }
+    }
+
+    /// Schedules a wakeup at this time of the member's clock.
+    pub fn plan_wakeup_at(&mut self, run: &mut Run<'_>, machine: MachineId, wakeup: Instant) {
         let host = &mut self[machine];
-        let wakeup = host.process.node.as_ref()?.next_wakeup().at;
         let at = host.clock.when(wakeup);
         let mut step_ns = WAKE_STEP_NS;
         if at <= run.now() && run.now() < run.plan.heal_at {
@@ -34,7 +39,6 @@ impl Cluster {
         {
             run.at(at, Event::Wake { machine, token });
         }
-        Some(wakeup)
     }
 
     /// Changes the rate of the machine's clock.

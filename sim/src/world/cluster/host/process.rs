@@ -1,8 +1,9 @@
 //! A member's process: its incarnations, and its status in the current one.
 
-use detcd_core::types::Revision;
-use detcd_core::{NodeStatus, Phase, StoreView};
+use detcd_core::types::{LogIndex, Revision};
+use detcd_core::{NodeStatus, Note, Phase, StoreView};
 
+use crate::observe::Notes;
 use crate::release::Core;
 use crate::world::event::Departure;
 
@@ -15,8 +16,8 @@ pub(in crate::world) struct Process {
     /// When each incarnation ended, by its number.
     deaths: Vec<u64>,
     pub status: NodeStatus,
-    /// The newest and the compacted revision of its store, as its last step left it.
-    revisions: (Revision, Revision),
+    /// Its store, as its last step left it.
+    store: StoreSummary,
     /// Whether it was asked to shut down.
     pub is_stopping: bool,
     /// Whether this incarnation has received an I/O error after which its disk has dropped data.
@@ -30,7 +31,7 @@ impl Default for Process {
             boot: 0,
             deaths: vec![0],
             status: asleep(),
-            revisions: (0, 0),
+            store: StoreSummary::default(),
             is_stopping: false,
             has_disk_failed: false,
         }
@@ -47,22 +48,32 @@ impl Process {
         self.boot == boot && self.is_up()
     }
 
-    /// Returns whether its status and revisions are the same as after its previous step.
-    pub fn is_unchanged(&self, status: &NodeStatus, view: &StoreView) -> bool {
-        self.status == *status && self.revisions == revisions(view)
+    /// Classifies a step by its notes, and by what has changed since [`Process::record_status`].
+    pub fn classify<'a>(&self, notes: &'a [Note], status: &NodeStatus, view: &StoreView) -> Notes<'a> {
+        let NodeStatus { last, durable, commit, .. } = self.status;
+        if self.status != (NodeStatus { last, durable, commit, ..*status }) || self.store != summary(view) {
+            Notes::new(notes)
+        } else if notes.is_empty() && (last, durable, commit) == (status.last, status.durable, status.commit) {
+            Notes::of_idle_step()
+        } else {
+            Notes::of_same_state(notes)
+        }
     }
 
-    /// Records the status and revisions after a step.
+    /// Records the status and the store after a step.
     pub fn record_status(&mut self, status: &NodeStatus, view: &StoreView) {
-        (self.status, self.revisions) = (*status, revisions(view));
+        self.status = *status;
+        self.store = summary(view);
     }
 
     /// Ends the current incarnation.
     pub fn die(&mut self, now: u64) {
         self.node = None;
         self.deaths.push(now);
-        (self.status, self.revisions) = (asleep(), (0, 0));
-        (self.is_stopping, self.has_disk_failed) = (false, false);
+        self.status = asleep();
+        self.store = StoreSummary::default();
+        self.is_stopping = false;
+        self.has_disk_failed = false;
     }
 
     /// Lets all messages of the incarnation that has just ended arrive, even those that had not left the machine.
@@ -84,7 +95,9 @@ fn asleep() -> NodeStatus {
     NodeStatus::of_phase(Phase::Halted)
 }
 
-/// The newest and the compacted revision of a store.
-fn revisions(view: &StoreView) -> (Revision, Revision) {
-    (view.revision(), view.compacted())
+/// The newest and the compacted revision, the applied index and the number of keys.
+type StoreSummary = (Revision, Revision, LogIndex, u64);
+
+fn summary(view: &StoreView) -> StoreSummary {
+    (view.revision(), view.compacted(), view.applied(), view.key_count())
 }
