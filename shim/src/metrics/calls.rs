@@ -1,11 +1,13 @@
 //! Prometheus metrics for client RPCs.
 
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use detcd_wire::grpc::Code;
 use detcd_wire::{Call, Report, RequestCount};
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec};
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
 
 use super::{Metrics, add, counter, counters, histograms};
 
@@ -56,10 +58,47 @@ struct MethodCounters {
     begun: IntCounter,
     messages_received: IntCounter,
     messages_sent: IntCounter,
-    /// The number of finished calls, by status code.
-    ended: Vec<IntCounter>,
+    ended: Arc<Handled>,
     /// The latency histogram, with `--metrics=extensive`.
     times: Option<Histogram>,
+}
+
+/// A method's finished calls, by status code. All methods have nearly a thousand of these counters, which would take
+/// most of a start's CPU time, so each is created at its first use or scrape.
+struct Handled {
+    family: IntCounterVec,
+    labels: [String; 3],
+    counters: [OnceLock<IntCounter>; Code::ALL.len()],
+}
+
+impl Handled {
+    fn of(&self, code: Code) -> &IntCounter {
+        let [kind, service, method] = &self.labels;
+        self.counters[code as usize]
+            .get_or_init(|| self.family.with_label_values(&[kind, service, method, code.name()]))
+    }
+}
+
+/// Exports the counters of all methods and codes, also those that are still 0.
+#[derive(Clone)]
+struct AllHandled {
+    family: IntCounterVec,
+    methods: Vec<Arc<Handled>>,
+}
+
+impl Collector for AllHandled {
+    fn desc(&self) -> Vec<&Desc> {
+        self.family.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        for method in &self.methods {
+            for code in Code::ALL {
+                method.of(*code);
+            }
+        }
+        self.family.collect()
+    }
 }
 
 impl Metrics {
@@ -72,8 +111,8 @@ impl Metrics {
         let received = counters("grpc_server_msg_received_total", "Messages received from clients.", &labels);
         let sent = counters("grpc_server_msg_sent_total", "Messages sent to clients.", &labels);
         let with_code = [&labels[..], &["grpc_code"]].concat();
-        let handled =
-            counters("grpc_server_handled_total", "Total number of RPCs completed, by status code.", &with_code);
+        let handled = Opts::new("grpc_server_handled_total", "Total number of RPCs completed, by status code.");
+        let handled = IntCounterVec::new(handled, &with_code).expect("the name is valid");
         let times = is_extensive.then(|| {
             let times = HistogramOpts::new("grpc_server_handling_seconds", "Latency of RPCs in seconds.");
             add(&self.registry, HistogramVec::new(times, &labels).expect("a right name"))
@@ -87,7 +126,7 @@ impl Metrics {
                 (true, true) => "bidi_stream",
             };
             let (service, method) = path.trim_start_matches('/').split_once('/').expect("a service and its method");
-            let ended = Code::ALL.iter().map(|code| handled.with_label_values(&[kind, service, method, code.name()]));
+            let labels = [kind, service, method].map(String::from);
             MethodCounters {
                 is_range: method == "Range",
                 writes,
@@ -95,11 +134,15 @@ impl Metrics {
                 streams,
                 messages_received: received.with_label_values(&[kind, service, method]),
                 messages_sent: sent.with_label_values(&[kind, service, method]),
-                ended: ended.collect(),
+                ended: Arc::new(Handled { family: handled.clone(), labels, counters: Default::default() }),
                 times: times.as_ref().map(|times| times.with_label_values(&[kind, service, method])),
             }
         });
-        let (name, help) = ("etcd_server_range_duration_seconds", "Latency of Range RPCs in seconds.");
+        let methods = Vec::from_iter(methods);
+        let ended = methods.iter().map(|method| Arc::clone(&method.ended)).collect();
+        add(&self.registry, AllHandled { family: handled, methods: ended });
+        let name = "etcd_server_range_duration_seconds";
+        let help = "Latency of Range RPCs in seconds.";
         let ranges = histograms(&self.registry, name, help, &["success"], (0.0001, 20));
         let client_requests = counters(
             "etcd_server_client_requests_total",
@@ -112,7 +155,7 @@ impl Metrics {
             client_requests,
             versions: RwLock::default(),
             failed: self.failed.clone(),
-            methods: methods.collect(),
+            methods,
             received: bytes("etcd_network_client_grpc_received_bytes_total", "Total bytes received from gRPC clients."),
             sent: bytes("etcd_network_client_grpc_sent_bytes_total", "Total bytes sent to gRPC clients."),
         }
@@ -176,7 +219,7 @@ impl CallMetrics {
             if !has_counted_responses && has_request {
                 of_method.messages_sent.inc();
             }
-            of_method.ended[report.code as usize].inc();
+            of_method.ended.of(report.code).inc();
             if of_method.is_range {
                 self.ranges[usize::from(report.code == Code::Ok)].observe(report.took.as_secs_f64());
             }

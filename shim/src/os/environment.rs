@@ -80,6 +80,12 @@ pub trait Environment: FileSystem + NameService + Debug {
         None
     }
 
+    /// Returns the result of an expensive check that depends only on `inputs`, and may remember it.
+    #[doc(hidden)]
+    fn memoize(&self, _inputs: &[&[u8]], check: &dyn Fn() -> bool) -> bool {
+        check()
+    }
+
     /// Changes the node's settings that have no flag, so that a short run reaches their limits.
     fn tune(&self, config: &mut NodeConfig);
 
@@ -167,6 +173,11 @@ pub fn enter<T>(environment: Arc<dyn Environment>, work: impl FnOnce() -> T) -> 
 /// Returns the simulated environment of this thread, or `None` if it is the operating system.
 pub(crate) fn current() -> Option<Arc<dyn Environment>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// Runs an expensive check that depends only on `inputs`. Only a simulator remembers its result.
+pub(crate) fn pure_check(inputs: &[&[u8]], check: impl Fn() -> bool) -> bool {
+    current().map_or_else(&check, |environment| environment.memoize(inputs, &check))
 }
 
 /// A step that the node has just taken, or its opening.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use detcd_core::api::Status;
 use tokio::sync::Semaphore;
 
+use crate::os::environment::pure_check;
 use crate::os::host::Host;
 
 /// bcrypt ignores the bytes of a password beyond this length.
@@ -109,9 +110,12 @@ impl Passwords {
         password: Password,
         hash: Option<Bytes>,
     ) -> Result<bool, Status> {
-        let (cost, Password(password)) = (self.cost, password);
+        let cost = self.cost;
+        let Password(password) = password;
         let check = move || match hash {
-            Some(hash) => bcrypt::verify(password, &String::from_utf8_lossy(&hash)).unwrap_or(false),
+            Some(hash) => pure_check(&[b"password", &hash, password.as_ref()], || {
+                bcrypt::verify(&password, &String::from_utf8_lossy(&hash)).unwrap_or(false)
+            }),
             None => {
                 drop(std::hint::black_box(bcrypt::hash_with_salt(password, cost, [0; 16])));
                 false

@@ -4,6 +4,7 @@
 //! a trusted certificate is valid by itself.
 
 use super::{Certificate, policies};
+use crate::os::environment::pure_check;
 
 /// How many issuers one search may try, so that a client cannot make it take long. Go has the same limit.
 const CANDIDATES_MAX: u32 = 100;
@@ -114,7 +115,8 @@ impl<'a> Search<'a> {
         let wrong = |rejection| (Progress::WrongSignature, rejection);
         let algorithm = child.algorithm.clone().map_err(|why| wrong(Rejection::Invalid(format!("{why} ({child})"))))?;
         issuer.key.check_supported().map_err(|why| wrong(Rejection::Invalid(format!("{why} (CA {issuer})"))))?;
-        if !issuer.key.verifies(algorithm, &child.signed, &child.signature) {
+        let is_signed = || issuer.key.verifies(algorithm, &child.signed, &child.signature);
+        if !pure_check(&[b"certificate", &child.der, &issuer.der], is_signed) {
             let why = format!("the CA ({issuer}) has the issuer's name, but did not sign the certificate ({child})");
             return Err(wrong(Rejection::UnknownAuthority(why)));
         }

@@ -15,5 +15,6 @@ pub(crate) mod scratch;
 pub(crate) mod socket;
 pub(crate) mod tap;
 pub(crate) mod tcp;
+pub(crate) mod verdicts;
 pub(crate) mod volume;
 pub(crate) mod world;

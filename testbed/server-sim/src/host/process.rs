@@ -158,6 +158,10 @@ impl Environment for Process {
         (0..).zip(bytes).for_each(|(n, byte)| *byte = nth(draw, n) as u8);
     }
 
+    fn memoize(&self, inputs: &[&[u8]], check: &dyn Fn() -> bool) -> bool {
+        super::verdicts::memoize(inputs, check)
+    }
+
     fn files_max(&self) -> usize {
         4_096
     }

@@ -200,7 +200,7 @@ impl Volume {
 
     pub(super) fn kind(&self, name: &str) -> Option<FileKind> {
         let exists = |name: &str| self.drive.disk.size_of(name).is_some();
-        let is_dir = || name.is_empty() || exists(&format!("{name}{DIR}"));
+        let is_dir = || name.is_empty() || exists(&[name, DIR].concat());
         if exists(name) { Some(FileKind::File) } else { is_dir().then_some(FileKind::Dir) }
     }
 
@@ -218,19 +218,20 @@ impl Volume {
     }
 
     pub(super) fn link_target(&mut self, name: &str) -> Option<PathBuf> {
-        self.contents(&format!("{name}{LINK}")).map(|target| String::from_utf8_lossy(&target).into_owned().into())
+        self.contents(&[name, LINK].concat()).map(|target| String::from_utf8_lossy(&target).into_owned().into())
     }
 
     /// Returns the name on the disk of `path`, whose parents must exist. Follows a final symlink only if `follows`.
     pub(super) fn resolve(&mut self, path: &Path, follows: bool) -> io::Result<String> {
-        let (mut name, mut components) = (String::new(), path.components().peekable());
+        let mut name = String::new();
+        let mut components = path.components().peekable();
         while let Some(component) = components.next() {
             if self.kind(&name) != Some(FileKind::Dir) {
                 return Err(ErrorKind::NotFound.into());
             }
             match component {
                 Component::Normal(part) if name.is_empty() => name = part.to_string_lossy().into_owned(),
-                Component::Normal(part) => name = format!("{name}/{}", part.display()),
+                Component::Normal(part) => name.extend(["/", &part.to_string_lossy()]),
                 Component::ParentDir => name = parent(&name).into(),
                 _ => {}
             }

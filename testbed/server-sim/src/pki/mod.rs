@@ -21,6 +21,7 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore};
 use time::OffsetDateTime;
 
 pub(crate) use self::keys::{Key, p521_pem, pem};
+use crate::host::verdicts::CERTIFICATE_ALGORITHMS;
 use crate::host::world::{EPOCH, SECOND, World};
 pub(crate) use crate::settings::KeyKind;
 use crate::settings::Settings;
@@ -281,6 +282,7 @@ pub(crate) fn client_config(
     // Offer only X25519, because the other key exchange groups would take most of the CPU time of a run.
     provider.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
     provider.cipher_suites.retain(|it| suite.is_none_or(|suite| it.suite() == suite));
+    provider.signature_verification_algorithms.all = &CERTIFICATE_ALGORITHMS;
     let keys = provider.key_provider;
     let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock(Arc::clone(world))));
     let builder = builder.with_safe_default_protocol_versions().expect("ring has them").with_root_certificates(roots);

@@ -88,7 +88,8 @@ const FLOORS: [&[&str]; 10] = [
 /// The same for the server. ARCHITECTURE.md describes its layers; within one, the rows give the order.
 const SHIM_FLOORS: &[&[&str]] = &[
     // The operating system's seam, and what needs nothing else.
-    &["os", "pki", "version"],
+    &["os", "version"],
+    &["pki"],
     // Configuration, and the log.
     &["config"],
     &["logging"],
