@@ -5,6 +5,7 @@ mod archive;
 mod rollout;
 mod script;
 mod sequence;
+mod short_runs;
 mod swarm;
 
 use std::collections::BTreeMap;
@@ -195,7 +196,7 @@ impl Plan {
         let pick = |choice: Choice, span: Span| span.pick(prng.choose(choice, []));
         let nodes = nodes.min;
         let begin = pick(Choice::Warmup, scenario.phases.warmup_ms) * MS;
-        let heal_at = begin + pick(Choice::FaultTime, scenario.phases.faults_ms) * MS;
+        let heal_at = begin + pick(Choice::FaultTime, settled.phases.faults_ms) * MS;
         let joins = members.as_ref().map_or(0, |spec| spec.joins.pick(prng.choose(Choice::Changes, [2])));
         let joins = joins.max(scenario.last_added_machine().saturating_sub(nodes));
 

@@ -3,6 +3,7 @@
 //! The draws favour three or four members and a light, bursty load, because those reach the most rare branches per CPU
 //! second. Five members cost more than twice as much.
 
+use super::short_runs::ShortRun;
 use crate::faults::swarm::{self as swarm_faults, one_of};
 use crate::prng::{Choice, Prng, below, nth, permille};
 use crate::scenario::{
@@ -20,8 +21,11 @@ impl Scenario {
         let prng = Prng::new(self.only.as_ref().map_or(seed, |only| only.seed));
         let draw = prng.choose(Choice::Members, []);
         let is_core_swarm = self.swarm && self.server.is_none();
-        let nodes = if is_core_swarm { swarm_nodes(self.nodes, draw) } else { self.nodes.pick(draw) };
+        let short_run = ShortRun::draw(prng, self);
+        let sizes = short_run.map_or(self.nodes, |short_run| short_run.nodes(self.nodes));
+        let nodes = if is_core_swarm { swarm_nodes(sizes, draw) } else { self.nodes.pick(draw) };
         let mut settled = Scenario { nodes: Span::fixed(nodes), swarm: false, ..self.clone() };
+        settled.phases.short_runs_permille = 0;
         if self.swarm && self.server.is_some() {
             settled.draw_server_sections(prng, nodes);
         } else if self.swarm {
@@ -57,6 +61,11 @@ impl Scenario {
                 settled.fit_releases(prng, self);
             } else {
                 settled.archive = settled.archive.or_else(|| super::archive::of_swarm(prng));
+            }
+            if let Some(short_run) = short_run {
+                let keeps_length = focus.waits_for_timeouts() || self.releases.is_some();
+                let short_run = if keeps_length { short_run.at_full_length() } else { short_run };
+                short_run.apply(&mut settled);
             }
         }
         if let Some(operator) = settled.server.as_mut().and_then(|server| server.operator.as_mut())
@@ -200,6 +209,11 @@ impl Focus {
                 _ => Focus::Nothing,
             },
         }
+    }
+
+    /// Returns whether the faults must outlast timeouts of the members or the checkers.
+    fn waits_for_timeouts(self) -> bool {
+        matches!(self, Focus::LongPartition | Focus::FullDisks | Focus::Snapshots | Focus::NewDirectories)
     }
 
     fn network(self, drawn: NetworkSpec) -> NetworkSpec {

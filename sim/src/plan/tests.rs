@@ -32,6 +32,21 @@ fn leaving_out_an_operation_or_a_fault_moves_no_other() {
 }
 
 #[test]
+fn short_runs_have_the_faults_of_whole_ones_but_fewer_operations_and_can_be_written_out() {
+    let short = scenario("nodes = 3\nswarm = true\nphases.short_runs_permille = 1000");
+    let draw = |scenario: &Scenario, seed| Plan::draw(scenario, seed, &RunOptions::default());
+    let total = |scenario, count: fn(Plan) -> usize| (0..30).map(|seed| count(draw(scenario, seed))).sum::<usize>();
+    let whole = short.without_short_runs();
+    assert!(total(&short, |plan| plan.ops.len()) < total(&whole, |plan| plan.ops.len()) / 3);
+    assert!(total(&short, |plan| plan.faults.len()) > total(&whole, |plan| plan.faults.len()) * 9 / 10);
+    for seed in 0..100 {
+        let text = toml::to_string(&short.settled(seed)).expect("it is TOML");
+        let written = Scenario::parse("", &text).unwrap_or_else(|error| panic!("{error}\n{text}"));
+        assert_eq!(format!("{:?}", draw(&written, seed)), format!("{:?}", draw(&short, seed)));
+    }
+}
+
+#[test]
 fn a_quorum_is_never_left_behind() {
     let scenario = scenario("nodes = { min = 1, max = 7 }\n[phases]\nminority_left_behind_permille = 1000");
     let mut left_behind = 0;

@@ -89,6 +89,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Settings(&["steps"]),                                                       [YES, YES, YES, NO,  NO,  NO,  YES]),
     (Settings(&["drills"]),                                                      [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["phases.minority_left_behind_permille"]),                        [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Settings(&["phases.short_runs_permille"]),                                  [YES, YES, NO,  NO,  IGN, IGN, IGN]),
     (Settings(&["[members]", "[users]"]),                                        [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Settings(&["[archive]"]),                                                   [YES, NO,  NO,  NO,  OUT, OUT, OUT]),
     (Settings(&["members.late_start_ms", "users.guests_permille"]),              [YES, YES, NO,  NO,  IGN, IGN, IGN]),

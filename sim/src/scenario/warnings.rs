@@ -158,6 +158,11 @@ impl Scenario {
             "minority_left_behind_permille",
             "the quorum of fewer than 3 members can spare none",
         )];
+        fields.push((
+            self.phases.short_runs_permille > 0 && !self.may_have_short_runs(),
+            "short_runs_permille",
+            "it needs a swarm without steps or upper bounds",
+        ));
         if let Some(network) = &self.network {
             let is_limited =
                 network.bandwidth_kbit.is_some() || self.links.iter().any(|it| it.bandwidth_kbit.is_some());

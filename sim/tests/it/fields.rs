@@ -115,6 +115,9 @@ fn every_field_of_every_section_changes_the_plan() {
                 if ["old_version", "hold_permille"].contains(&field.name) {
                     text += "members.old_members = 1\n";
                 }
+                if field.name == "short_runs_permille" {
+                    text += "swarm = true\n";
+                }
                 if field.name == "ends_with_steps" {
                     text += "steps = ['put a 1']\n";
                 }

@@ -35,7 +35,9 @@ pub(crate) fn flag_of(knob: Field) -> Option<String> {
 /// Draws the run of `seed` for members of `program` that get `extra_flags`.
 pub fn setup(scenario: &Scenario, seed: u64, program: &Path, extra_flags: &[String]) -> Setup {
     use OpKind::{Admin, Alarm, AlarmOff, ChangeMembers, EditUsers, HashKv, LockSession, LogIn};
-    let (mut plan, settled) = (Plan::draw(scenario, seed, &RunOptions::default()), scenario.settled(seed));
+    let scenario = &scenario.without_short_runs();
+    let mut plan = Plan::draw(scenario, seed, &RunOptions::default());
+    let settled = scenario.settled(seed);
     let LeftOut { names: left_out, templates, .. } = Level::Real.left_out(&settled);
     plan.faults.retain(|fault| !templates.contains(&fault.template()));
     plan.ops.retain(|op| !matches!(op.kind, Admin | Alarm { .. } | AlarmOff { .. } | HashKv));

@@ -8,7 +8,7 @@ const HEAD: &str = "name = 'x'\nwhy = ''\nnodes = 3\n";
 /// Uses every section and field of the table, and so fits no level.
 const EVERYTHING: &str = "swarm = true\nreleases = {}\nserver = {}\nclock = {}\narchive = {}
     phases.minority_left_behind_permille = 1\nusers.guests_permille = 1\ndisk.damaged_members_max = 1
-    disk.intact_quorum_until_ms = 1
+    disk.intact_quorum_until_ms = 1\nphases.short_runs_permille = 1
     members = { late_start_ms = 1, old_members = 1, old_version = 3, upgrade_after_ms = 1, hold_permille = 1 }
     network = { duplicate_permille = 1, snapshot_scale = 2 }\nknobs = { election_timeout_ms = 500, quota_bytes = 0 }
     expect = { failed_max = 0, marks = ['a'] }\nracks = { a = ['m1'], b = ['m2'] }
@@ -80,6 +80,7 @@ fn real_servers_name_the_sections_and_fields_that_they_leave_out() {
 #[test]
 fn what_is_left_for_a_program_is_a_valid_scenario() {
     let scenario = Scenario { swarm: false, releases: None, server: None, ..unchecked(EVERYTHING) };
+    let scenario = scenario.without_short_runs();
     let (reduced, left_out) = scenario.for_program("");
     assert_eq!(reduced.problems(), []);
     let expected = "[archive], [expect] bounds, [members], [users], all but the first region of clients, \

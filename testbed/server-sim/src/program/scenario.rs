@@ -16,7 +16,7 @@ pub(crate) fn adapt(scenario: &Scenario, seed: u64, test: &str) -> Result<(Sourc
             scenario.name
         )));
     }
-    let mut settled = scenario.settled(seed);
+    let mut settled = scenario.without_short_runs().settled(seed);
     // A program may rely on etcd's default, unless the scenario sets another limit.
     settled.knobs.iter_mut().filter(|_| scenario.knobs.is_none()).for_each(|drawn| drawn.txn_ops_max = None);
     let (adapted, left_out) = settled.for_program(test);
