@@ -350,6 +350,7 @@ impl Outputs {
     }
 
     /// Records that a coverage mark was reached. `docs/reference/coverage-marks.md` lists the marks.
+    #[cold]
     pub fn mark(&mut self, mark: Mark) {
         self.notes.push(Note::Mark(mark.text()));
     }

@@ -24,6 +24,9 @@ use crate::scenario::FaultKind;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::trail::DigestTrail;
 
+/// Longer data is replaced by its digest, because one event may send megabytes to each of many watchers.
+const BUFFERED_BYTES_MAX: usize = 4 << 10;
+
 /// The callback that receives trace lines.
 pub type Sink<'a> = &'a mut dyn FnMut(&TraceLine);
 
@@ -103,6 +106,7 @@ impl<'a> Record<'a> {
     /// Lets `add` attach structured data to the current event, if anything reads that. It does not affect the digest.
     pub fn fact(&mut self, add: impl FnOnce(&mut Facts)) {
         if self.has_facts {
+            std::hint::cold_path();
             add(&mut self.facts);
         }
     }
@@ -110,6 +114,7 @@ impl<'a> Record<'a> {
     /// Adds a member's store after the current event to its facts.
     pub fn store(&mut self, view: &StoreView) {
         if self.has_facts {
+            std::hint::cold_path();
             self.facts.has_store(view);
             let is_viewed = self.viewed.contains(&view.applied().0);
             self.facts.view = is_viewed.then(|| SharedView(AssertUnwindSafe(view.clone()).into()));
@@ -119,6 +124,7 @@ impl<'a> Record<'a> {
     /// Notes those of a member's `pending` proposals that are new, if the run is traced.
     pub fn proposals(&mut self, machine: MachineId, pending: impl FnOnce() -> Vec<(CallId, Bytes)>) {
         if self.sink.is_some() {
+            std::hint::cold_path();
             let pending = pending();
             let known =
                 self.proposed.insert(machine, pending.iter().map(|(call, _)| *call).collect()).unwrap_or_default();
@@ -208,7 +214,11 @@ impl<'a> Record<'a> {
     /// Adds bytes to the digest of the current event.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.buffer.put_u64_le(bytes.len() as u64);
-        self.buffer.put_slice(bytes);
+        if bytes.len() > BUFFERED_BYTES_MAX {
+            self.buffer.put_u128_le(Digest::of(bytes).0);
+        } else {
+            self.buffer.extend_from_slice(bytes);
+        }
     }
 
     /// Appends to the trace text of the current event, if it gets one. It does not affect the digest.
@@ -235,6 +245,7 @@ impl<'a> Record<'a> {
             self.states.add_marks(self.now, machine, notes);
         }
         if self.has_facts {
+            std::hint::cold_path();
             notes.iter().for_each(|note| self.facts.note(note, members));
             notes.iter().for_each(|note| self.say(|| crate::describe::note(note, members)));
         }
@@ -261,6 +272,7 @@ impl<'a> Record<'a> {
         if !self.has_facts {
             return;
         }
+        std::hint::cold_path();
         let facts = Facts { cause: self.cause.replace(self.events), ..std::mem::take(&mut self.facts) };
         self.meter.event(self.now, self.machine, &facts);
         if let Some(sink) = &mut self.sink {
@@ -291,6 +303,11 @@ impl<'a> Record<'a> {
         // Filling in the length afterwards saves a separate pass to compute it.
         let (len, encoded) = self.buffer[start..].split_at_mut(8);
         len.copy_from_slice(&(encoded.len() as u64).to_le_bytes());
+        if self.buffer.len() > BUFFERED_BYTES_MAX {
+            let digest = Digest::of(&self.buffer);
+            self.buffer.clear();
+            self.buffer.put_u128_le(digest.0);
+        }
     }
 
     /// Appends an encoded request to the event's record.

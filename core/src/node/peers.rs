@@ -135,8 +135,8 @@ impl Peers {
         now: Instant,
         election_timeout: Duration,
     ) -> Option<(NodeId, PeerRejection)> {
-        let lately = election_timeout * REPORTED_ELECTION_TIMEOUTS;
-        let speaking = self.known.iter().filter(|(_, info)| now - info.at <= lately && !info.replaces);
+        let is_recent = |at: Instant| now - at <= election_timeout * REPORTED_ELECTION_TIMEOUTS;
+        let speaking = self.known.iter().filter(|(_, it)| it.rejection.is_some() && is_recent(it.at) && !it.replaces);
         let mut rejected = speaking.filter_map(|(member, info)| Some((*member, info.rejection?)));
         rejected.find(|(peer, why)| *why != PeerRejection::OtherFounding || view.members().any(|it| it.id == peer.0))
     }

@@ -51,7 +51,7 @@ impl Alarms {
     /// Whether any member has an alarm of this kind.
     pub(crate) fn any(&self, kind: pb::AlarmType) -> bool {
         let first = (i32::from(kind), NodeId(0));
-        self.on.range(first..=(first.0, NodeId(u64::MAX))).next().is_some()
+        !self.on.is_empty() && self.on.range(first..=(first.0, NodeId(u64::MAX))).next().is_some()
     }
 
     /// Returns the active alarms, ordered by type and member.

@@ -21,7 +21,7 @@ const INSTEAD_OF: &str = " instead of ";
 #[macro_export]
 macro_rules! finding {
     ($($text:tt)+) => {
-        $crate::check::Finding::from(format!($($text)+))
+        $crate::check::Finding::formatted(format_args!($($text)+))
     };
 }
 
@@ -137,19 +137,33 @@ pub struct Finding {
     pub subjects: BTreeSet<Subject>,
 }
 
+// Findings are built out of line, because a run is bound by the instruction cache and the checkers have hundreds.
 impl Finding {
+    /// Creates the finding of [`finding!`].
+    #[cold]
+    #[inline(never)]
+    pub fn formatted(text: fmt::Arguments<'_>) -> Finding {
+        fmt::format(text).into()
+    }
+
     /// Adds a subject.
+    #[cold]
+    #[inline(never)]
     pub fn about(mut self, subject: impl Into<Subject>) -> Finding {
         self.subjects.insert(subject.into());
         self
     }
 
     /// Adds a revision as a subject.
+    #[cold]
+    #[inline(never)]
     pub fn about_revision(self, revision: impl Borrow<Revision>) -> Finding {
         self.about(Subject::Revision(*revision.borrow()))
     }
 
     /// Adds the files whose names contain `name` as a subject.
+    #[cold]
+    #[inline(never)]
     pub fn about_file(self, name: impl fmt::Display) -> Finding {
         self.about(Subject::File(name.to_string()))
     }
@@ -163,16 +177,22 @@ impl Finding {
     }
 
     /// Adds the fact that contradicts the observation.
+    #[cold]
+    #[inline(never)]
     pub fn but(self, source: Source, fact: impl Into<Finding>) -> Finding {
         self.against(", but ", source, fact.into())
     }
 
     /// Like [`Finding::but`], with another word in the message.
+    #[cold]
+    #[inline(never)]
     pub fn although(self, source: Source, fact: impl Into<Finding>) -> Finding {
         self.against(", although ", source, fact.into())
     }
 
     /// Adds the value that was due in place of the observed one.
+    #[cold]
+    #[inline(never)]
     pub fn instead_of(self, source: Source, value: impl fmt::Display) -> Finding {
         self.against(INSTEAD_OF, source, value.to_string().into())
     }
@@ -184,6 +204,8 @@ impl Finding {
     }
 
     /// Continues the observation with `rest`.
+    #[cold]
+    #[inline(never)]
     pub fn then(self, rest: impl Into<Finding>) -> Finding {
         let mut rest = rest.into();
         rest.actual.insert_str(0, &self.to_string());
@@ -192,11 +214,15 @@ impl Finding {
     }
 
     /// Names the member that has done what was observed.
+    #[cold]
+    #[inline(never)]
     pub fn by(self, machine: MachineId) -> Finding {
         finding!("{machine} ").about(machine).then(self)
     }
 
     /// Adds the member and the call or operation of the observation in which this was found.
+    #[cold]
+    #[inline(never)]
     pub(super) fn locate(&mut self, what: &Observation<'_>) {
         let subjects = match *what {
             Observation::Io { machine, event: IoEvent::Answered { call, .. } } => vec![machine.into(), call.into()],
@@ -227,12 +253,16 @@ impl fmt::Display for Finding {
 }
 
 impl From<String> for Finding {
+    #[cold]
+    #[inline(never)]
     fn from(actual: String) -> Finding {
         Finding { actual, ..Finding::default() }
     }
 }
 
 impl From<&str> for Finding {
+    #[cold]
+    #[inline(never)]
     fn from(actual: &str) -> Finding {
         actual.to_string().into()
     }

@@ -277,6 +277,8 @@ impl Violation {
 
 impl Finding {
     /// Makes this the violation that `checker` reports at the time `at`.
+    #[cold]
+    #[inline(never)]
     pub fn violation(self, kind: ViolationKind, checker: &'static str, at: Nanos) -> Violation {
         Violation { kind, checker, at, detail: self.to_string(), finding: self }
     }

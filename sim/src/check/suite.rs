@@ -12,6 +12,7 @@ pub(crate) struct Suite<'a> {
     /// For each detail, the positions in `all` of the checkers that need it.
     interested: [Vec<usize>; Detail::ALL.len()],
     /// How often a checker has been called.
+    #[cfg(test)]
     pub calls: u64,
     /// The uses of the excuses that apply to all checkers.
     excuses: Excuses,
@@ -26,6 +27,7 @@ impl<'a> Suite<'a> {
             cluster,
             all: Vec::new(),
             interested: std::array::from_fn(|_| Vec::new()),
+            #[cfg(test)]
             calls: 0,
             excuses: Excuses::default(),
             violation: None,
@@ -55,7 +57,10 @@ impl<'a> Suite<'a> {
 
     fn notify(&mut self, seen: &Observed<'_>, detail: Detail) {
         let interested = &self.interested[detail as usize];
-        self.calls += interested.len() as u64;
+        #[cfg(test)]
+        {
+            self.calls += interested.len() as u64;
+        }
         for place in interested {
             if let Err(mut found) = self.all[*place].check(seen, &self.cluster) {
                 found.finding.locate(&seen.what);

@@ -45,7 +45,10 @@ impl Rope {
         // Most writes append, and then there is nothing to clear.
         let covers = |(start, extent): (&u64, &Bytes)| start + length(extent) > offset;
         if self.extents.last_key_value().is_some_and(covers) {
-            self.clear(offset, end);
+            match self.extents.get_mut(&offset) {
+                Some(extent) if extent.len() == bytes.len() => return *extent = bytes,
+                _ => self.clear(offset, end),
+            }
         }
         self.extents.insert(offset, bytes);
         self.grow(end);
@@ -93,7 +96,10 @@ impl Rope {
         if let Some(block) = self.blocks.get(index(offset / BLOCK_BYTES)) {
             return decompress(block).split_off(index(offset % BLOCK_BYTES)).into();
         }
-        let extent = self.extents.range(..=offset).next_back();
+        let extent = match self.extents.last_key_value() {
+            Some((start, _)) if *start > offset => self.extents.range(..=offset).next_back(),
+            last => last,
+        };
         extent.and_then(|(start, extent)| extent.get(index(offset - start)..)).unwrap_or_default().into()
     }
 

@@ -105,7 +105,7 @@ impl<'a> World<'a> {
         let prng = Prng::new(seed);
         let check_config = check::check_config(&plan);
         let mut world = World {
-            scenario: scenario.clone(),
+            scenario: Scenario { expect: scenario.settled(seed).expect, ..scenario.clone() },
             seed,
             knobs: plan.knobs(),
             cluster: Cluster::new(&plan, prng),
@@ -327,3 +327,6 @@ impl<'a> World<'a> {
         report.compared_with(&self.scenario, self.nemesis.schedule.deviations())
     }
 }
+
+#[cfg(test)]
+mod cost_tests;

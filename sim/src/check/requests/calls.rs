@@ -211,8 +211,11 @@ impl Calls {
         if step.is_transition {
             excuses.add(Excuse::RequestDuringTransition, self.pending.len() as u64);
         }
-        let mut near = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= step.now.max(step.wakeup));
-        if let Some((deadline, id)) = near.find(|(_, id)| !self.may_outlast(&self.pending[id], view)) {
+        let is_near = |(deadline, _): &&(Instant, CallId)| *deadline <= step.now.max(step.wakeup);
+        if self.deadlines.first().is_some_and(|first| is_near(&first))
+            && let Some((deadline, id)) =
+                self.deadlines.iter().take_while(is_near).find(|(_, id)| !self.may_outlast(&self.pending[id], view))
+        {
             if *deadline <= step.now {
                 return Err(finding!("leaves {} pending after its deadline", self.pending[id].describe()).about(id));
             }
@@ -299,7 +302,9 @@ impl Calls {
     fn check_readiness(&mut self, step: &Step<'_>) -> Result<(), Finding> {
         let NodeStatus { readiness, applied, version, .. } = *step.status;
         let is_servable = |call: &&Call| readiness >= call.needs && step.wakeup > step.now;
-        if let Some(call) = self.local.iter().map(|id| &self.pending[id]).find(is_servable) {
+        if !self.local.is_empty()
+            && let Some(call) = self.local.iter().map(|id| &self.pending[id]).find(is_servable)
+        {
             return Err(finding!("delays {} that it can answer from its own state", call.describe()));
         }
         let is_late = match readiness {

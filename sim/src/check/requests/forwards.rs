@@ -7,15 +7,14 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::proto::detcdpeer::{self as pb, forward_request::What, frame::Body};
 use detcd_core::types::CallId;
-use prost::Message as _;
 
 use super::calls::is_timeout;
 use super::{Cause, Path, Step, body_of};
 use crate::check::{Finding, Source};
+use crate::observe::PeerFrame;
 
 /// A follower waits longer before it resends if much more than this is in flight.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -120,9 +119,11 @@ fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, Finding> {
     let is_too_large = |count: usize, bytes: usize| count > 1 && bytes as u64 > bytes_max;
     let mut messages = Vec::new();
     for (_, kind, frame) in step.sent() {
-        if kind == "append" && frame.len() as u64 > bytes_max {
-            let entries = entries_of(frame).unwrap_or_default();
-            if is_too_large(entries.len(), entries.iter().map(|entry| entry.data.len()).sum()) {
+        if kind == "append"
+            && frame.len() as u64 > bytes_max
+            && let Some(PeerFrame::Raft(append)) = PeerFrame::decode(frame)
+        {
+            if is_too_large(append.entries().count(), append.entries().map(|entry| entry.data.len()).sum()) {
                 return Err("sends an append that exceeds its size limit".into());
             }
         } else if kind == "forward-propose"
@@ -135,22 +136,4 @@ fn sent_proposals(step: &Step<'_>) -> Result<Vec<Vec<pb::Proposal>>, Finding> {
         }
     }
     Ok(messages)
-}
-
-/// The entries of a Raft message. The published raft-proto, which library users get, has another version of prost.
-#[derive(prost::Message)]
-struct Append {
-    #[prost(message, repeated, tag = "7")]
-    entries: Vec<Entry>,
-}
-
-#[derive(prost::Message)]
-struct Entry {
-    #[prost(bytes = "bytes", tag = "4")]
-    data: Bytes,
-}
-
-fn entries_of(frame: &Bytes) -> Option<Vec<Entry>> {
-    let Body::Raft(message) = body_of(frame)? else { return None };
-    Some(Append::decode(message).ok()?.entries)
 }

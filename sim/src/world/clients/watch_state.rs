@@ -51,6 +51,8 @@ pub(in crate::world) struct Session {
     /// The latest arrival in each direction, so that no message overtakes another.
     pub last_sent: u64,
     pub last_arrival: u64,
+    /// What the client has read from this stream, and has not granted again yet.
+    owed_credit: u64,
 }
 
 /// One key range that a client watches. It outlives the watchers that are created to resume it.
@@ -163,6 +165,7 @@ impl Session {
             is_over: false,
             last_sent: 0,
             last_arrival: 0,
+            owed_credit: 0,
         }
     }
 
@@ -256,6 +259,7 @@ impl Session {
     /// Ends the stream on the client's side, and returns its watchers. `compacted` is as in [`Watch::lose`].
     pub fn end_stream(&mut self, compacted: Revision) -> Vec<WatcherId> {
         self.is_open = false;
+        self.owed_credit = 0;
         self.canceling.clear();
         self.watches.iter_mut().filter_map(|watch| watch.lose(compacted)).collect()
     }
@@ -278,6 +282,14 @@ impl Session {
             1 => 100 * MS,
             _ => 0,
         }
+    }
+
+    /// Returns the credit to grant after `bytes` were read. Like the server, a stream with a whole window grants a
+    /// quarter of it at a time.
+    pub fn credit_after(&mut self, bytes: u64) -> Option<u64> {
+        self.owed_credit += bytes;
+        let is_due = self.first_credit(false) < CREDIT_BYTES || self.owed_credit >= CREDIT_BYTES / 4;
+        is_due.then(|| std::mem::take(&mut self.owed_credit))
     }
 
     /// Returns the initial flow-control credit of a stream.
@@ -313,13 +325,13 @@ mod tests {
         let watchers: Vec<_> = (0..3).map(|_| session.ask(5).expect("it is wanted").0).collect();
         assert!(watchers.is_sorted_by(|a, b| a < b) && session.ask(5).is_none());
         for (place, id) in [(0, 4), (1, 2)] {
-            assert_eq!(session.meant(&created(id)), [place], "in the order in which they were asked for");
+            assert_eq!(*session.meant(&created(id)), [place], "in the order in which they were asked for");
             session.watches[place].learn(&created(id));
         }
         let about = |watch_id| WatchResponse { watch_id, ..WatchResponse::default() };
-        assert_eq!(session.meant(&about(2)), [1]);
-        assert_eq!(session.meant(&about(NO_WATCH_ID)), [0, 1], "nobody has confirmed the third");
-        assert_eq!(session.meant(&about(9)), [0], "nobody has that id");
+        assert_eq!(*session.meant(&about(2)), [1]);
+        assert_eq!(*session.meant(&about(NO_WATCH_ID)), [0, 1], "nobody has confirmed the third");
+        assert_eq!(*session.meant(&about(9)), [0], "nobody has that id");
         assert!(session.is_waiting() && !session.is_unanswered(9, 5) && session.is_unanswered(10, 5));
     }
 

@@ -152,8 +152,10 @@ impl ClientSide<'_, '_> {
                 self.receive(session, message.into_response());
             }
         }
-        let state = &self.clients.sessions[session];
+        let state = &mut self.clients.sessions[session];
         if state.generation == generation && state.is_open {
+            let reads_singly = self.run.plan.workload.watch_read_ms.is_some();
+            let Some(bytes) = (if reads_singly { Some(bytes) } else { state.credit_after(bytes) }) else { return };
             let is_healed = self.run.now() >= self.run.plan.heal_at;
             let holds_ns = match self.run.plan.workload.watch_read_ms {
                 _ if is_healed => 0,
@@ -176,8 +178,8 @@ impl ClientSide<'_, '_> {
             let watch = &mut self.clients.sessions[session].watches[place];
             let watcher = watch.watcher.expect("somebody receives");
             self.run.begin(tag::WATCH_RESPONSE, None);
-            self.run.record.number(watcher.0);
-            self.run.record.message(&response);
+            // The contents of the response went into the digest when it was sent.
+            self.run.record.numbers([watcher.0, response.events.len() as u64]);
             self.run.record.say(|| format!("watcher {} gets {}", watcher.0, crate::describe::watched(&response)));
             if watch.learn(&response) {
                 self.run.mark(Mark::WatchResumedAcrossCompaction);
