@@ -453,7 +453,7 @@ section_release() {
     needs_conda kubernetes-helm=4.2.0
     local -x PATH=$PWD/target/ci/kubernetes-helm/bin:$PATH
     target/ci/actionlint/bin/actionlint .github/workflows/*.yml
-    shellcheck packaging/{release,check-release,architecture,cross-build,notices,deb/build,wheel/build}
+    shellcheck packaging/{release,check-release,architecture,cross-build,pgo-build,notices,deb/build,wheel/build}
     programs
     rm -rf target/ci/release
     mkdir -p target/ci/release/programs

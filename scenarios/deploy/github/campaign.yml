@@ -17,7 +17,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: build
-        run: cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
+        run: packaging/pgo-build target/dist
       - name: run
         run: >-
           target/dist/detcd-sim run

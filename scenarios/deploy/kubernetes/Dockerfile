@@ -4,7 +4,7 @@ FROM rust:1.95-bookworm AS build
 ARG COMMIT=
 WORKDIR /detcd
 COPY . .
-RUN DETCD_COMMIT="$COMMIT" cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
+RUN DETCD_COMMIT="$COMMIT" packaging/pgo-build target/dist
 
 FROM debian:bookworm-slim
 COPY --from=build /detcd/target/dist/detcd-sim /detcd/target/dist/detcd-replay /usr/local/bin/

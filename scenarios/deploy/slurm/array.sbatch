@@ -12,7 +12,7 @@
 #SBATCH --output=detcd-campaign-%A-%a.txt
 set -eu
 
-# Build once, before submitting: cargo build --profile dist --locked -p detcd-scenarios -p detcd-replay
+# Build once, before submitting: packaging/pgo-build target/dist
 detcd_sim=${DETCD_SIM:-target/dist/detcd-sim}
 campaign=${DETCD_CAMPAIGN:-campaign-$SLURM_ARRAY_JOB_ID}
 
