@@ -119,6 +119,7 @@ excuses! {
     Skips StateForgotten = "serializability: forgotten state",
 
     /// Files and due checkpoints are checked only while the disk is idle and has space, and no snapshot is arriving.
+    /// A step that only adds a call to a batch leaves them to the next.
     Skips StorageNotAtRest = "storage: not at rest",
     /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
     /// end.

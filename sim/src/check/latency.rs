@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_backlog_excuses_a_server_only_under_a_heavy_load() {
-        assert!(is_excused(300, 50));
+        assert!(is_excused(100, 100));
         assert!(!is_excused(1_000, 50));
     }
 }

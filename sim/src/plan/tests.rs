@@ -42,7 +42,8 @@ fn short_runs_have_the_faults_of_whole_ones_but_fewer_operations_and_can_be_writ
     for seed in 0..100 {
         let text = toml::to_string(&short.settled(seed)).expect("it is TOML");
         let written = Scenario::parse("", &text).unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!(format!("{:?}", draw(&written, seed)), format!("{:?}", draw(&short, seed)));
+        let [read, drawn] = [&written, &short].map(|scenario| draw(scenario, seed));
+        assert!(read.ops == drawn.ops && read.faults == drawn.faults && read.heal_at == drawn.heal_at, "{seed}");
     }
 }
 

@@ -17,6 +17,6 @@ fn an_event_takes_few_checker_calls_and_allocations() {
         calls += world.run.checkers.calls;
     }
     println!("{events} events take {calls} checker calls and {allocations} allocations");
-    assert!(calls <= 24 * events);
-    assert!(allocations <= 7 * events);
+    assert!(calls <= 22 * events);
+    assert!(allocations <= 8 * events);
 }

@@ -160,7 +160,7 @@ pub(super) enum Event {
     Frame {
         from: Departure,
         to: MachineId,
-        frame: Box<Frame>,
+        frame: Frame,
     },
     MemoryDue {
         machine: MachineId,

@@ -232,7 +232,7 @@ impl<'a> World<'a> {
         }
         match event {
             Event::Wake { machine, token } => self.wake(machine, token),
-            Event::Frame { from, to, frame } => self.frame_arrives(from, to, *frame),
+            Event::Frame { from, to, frame } => self.frame_arrives(from, to, frame),
             Event::MemoryDue { machine, boot } => self.measure_memory(machine, boot),
             Event::Idle { machine } => {
                 if let Some(event) = self.cluster.take_deferred(&mut self.run, machine) {

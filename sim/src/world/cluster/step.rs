@@ -218,7 +218,7 @@ impl World<'_> {
                 }
                 // After a violation the recipient may not exist, and the panic would hide the checker's message.
                 if !self.run.has_failed() || self.cluster.members.machine_of(to).is_some() {
-                    self.send(machine, self.cluster.machine_of(to), kind, Box::new(Frame { bytes: frame, decoded }));
+                    self.send(machine, self.cluster.machine_of(to), kind, Frame { bytes: frame, decoded });
                 }
             }
             Effect::Reply { call, result } => {
@@ -250,7 +250,7 @@ impl World<'_> {
         }
     }
 
-    fn send(&mut self, from: MachineId, to: MachineId, kind: &str, frame: Box<Frame>) {
+    fn send(&mut self, from: MachineId, to: MachineId, kind: &str, frame: Frame) {
         self.run.stats.messages += 1;
         self.run.stats.message_bytes += frame.bytes.len() as u64;
         let (mut fate, position) = self.cluster.network.fate(from, to, self.run.now());
