@@ -60,6 +60,9 @@ struct Message {
     bytes: u64,
     /// When the message, or its reply, is presumed lost and stops counting against the limit.
     until: Instant,
+    /// Whether it has a proposal that is sent for the first time. Only then does it count against the limit: one that
+    /// was applied within a snapshot is resent until it times out, and must not block the others.
+    is_new: bool,
 }
 
 impl ForwardsInFlight {
@@ -74,7 +77,7 @@ impl ForwardsInFlight {
             self.messages.retain(|message| !is_over(message) && proposals.is_forwarded(message.last_sequence));
             self.seen_changes = proposals.forwarded_changes();
         }
-        self.messages.len() >= max
+        self.messages.iter().filter(|message| message.is_new).count() >= max
     }
 
     /// Records a message that was sent in the term last passed to `prune_and_check_full`.
@@ -153,6 +156,8 @@ impl Clients {
         let data = |sequence: &u64| &self.proposals.get(*sequence).expect("listed").data;
         let bytes = batch.iter().map(|sequence| data(sequence).len() as u64).sum();
         let again_at = ctx.now + answered_within(ctx, self.forwards.bytes(ctx.now, &self.proposals) + bytes);
+        let last_sequence = *batch.last().expect("one is always taken");
+        let is_new = !self.proposals.is_forwarded(last_sequence);
         let mut proposals = Vec::with_capacity(batch.len());
         for sequence in batch.iter().copied() {
             let proposal = self.proposals.forward(sequence, term, again_at, &mut self.calls);
@@ -162,8 +167,7 @@ impl Clients {
         if batch.len() > 1 {
             out.mark(Mark::ForwardedTogether);
         }
-        let last_sequence = *batch.last().expect("one is always taken");
-        self.forwards.begin(Message { last_sequence, bytes, until: again_at });
+        self.forwards.begin(Message { last_sequence, bytes, until: again_at, is_new });
         ctx.forward_request(leader, term, 0, What::Propose(pb::Proposals { proposals }), out);
     }
 
