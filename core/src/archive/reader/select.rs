@@ -187,6 +187,7 @@ impl Archive<'_> {
         let Crossings { mut entries, begins_later, nearest_before, nearest_after } =
             crossings.ok_or_else(|| self.unavailable(Goal::Entry(LogIndex(0))))?;
         let last = *entries.last().expect("an entry is early");
+        let begins_later = begins_later || self.was_replayed_before_oldest_base(last)?;
         // The last early entries may have come later under a slow clock, and the next ones earlier under a fast one.
         if self.time_of(nearest_before.last)?.zip(self.time_of(last)?).is_some_and(|(from, to)| falls(from, to)) {
             entries.push(nearest_before.last);
@@ -228,15 +229,29 @@ impl Archive<'_> {
         Ok(self.stamp_of(index)?.map(|stamp| stamp.unix_ms))
     }
 
-    /// Combines the stamps of all copies of an entry. A base may be taken long after its last entry.
-    fn stamp_of(&mut self, index: LogIndex) -> Result<Option<Stamp>, String> {
+    /// Returns whether a member that was catching up has stamped an entry with a time before the oldest base, which the
+    /// entry follows. That shows a wrong clock, also once the stamps from which it fell have expired.
+    fn was_replayed_before_oldest_base(&mut self, index: LogIndex) -> Result<bool, String> {
+        let Some(base) = self.catalog.bases.first().map(|base| base.at) else { return Ok(false) };
+        let stamps = self.segment_stamps_of(index)?;
+        Ok(index > base.index && stamps.iter().any(|stamp| stamp.is_delayed && falls(base.unix_ms, stamp.unix_ms)))
+    }
+
+    /// Returns an entry's stamp in each segment that has it.
+    fn segment_stamps_of(&mut self, index: LogIndex) -> Result<Vec<Stamp>, String> {
         let has_entry = |segment: &Segment| segment.after < index && index <= segment.end.index;
         let copies: Vec<Segment> = self.catalog.segments.iter().copied().filter(has_entry).collect();
         self.read_stamps(copies.clone())?;
         let stamps = copies.iter().filter_map(|copy| self.stamps.get(copy)?.iter().find(|it| it.index >= index));
+        Ok(stamps.copied().collect())
+    }
+
+    /// Combines the stamps of all copies of an entry. A base may be taken long after its last entry.
+    fn stamp_of(&mut self, index: LogIndex) -> Result<Option<Stamp>, String> {
+        let stamps = self.segment_stamps_of(index)?;
         let bases = self.catalog.bases.iter().filter(|base| base.at.index == index);
         let bases = bases.map(|base| Stamp { index, unix_ms: base.at.unix_ms, is_delayed: true });
-        Ok(stamps.copied().chain(bases).reduce(|one, other| Stamp {
+        Ok(stamps.into_iter().chain(bases).reduce(|one, other| Stamp {
             index: one.index.min(other.index),
             unix_ms: one.unix_ms.min(other.unix_ms),
             is_delayed: one.is_delayed && other.is_delayed,

@@ -52,6 +52,23 @@ fn the_earliest_stamp_of_duplicates_counts() {
 }
 
 #[test]
+fn a_restart_under_a_slow_clock_does_not_move_all_writes_before_the_oldest_base() {
+    let mut store = Store::new();
+    let mut leader = Member::new(true);
+    leader.offset_ms = HOUR_MS;
+    leader.write_for(30, &mut store, true);
+    leader.flush(&mut store);
+    let time = HOUR_MS.unsigned_abs() + 12_250;
+    assert_eq!(at(&store, time), Ok(124));
+    leader.offset_ms = 0;
+    leader.restart(false);
+    let mut again = Store::new();
+    leader.idle_for(10, &mut again);
+    store.extend(again.into_iter().filter(|(name, _)| name.contains("/log/")));
+    assert_eq!(at(&store, time), Err(vec![301]));
+}
+
+#[test]
 fn writes_that_only_a_restart_has_stamped_are_not_left_out_silently() {
     let (mut store, mut leader) = running(10);
     leader.idle_for(10, &mut store);
