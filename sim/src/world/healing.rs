@@ -43,7 +43,14 @@ impl World<'_> {
             true => !self.cluster.is_empty(machine),
             false => machine.number() <= self.run.plan.founders as u64,
         };
-        let has_candidate = self.cluster.membership.voters.iter().any(|voter| counts(*voter) && has_log(*voter));
+        // As in etcd, a change takes effect when it is applied. Only the minority may know that it is committed.
+        let has_own_quorum = |machine: MachineId| {
+            let known = self.cluster.membership.voters_known_to(machine);
+            let connected = known.iter().filter(|id| self.run.plan.core[self.cluster.machine_of(**id)]);
+            known.is_empty() || connected.count() > known.len() / 2
+        };
+        let is_candidate = |voter: &MachineId| counts(*voter) && has_log(*voter) && has_own_quorum(*voter);
+        let has_candidate = self.cluster.membership.voters.iter().any(is_candidate);
         if !has_candidate || !self.cluster.can_elect(counts) {
             self.run.plan.core.iter_mut().for_each(|has_to| *has_to = true);
         }

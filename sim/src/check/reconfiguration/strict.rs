@@ -120,8 +120,9 @@ impl Silences {
     /// Records that the leader of `term` has appended an entry.
     pub fn record(&mut self, (index, term): (LogIndex, Term), silent: impl Iterator<Item = NodeId> + Clone) {
         let runs = self.0.entry(term).or_default();
+        // A sole voter that has crashed before its first fsync leads the same term again, with other entries.
+        while runs.pop_if(|(entries, _)| *entries.start() >= index).is_some() {}
         match runs.last_mut() {
-            Some((entries, _)) if index <= *entries.end() => {}
             Some((entries, known)) if silent.clone().eq(known.iter().copied()) => *entries = *entries.start()..=index,
             _ => runs.push((index..=index, silent.collect())),
         }
@@ -137,7 +138,7 @@ impl Silences {
         // The entry need not be the one with the newest term (Raft, figure 8). Recovery reports no terms, so there the
         // newest is assumed.
         let term = applied_term(notes, index);
-        let mut runs = self.0.range(..=term.unwrap_or(Term(u64::MAX))).rev().flat_map(|(_, runs)| runs);
+        let mut runs = self.0.range(..=term.unwrap_or(Term(u64::MAX))).rev().flat_map(|(_, runs)| runs.iter().rev());
         let Some((_, silent)) = runs.find(|(entries, _)| entries.contains(&index)) else { return Ok(()) };
         // A second voter cannot start before it has been added.
         let is_exempt = |id| before.voters.len() == 1 && cluster.member(id).is_some_and(|it| !it.has_started);
@@ -172,6 +173,8 @@ impl Laggards {
             let matched = contacts.acknowledged(*id, term);
             if lags(matched.0, last.0) {
                 self.0.insert((index, term, *id), (matched, last));
+            } else {
+                self.0.remove(&(index, term, *id));
             }
         }
     }

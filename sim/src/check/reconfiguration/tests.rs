@@ -62,3 +62,19 @@ fn a_change_leaves_a_quorum_that_the_leader_had_heard_when_it_appended_the_chang
     assert_eq!(remove_m3(1_100, Phase::Serving), risk);
     assert_eq!(remove_m3(900, Phase::Repairing), risk);
 }
+
+#[test]
+fn an_entry_that_is_appended_again_in_its_term_is_judged_by_the_second_time() {
+    let is_accepted = |silences_in_turn: [&[NodeId]; 2]| {
+        let mut silences = Silences::default();
+        for (first, silent) in (3..).zip(silences_in_turn) {
+            (first..=5).for_each(|index| silences.record((LogIndex(index), Term(2)), silent.iter().copied()));
+        }
+        let [before, after] =
+            [3, 2].map(|last| ConfState { voters: (1..=last).map(NodeId).collect(), ..Default::default() });
+        let cluster = ClusterModel::new(&CheckConfig::new(3).members);
+        silences.check(&cluster, (LogIndex(4), &before, &after), &[]).is_ok()
+    };
+    assert!(is_accepted([&[NodeId(2)], &[]]));
+    assert!(!is_accepted([&[], &[NodeId(2)]]));
+}

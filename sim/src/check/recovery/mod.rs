@@ -110,7 +110,8 @@ impl RecoveryCheck {
             HaltReason::TooOld { .. } => config.version < CLUSTER_VERSION,
             _ => false,
         };
-        let forced = procedures::force_new_cluster(disk.clone(), (config, keys), &may_refuse, nth(draw, 2));
+        let forced =
+            procedures::force_new_cluster(disk.clone(), before.founding(), (config, keys), &may_refuse, nth(draw, 2));
         match forced.map_err(|why| finding!("with --force-new-cluster, ").then(why))? {
             Some(forced) => compare_forced(before, &forced, self.durable_revision(cluster, member)),
             None => {

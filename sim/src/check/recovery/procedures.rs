@@ -52,6 +52,7 @@ pub(super) fn back_up_and_restore(
 /// the member starts with. Returns `None` if it refuses the disk for a reason that `may_refuse` accepts.
 pub(super) fn force_new_cluster(
     mut disk: Disk,
+    incarnation_id: u64,
     (config, keys): (&NodeConfig, &KeyFile),
     may_refuse: &dyn Fn(&HaltReason) -> bool,
     draw: u64,
@@ -59,7 +60,7 @@ pub(super) fn force_new_cluster(
     disk.fail_next(None);
     // A member that holds its version may refuse a key.
     let config = &NodeConfig { holds_version: config.holds_version && keys.active.is_none(), ..config.clone() };
-    let mut was_alone = false;
+    let mut alone_in_attempt = None;
     for (attempt, mut actions_left) in [(1, below(draw, INTERRUPTED_WITHIN)), (2, u64::MAX)] {
         let read = |file: &str, offset, len| Ok(disk.peek(file, offset, len));
         let survivor = match Survivor::find(config, &keys.keyring(), &disk.listing(), &read) {
@@ -68,7 +69,7 @@ pub(super) fn force_new_cluster(
             Err(why) => return Err(finding!("it refuses its disk: {why}").about_halt(&why)),
         };
         if survivor.others().next().is_none() {
-            was_alone = attempt == 1;
+            alone_in_attempt = Some(attempt);
             break;
         }
         let forced = survivor.go_on_alone(config, Some(keys.encryption(nth(draw, 4 + attempt))), &mut |action| {
@@ -84,6 +85,8 @@ pub(super) fn force_new_cluster(
     }
     let (recovered, caught_up) =
         start_alone(config.clone(), keys.encryption(nth(draw, 4)), &mut disk).map_err(after_power_loss)?;
+    // The power loss may have undone the first attempt, and an unsynced entry that added the only other member.
+    let was_alone = alone_in_attempt.is_some_and(|attempt| attempt == 1 || caught_up.founding() == incarnation_id);
     // Nothing was forced on a sole member, so it still has to apply the end of its log, which may remove the others.
     sole(if was_alone { caught_up } else { recovered }).map(Some)
 }

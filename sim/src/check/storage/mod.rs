@@ -77,6 +77,8 @@ struct Incarnation {
     was_refused: bool,
     /// Whether recovery has discarded corrupt data.
     has_lost_data: bool,
+    /// Whether the input of the current step is a call.
+    is_called: bool,
     replayed: Option<Replayed>,
     keyring: Keyring,
     running: Option<Running>,
@@ -258,6 +260,7 @@ impl Storage {
 
     fn step_ended(&mut self, machine: MachineId, step: &StepEnd<'_>) -> Result<(), Finding> {
         let member = &mut self.members[machine];
+        let is_called = std::mem::take(&mut member.is_called);
         let Some(running) = &mut member.running else {
             let has = |mark: Mark| step.notes.contains(&Note::Mark(mark.text()));
             member.has_lost_data |= has(Mark::RottenTailCut) || has(Mark::BegunAnew);
@@ -275,7 +278,9 @@ impl Storage {
             return Err(finding!("reports a full disk").but(Source::Disk, "no allocation has failed"));
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
-        if member.in_flight == 0 {
+        // Such a step may compress values, and leaves the consequences to the end of its batch.
+        let is_batching = is_called && running.config.batches_calls && step.wakeup <= step.now;
+        if member.in_flight == 0 && !is_batching {
             running.check_at_rest(step)?;
         }
         self.excuses.count_if(!running.is_checked, Excuse::StorageNotAtRest);
@@ -304,6 +309,7 @@ impl Storage {
                     }
                 }
             }
+            (IoEvent::Called { .. }, _) => member.is_called = true,
             (IoEvent::JobStarted, _) => member.in_flight += 1,
             (IoEvent::JobDone, _) => member.in_flight -= 1,
             (IoEvent::StepEnded(step), _) => return self.step_ended(machine, step),
@@ -324,7 +330,8 @@ impl Checker for Storage {
     }
 
     fn interest(&self) -> Interest {
-        Interest::FATES.and(Interest::DISKS).with(&[Detail::Wal, Detail::AppendResponseReceived, Detail::StepEnd])
+        use Detail::{AppendResponseReceived, Call, KvCall, StepEnd, Wal};
+        Interest::FATES.and(Interest::DISKS).with(&[Wal, AppendResponseReceived, Call, KvCall, StepEnd])
     }
 
     fn excuses(&self) -> Option<&Excuses> {

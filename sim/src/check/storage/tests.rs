@@ -1,4 +1,5 @@
-use detcd_core::types::DiskOp;
+use detcd_core::api::Request;
+use detcd_core::types::{ClusterId, DiskOp, NodeId};
 
 use super::*;
 use crate::check::observations::judge;
@@ -62,4 +63,20 @@ fn a_snapshot_record_needs_a_checkpoint_whose_contents_and_name_are_fsynced() {
         disk.perform(action).expect("it has space");
     }
     assert!(passes(&disk, 9) && !passes(&disk, 10));
+}
+
+#[test]
+fn a_wrong_reserve_is_reported_at_the_end_of_a_batch_of_calls() {
+    let passes = |batches_calls: bool, steps: usize| {
+        let usual = NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0);
+        let verdict = judge(Storage::new(&CheckConfig::new(1)), |run| {
+            run.io(M1, IoEvent::Recovered(&NodeConfig { batches_calls, ..usual }));
+            run.call(M1, &Request::Put(Default::default()));
+            for _ in 0..steps {
+                run.end_step(M1);
+            }
+        });
+        verdict.is_ok()
+    };
+    assert_eq!([passes(true, 1), passes(true, 2), passes(false, 1)], [true, false, false]);
 }

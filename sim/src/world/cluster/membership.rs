@@ -35,6 +35,8 @@ pub(in crate::world) struct Membership {
     /// Whether each machine lacks the data directory that counts for its member.
     pub is_excluded: PerMachine<bool>,
     removed: PerMachine<bool>,
+    /// The newest voters that each member has applied, with the index.
+    applied: PerMachine<(LogIndex, Vec<NodeId>)>,
 }
 
 impl Membership {
@@ -50,7 +52,20 @@ impl Membership {
             binds: false,
             is_excluded: PerMachine::new(machines, |_| false),
             removed: PerMachine::new(machines, |_| false),
+            applied: PerMachine::new(machines, |_| Default::default()),
         }
+    }
+
+    /// Notes the voters in a member's store. It has them again after a restart.
+    pub fn record_applied(&mut self, machine: MachineId, view: &StoreView) {
+        if view.applied() > self.applied[machine].0 {
+            self.applied[machine] = (view.applied(), view.conf_state().voters);
+        }
+    }
+
+    /// Returns the voters whose votes a member would request.
+    pub fn voters_known_to(&self, machine: MachineId) -> &[NodeId] {
+        &self.applied[machine].1
     }
 
     /// Returns whether a member whose status has changed like this may have a newer membership.

@@ -31,7 +31,7 @@ impl Run<'_> {
         self.observe(Observation::Io { machine, event });
     }
 
-    fn report_delay(&mut self, delay: Delay, ns: u64) {
+    pub(super) fn report_delay(&mut self, delay: Delay, ns: u64) {
         if self.plan.is_undisturbed() {
             self.report(KernelEvent::Delayed(delay, ns));
         }
@@ -185,6 +185,9 @@ impl World<'_> {
         let host = &mut self.cluster[machine];
         let was_serving = host.process.status.phase == Phase::Serving;
         let may_know_others = self.cluster.membership.may_learn(&self.cluster.hosts[machine].process.status, status);
+        if status.members != self.cluster[machine].process.status.members {
+            self.cluster.membership.record_applied(machine, view);
+        }
         self.cluster[machine].process.record_status(status, view);
         if may_know_others {
             self.membership_changes(machine);
