@@ -152,8 +152,8 @@ excuses! {
     Skips ArchiveOfClone = "archive: clone",
     /// A read-through is not judged if the member reports at the same time that the archive cannot be restored.
     Skips ArchiveUnhealthy = "archive: reported as unhealthy",
-    /// Latencies are not judged behind 1,024 pending requests or one of over 16 KiB, or once a message was lost or a
-    /// member has stopped.
+    /// Latencies are not judged at a member that is not ready or has no leader, behind 1,024 pending requests or one of
+    /// over 16 KiB, or once a message was lost or a member has stopped.
     Skips LatencyNotJudged = "latency: overload or loss",
 
     /// A request may time out after a fault of the process, clock or disk of its member, the leader, or too many

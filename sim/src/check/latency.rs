@@ -11,15 +11,16 @@
 
 use std::collections::VecDeque;
 
-use detcd_core::NodeConfig;
 use detcd_core::api::Request;
-use detcd_core::types::CallId;
+use detcd_core::types::{CallId, NodeId};
+use detcd_core::{NodeConfig, Readiness};
 use prost::Message as _;
 
 use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::observe::{Delay, IoEvent, KernelEvent, Observation, Observed};
+use crate::sorted::SortedSet;
 
 pub(super) const NAME: &str = "latency";
 
@@ -27,6 +28,8 @@ pub(super) const NAME: &str = "latency";
 const MESSAGES: u64 = 6;
 /// The WAL write in flight, and the request's own.
 const FSYNCS: u64 = 2;
+/// The end of a batch of calls, and the next slice of apply.
+const WAKEUPS: u64 = 2;
 /// How many consecutive requests of a kind are judged together.
 const WINDOW: u32 = 50;
 /// Flow control lets at least this many requests proceed at once.
@@ -83,8 +86,10 @@ pub(super) struct Latency {
     /// The judged requests, oldest first.
     pending: Vec<Pending>,
     /// By [`Delay`].
-    delays: [Longest; 3],
+    delays: [Longest; 4],
     windows: [Window; 2],
+    /// The members that are not ready, or know no leader.
+    unready: SortedSet<MachineId>,
     /// Whether a message was lost, or a member has stopped.
     is_disturbed: bool,
     excuses: Excuses,
@@ -103,7 +108,9 @@ impl Latency {
             Request::Txn(txn) => (None, txn.encoded_len()),
             _ => return,
         };
-        if self.is_disturbed || self.pending.len() == PENDING_MAX || bytes > REQUEST_BYTES_MAX {
+        if self.unready.contains(&machine) {
+            self.excuses.count(Excuse::LatencyNotJudged);
+        } else if self.is_disturbed || self.pending.len() == PENDING_MAX || bytes > REQUEST_BYTES_MAX {
             self.excuses.count(Excuse::LatencyNotJudged);
             self.pending.clear();
             self.windows = Default::default();
@@ -120,7 +127,9 @@ impl Latency {
 
     fn answered(&mut self, now: Nanos, request: Pending) -> Result<(), Finding> {
         let longest = |delay: Delay| self.delays[delay as usize].since(request.arrived_at);
-        let batch_ns = MESSAGES * longest(Delay::Message) + FSYNCS * (longest(Delay::Write) + longest(Delay::Fsync));
+        let batch_ns = MESSAGES * longest(Delay::Message)
+            + FSYNCS * (longest(Delay::Write) + longest(Delay::Fsync))
+            + WAKEUPS * longest(Delay::Wakeup);
         let budget_ns = (1 + request.batches_ahead) * batch_ns;
         let took_ns = now - request.arrived_at;
         let window = &mut self.windows[request.kind];
@@ -146,7 +155,7 @@ impl Checker for Latency {
     }
 
     fn interest(&self) -> Interest {
-        Interest::CALLS.and(Interest::FATES).with(&[Detail::Delay, Detail::MessageFate])
+        Interest::CALLS.and(Interest::STATES).with(&[Detail::Delay, Detail::MessageFate])
     }
 
     fn excuses(&self) -> Option<&Excuses> {
@@ -158,6 +167,13 @@ impl Checker for Latency {
             Observation::Kernel(KernelEvent::Delayed(delay, ns)) => {
                 let needed_from = self.pending.first().map_or(seen.at, |oldest| oldest.arrived_at);
                 self.delays[delay as usize].add(seen.at, ns, needed_from);
+            }
+            Observation::Stepped { machine, status, .. } => {
+                if status.readiness == Readiness::Ready && status.leader != NodeId(0) {
+                    self.unready.remove(&machine);
+                } else {
+                    self.unready.insert(machine);
+                }
             }
             Observation::Kernel(KernelEvent::MessageLost) | Observation::Crashed { .. } => self.is_disturbed = true,
             Observation::Io { machine, event: IoEvent::Called { call, request, .. } } => {

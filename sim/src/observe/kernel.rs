@@ -98,6 +98,8 @@ pub enum Delay {
     Write,
     /// An fsync.
     Fsync,
+    /// A wakeup that is due at once.
+    Wakeup,
 }
 
 /// An event of continuous backup.

@@ -2,14 +2,11 @@
 //!
 //! Most bugs need a certain combination of features and faults, and then show within a few hundred operations. A short
 //! run has about as many faults as a whole one, but a fraction of its operations, so more combinations are tried in a
-//! CPU second. `docs/reference/planted-bugs.md` has the measurements.
+//! CPU second. `docs/reference/simulator-speed.md` has the measurements.
 
 use crate::faults::swarm::one_of;
 use crate::prng::{Choice, Prng, nth, permille};
 use crate::scenario::{Expect, NODES_MAX, Scenario, Span};
-
-/// A shorter fault phase raises no rate beyond this, which is the limit of `members.changes_per_minute`.
-const PER_MINUTE_MAX: u64 = 600;
 
 /// By how much a run is reduced.
 #[derive(Clone, Copy, Debug)]
@@ -32,9 +29,11 @@ const SHORT_RUNS: [ShortRun; 5] = [
 ];
 
 impl Scenario {
-    /// Steps and upper bounds are written for the whole fault phase and load.
+    /// Only what a swarm has drawn is reduced. Steps and upper bounds are written for a whole run, too.
     pub(crate) fn may_have_short_runs(&self) -> bool {
-        self.swarm && self.steps.is_empty() && self.expect.upper_bounds() == Expect::default()
+        let is_drawn =
+            self.faults.is_none() && self.workload.is_none() && self.members.is_none() && self.disk.is_none();
+        self.swarm && is_drawn && self.steps.is_empty() && self.expect.upper_bounds() == Expect::default()
     }
 
     /// Returns the scenario for a level that ignores `phases.short_runs_permille`.
@@ -69,8 +68,7 @@ impl ShortRun {
     pub fn apply(self, scenario: &mut Scenario) {
         let ShortRun { time, rate, watches_max, .. } = self;
         let shorten = |span: &mut Span| *span = divided(*span, time);
-        let raised = |per_minute: u64| (per_minute * time).min(PER_MINUTE_MAX).max(per_minute);
-        let hasten = |span: &mut Span| *span = Span::new(raised(span.min), raised(span.max));
+        let hasten = |span: &mut Span| *span = Span::new(span.min * time, span.max * time);
         shorten(&mut scenario.phases.faults_ms);
         for fault in scenario.faults.iter_mut().flatten() {
             fault.at_ms.iter_mut().flatten().for_each(|at_ms| *at_ms /= time);
@@ -89,7 +87,7 @@ impl ShortRun {
         }
         if let Some(workload) = &mut scenario.workload {
             workload.ops_per_second = divided(workload.ops_per_second, rate);
-            workload.open_watches_max.get_or_insert(watches_max);
+            workload.open_watches_max = Some(watches_max);
         }
         let Expect { ops, sim_ms, .. } = &mut scenario.expect;
         *ops /= time * rate;

@@ -160,7 +160,8 @@ section! {
         /// Out of 1,000 runs, how many leave a minority of the members partitioned or down after the faults have ended.
         minority_left_behind_permille: u32 = 0, 0..=1_000;
         /// Out of 1,000 runs of a swarm, how many have a shorter fault phase or a lighter load, and few members and
-        /// watchers. `expect.ops` and `expect.sim_ms` shrink in proportion. None is short with steps or upper bounds.
+        /// watchers. `expect.ops` and `expect.sim_ms` shrink in proportion. No run is short if the scenario has steps,
+        /// upper bounds, faults, `[workload]`, `[members]` or `[disk]`.
         short_runs_permille: u32 = 0, 0..=1_000;
         /// Whether a fault with `at_ms` or `after` waits for a leader if it names one, avoids members that are down,
         /// and always cuts a link if it is a partition. True by default, except for a swarm's faults and with `[only]`.

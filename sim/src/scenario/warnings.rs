@@ -161,7 +161,7 @@ impl Scenario {
         fields.push((
             self.phases.short_runs_permille > 0 && !self.may_have_short_runs(),
             "short_runs_permille",
-            "it needs a swarm without steps or upper bounds",
+            "it needs a swarm without written faults, workload, members, disk, steps or upper bounds",
         ));
         if let Some(network) = &self.network {
             let is_limited =

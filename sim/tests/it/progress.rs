@@ -111,3 +111,14 @@ fn the_only_voter_with_a_log_is_not_left_behind() {
     let scenario = Scenario::parse("", text).expect("the scenario is valid");
     assert_eq!(detcd_sim::run(&scenario, 311_481, &RunOptions::default()).verdict, Verdict::Ok);
 }
+
+#[test]
+fn the_first_election_and_batches_of_calls_are_not_taken_for_a_slow_server() {
+    let loaded = "nodes = 3\nphases.faults_ms = 100\nworkload = { open_loop = true, ops_per_second = 1000 }";
+    for text in [loaded, "nodes = 1\nphases.faults_ms = 5000\nknobs.batch_calls = 1"] {
+        let scenario = Scenario::parse("", &format!("name = 'calm'\nwhy = ''\n{text}")).expect("it is valid");
+        for seed in 0..crate::sized(3, 10) {
+            assert_eq!(detcd_sim::run(&scenario, seed, &RunOptions::default()).verdict, Verdict::Ok, "{text}");
+        }
+    }
+}

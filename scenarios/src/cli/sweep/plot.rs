@@ -68,11 +68,13 @@ fn panel(index: usize, axis: &str, step: usize, series: &[&[Variant]]) -> String
     for (variants, colour) in series.iter().zip(COLOURS.iter().cycle()) {
         let point =
             |place: usize, rank: usize| format!("{},{} ", x(place), y(variants[place].runs.summary(index)[rank]));
-        let medians: String = (0..variants.len()).map(|place| point(place, 0)).collect();
-        let highs: String = (0..variants.len()).rev().map(|place| point(place, 1)).collect();
+        let places = (0..variants.len()).filter(|place| variants[*place].runs.count() > 0);
+        let medians: String = places.clone().map(|place| point(place, 0)).collect();
+        let highs: String = places.clone().rev().map(|place| point(place, 1)).collect();
         svg += &format!("<polygon fill='{colour}' opacity='.15'\npoints='{medians}\n{highs}'/>\n");
         svg += &format!("<polyline fill='none' stroke='{colour}' stroke-width='2'\npoints='{medians}'/>\n");
-        for (place, variant) in variants.iter().enumerate() {
+        for place in places {
+            let variant = &variants[place];
             let median = variant.runs.summary(index)[0];
             let fill = if is_doubtful(variant) { "#fff" } else { colour };
             svg += &format!("<circle cx='{}' cy='{}' r='3' fill='{fill}' stroke='{colour}'>", x(place), y(median));

@@ -8,6 +8,7 @@ use detcd_core::Instant;
 use super::Cluster;
 use crate::history::MS;
 use crate::machine::MachineId;
+use crate::observe::Delay;
 use crate::prng::{Domain, below};
 use crate::world::event::Event;
 use crate::world::run::Run;
@@ -33,6 +34,7 @@ impl Cluster {
         if at <= run.now() && run.now() < run.plan.heal_at {
             let draw = run.prng.draw(Domain::Read, &[machine.word(), run.now(), 0, 3]);
             step_ns += below(draw, 2 * SLICE_NS_MAX).saturating_sub(SLICE_NS_MAX);
+            run.report_delay(Delay::Wakeup, step_ns);
         }
         if at < u64::MAX
             && let Some((at, token)) = host.wakeups.plan(at.max(run.now() + step_ns))
