@@ -310,11 +310,13 @@ impl Archiver {
             && member.now.since(*self.log.yields_since.get_or_insert(member.now)) < self.delay(member);
         let is_due = self.goes_first(member) || is_overdue && !has_grown;
         if is_due && !yields && self.log.ahead.is_none() && backlog.oldest().is_some() {
-            let previous = segments.iter().filter(|segment| segment.end.index == backlog.start());
+            // The run also knows the end of a predecessor that is lost, and that another member may upload again.
+            let ends = segments.iter().map(|segment| segment.end).chain(self.log.run.map(|run| run.end));
+            let previous = ends.filter(|end| end.index == backlog.start());
             self.log.cut = Some(Cut {
                 about_bytes: self.config.object_bytes as u64,
                 until: segments.iter().map(|segment| segment.after).find(|after| *after > backlog.start()),
-                previous_ms: previous.map(|segment| segment.end.unix_ms).max().unwrap_or(0),
+                previous_ms: previous.map(|end| end.unix_ms).max().unwrap_or(0),
                 skips_delayed: may_yield && !backlog.begins_delayed(),
             });
             return;

@@ -98,6 +98,21 @@ fn a_wrong_clock_makes_the_times_around_it_ambiguous() {
 }
 
 #[test]
+fn a_wrong_clock_is_noticed_behind_a_segment_that_was_lost_for_a_while() {
+    let (mut store, mut leader) = running(10);
+    leader.idle_for(10, &mut store);
+    let lost = store.remove_entry(names(&store, "log").last().unwrap());
+    leader.offset_ms = -18_000;
+    leader.put("value");
+    leader.offset_ms = 0;
+    leader.now_ms += 100;
+    leader.put("value");
+    leader.idle_for(10, &mut store);
+    store.extend(lost);
+    assert_eq!(at(&store, 5_050), Err(vec![52, 102]));
+}
+
+#[test]
 fn a_time_in_a_gap_has_both_ends_as_candidates() {
     let (mut store, mut leader) = running(10);
     leader.write_for(180, &mut store, false);
