@@ -83,6 +83,7 @@ impl<'a> Hoard<'a> {
         let mut waiting = Vec::new();
         let places = waiting_places(drill);
         let barrier = pb::RangeRequest { serializable: true, ..drill.one_key("none") };
+        let first_timeout = drill.world.now() + drill.true_time(drill.machine, drill.request_timeout());
         for sent in 1..=places {
             let call = self.session.request(RANGE, &all(drill)).await?;
             waiting.push((drill.world.now(), call));
@@ -91,6 +92,8 @@ impl<'a> Hoard<'a> {
             }
         }
         loop {
+            // A read that times out frees its place. With auth, each call first logs in, which may take too long.
+            skip_unless(drill.world.now() + SECOND < first_timeout)?;
             let mut call = self.session.request(RANGE, &all(drill)).await?;
             let began = drill.world.now();
             match within(20 * MS + 2 * drill.round_trip(), call.next()).await {
