@@ -99,6 +99,8 @@ pub enum Origin {
 pub enum Seen {
     /// A cluster is about to start.
     Founded(Origin),
+    /// The operator starts a member that it had kept down.
+    Returned,
     /// A put of a new key was acknowledged.
     Wrote { cluster: ClusterNumber, machine: MachineId, key: u64, sent_at: Nanos, term: u64 },
     /// A member's disk was replaced by a snapshot from the time `to`.

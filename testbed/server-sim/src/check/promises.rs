@@ -5,7 +5,8 @@
 //!   undetected rollback excuses a loss, and once the members have met again, they agree on what was lost. A forced or
 //!   restored cluster has no lower term than clients have seen of its source.
 //! - `split-brain`: two clusters do not both take writes [`SPLIT_TIME_MAX`] after they met, unless the operator forced
-//!   or restored one. No link is ever cut, so they have met once the younger one serves.
+//!   or restored one. No link is ever cut, so they have met once the younger one serves and the operator has started
+//!   the members of the older one.
 //! - `procedures`: a ready member passes its liveness probe.
 
 // `procedures` requires: 3 /livez; 4 Bootstrap; 4 --force-new-cluster; 7 The data directory is locked
@@ -32,7 +33,7 @@ const FAILED_PROBES_MAX: u32 = 2;
 #[doc(hidden)]
 pub struct Promises {
     clusters: Vec<Cluster>,
-    /// When a fault last stopped a member, or let it start again. Clusters need time to meet after that.
+    /// When a fault last stopped a member, or a stopped one returned. Clusters need time to meet after that.
     pub disturbed_at: Nanos,
     failed_probes: BTreeMap<MachineId, u32>,
 }
@@ -76,6 +77,10 @@ impl Promises {
                 }
                 self.failed_probes.clear();
                 self.clusters.push(cluster);
+                Ok(())
+            }
+            Seen::Returned => {
+                self.disturbed_at = now;
                 Ok(())
             }
             Seen::RolledBack { cluster, machine, to } => {

@@ -7,7 +7,7 @@ use detcd_sim::scenario::Mistake;
 
 use super::services::{ANY_EXIT, BOOTSTRAPPED, Unit};
 use super::{Kept, Operator};
-use crate::event::Origin;
+use crate::event::{Origin, Seen};
 use crate::flags::peer_url;
 use crate::host::tcp::{MOVED_PEER_PORT, PEER_PORT};
 use crate::host::world::{SECOND, sleep};
@@ -180,6 +180,7 @@ impl Operator {
         units.sort_by_cached_key(|_| self.draw());
         for (machine, unit) in units {
             self.maybe_interrupt(machine);
+            self.report(Seen::Returned);
             self.start(machine, unit);
             self.pause(if self.chance(500) { 5 * SECOND } else { SECOND / 10 }).await;
         }
