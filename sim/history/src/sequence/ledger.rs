@@ -5,7 +5,7 @@
 //! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
 //!   sole one, beside a cluster that lists it and takes writes.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
-//!   agree on a new cluster.
+//!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 
 use std::collections::BTreeSet;
 
@@ -52,6 +52,8 @@ struct Disk {
     may_have_data: bool,
     /// The services that must keep it from founding a cluster while they run. `None` until its first start.
     guards: Option<Vec<Start>>,
+    /// Whether it founded a cluster alone, and ran while another one that lists it took a write. It may then exit.
+    is_displaced: bool,
 }
 
 #[derive(Default)]
@@ -143,6 +145,7 @@ impl Ledger {
             self.hosts.iter().any(|it| it.is_started && it.disk.may_have_data && it.disk.members.is_empty());
         let own = &mut self.hosts[host];
         own.disk.may_have_data |= forces || own.flags.replaces_itself || is_awaited;
+        own.disk.is_displaced &= !forces;
         own.disk.guards.get_or_insert(guards.clone()).retain(|guard| !forces && guards.contains(guard));
         own.started_with = own.flags.clone();
         own.starts += 1;
@@ -151,7 +154,7 @@ impl Ledger {
 
     /// Gives a host an empty disk, or one with these keys.
     pub fn replace_disk(&mut self, host: MachineId, keys: Option<BTreeSet<u64>>) {
-        let with = |keys| Disk { keys, may_have_data: true, guards: Some(Vec::new()), members: Vec::new() };
+        let with = |keys| Disk { keys, may_have_data: true, guards: Some(Vec::new()), ..Disk::default() };
         self.hosts[host].disk = keys.map(with).unwrap_or_default();
     }
 
@@ -182,6 +185,10 @@ impl Ledger {
         let founder_guard = if self.seen.is_disjoint(&keys) { self.guard_of_all_founders(has_exited) } else { None };
         self.first_seen.extend(keys.difference(&self.seen).map(|key| (sent_at, *key)));
         self.seen.extend(&keys);
+        for member in self.hosts[host].disk.members.clone() {
+            let Host { disk, is_started, .. } = &mut self.hosts[member];
+            disk.is_displaced |= *is_started && disk.members == [member] && disk.keys.is_disjoint(&keys);
+        }
         let own = &mut self.hosts[host];
         own.disk.keys = keys;
         own.disk.may_have_data = true;
@@ -215,7 +222,8 @@ impl Ledger {
         };
         let has_quorum = |Host { disk, .. }: &Host| {
             let is_intact = |it: &&Host| it.is_started && it.disk.members == disk.members && is_related(disk, &it.disk);
-            2 * disk.members.iter().map(|it| &self.hosts[*it]).filter(is_intact).count() > disk.members.len()
+            let intact = disk.members.iter().map(|it| &self.hosts[*it]).filter(is_intact).count();
+            !disk.is_displaced && 2 * intact > disk.members.len()
         };
         if self.hosts.iter().all(is_fresh) {
             Some("all were emptied, and have the same flags")
@@ -279,6 +287,19 @@ mod tests {
             reinstall(&mut ledger, M1);
             assert_eq!(write(&mut ledger, M1, &[2]), expected);
         }
+    }
+
+    #[test]
+    fn a_sole_founder_must_serve_until_its_former_cluster_does() {
+        let mut ledger = running();
+        ledger.stopping(MachineId::at(2));
+        ledger.configure(M1, &[Setting::List(Vec::new())]);
+        reinstall(&mut ledger, M1);
+        assert_eq!(write(&mut ledger, M1, &[2]), None);
+        ledger.listed(M1, 2, 7, vec![M1]);
+        assert!(ledger.why_somebody_must_serve().is_some());
+        assert_eq!(write(&mut ledger, M2, &[1, 3]), None);
+        assert_eq!(ledger.why_somebody_must_serve(), None);
     }
 
     #[test]
