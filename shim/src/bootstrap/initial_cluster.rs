@@ -109,6 +109,9 @@ async fn discover(config: &mut Config, discovery: &SrvDiscovery, host: &Host) ->
             list(&urls)
         ));
     };
+    if own.len() > advertised.len() && !config.joins {
+        return Err(format!("the SRV targets {} all resolve to this member's {}", list(&own), list(advertised)));
+    }
     config.peering.discovered_name = Some(name_of(first));
     members.push((config.name.clone(), own));
     for (name, urls) in &members {
@@ -208,6 +211,9 @@ mod tests {
         }
         let error = resolved(&host, "--discovery-srv test").await.expect_err("the records have a suffix");
         assert!(error.starts_with("--discovery-srv: no SRV records"), "{error}");
+        zone.set("b.test", &["10.0.0.1"]);
+        let error = resolved(&host, &discover("a", "http://a.test:1")).await.expect_err("b has the address of a");
+        assert!(error.starts_with("--discovery-srv: the SRV targets http://a.test:1,http://b.test:1 all"), "{error}");
         zone.set("b.test", &[]);
         let config = resolved(&host, &discover("a", "http://a.test:1")).await.expect("its own record resolves");
         assert_eq!(config.members().0, cluster_id, "failed lookups do not change the cluster");
