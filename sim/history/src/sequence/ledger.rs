@@ -6,6 +6,7 @@
 //!   sole one, beside a cluster that lists it and takes writes.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
+//!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
 
 use std::collections::BTreeSet;
 
@@ -54,6 +55,8 @@ struct Disk {
     guards: Option<Vec<Start>>,
     /// Whether it founded a cluster alone, and ran while another one that lists it took a write. It may then exit.
     is_displaced: bool,
+    /// Whether it came from an image or a backup after a member of this host was removed. It may have that one's ID.
+    may_be_removed: bool,
 }
 
 #[derive(Default)]
@@ -64,6 +67,7 @@ struct Host {
     disk: Disk,
     starts: u64,
     is_started: bool,
+    was_removed: bool,
     stopped_at: Nanos,
     /// When the last acknowledged write since its start was sent.
     served_at: Option<Nanos>,
@@ -154,8 +158,14 @@ impl Ledger {
 
     /// Gives a host an empty disk, or one with these keys.
     pub fn replace_disk(&mut self, host: MachineId, keys: Option<BTreeSet<u64>>) {
-        let with = |keys| Disk { keys, may_have_data: true, guards: Some(Vec::new()), ..Disk::default() };
+        let may_be_removed = self.hosts[host].was_removed;
+        let with =
+            |keys| Disk { keys, may_have_data: true, may_be_removed, guards: Some(Vec::new()), ..Disk::default() };
         self.hosts[host].disk = keys.map(with).unwrap_or_default();
+    }
+
+    pub fn removed(&mut self, host: MachineId) {
+        self.hosts[host].was_removed = true;
     }
 
     pub fn members_changed(&mut self, now: Nanos) {
@@ -220,10 +230,15 @@ impl Ledger {
                 && is_plain
                 && self.hosts.iter().all(|other| other.started_with == *flags)
         };
+        let may_be_told_to_exit = |disk: &Disk| {
+            let has_diverged = |other: &Disk| !is_related(disk, other) && !disk.keys.is_disjoint(&other.keys);
+            disk.is_displaced
+                || disk.may_be_removed && self.hosts.iter().any(|it| it.is_started && has_diverged(&it.disk))
+        };
         let has_quorum = |Host { disk, .. }: &Host| {
             let is_intact = |it: &&Host| it.is_started && it.disk.members == disk.members && is_related(disk, &it.disk);
-            let intact = disk.members.iter().map(|it| &self.hosts[*it]).filter(is_intact).count();
-            !disk.is_displaced && 2 * intact > disk.members.len()
+            let intact = disk.members.iter().map(|it| &self.hosts[*it]).filter(is_intact);
+            2 * intact.filter(|it| !may_be_told_to_exit(&it.disk)).count() > disk.members.len()
         };
         if self.hosts.iter().all(is_fresh) {
             Some("all were emptied, and have the same flags")
@@ -300,6 +315,21 @@ mod tests {
         assert!(ledger.why_somebody_must_serve().is_some());
         assert_eq!(write(&mut ledger, M2, &[1, 3]), None);
         assert_eq!(ledger.why_somebody_must_serve(), None);
+    }
+
+    #[test]
+    fn images_of_removed_members_must_serve_unless_a_later_member_runs() {
+        let mut ledger = running();
+        assert_eq!(write(&mut ledger, M1, &[1, 2]), None);
+        for host in MachineId::first(3).skip(1) {
+            ledger.removed(host);
+            ledger.replace_disk(host, Some([1].into()));
+            assert_eq!(write(&mut ledger, host, &[1, 3]), None);
+            ledger.listed(host, 1, 5, MachineId::first(3).collect());
+        }
+        assert_eq!(ledger.why_somebody_must_serve(), None);
+        ledger.stopping(M1);
+        assert!(ledger.why_somebody_must_serve().is_some());
     }
 
     #[test]

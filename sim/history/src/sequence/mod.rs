@@ -236,6 +236,9 @@ impl<H: Hosts> Operator<H> {
             }
             self.hosts.sleep(WRITE_PAUSE).await;
         }
+        if !adds {
+            self.ledger.borrow_mut().removed(host);
+        }
         self.ledger.borrow_mut().members_changed(self.hosts.now());
     }
 
