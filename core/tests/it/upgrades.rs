@@ -158,6 +158,16 @@ fn a_new_cluster_agrees_without_a_member_that_died_right_after_its_start() {
 }
 
 #[test]
+fn a_member_that_replaces_its_directory_learns_that_it_is_too_old() {
+    let mut cluster = started(CLUSTER_VERSION, false);
+    cluster.kill(2);
+    cluster.disks[2].clear();
+    cluster.config_mut(2).joins = true;
+    restart(&mut cluster, 2, 4, false);
+    assert!(matches!(cluster.halted[2], Some(HaltReason::TooOld { .. })), "{:?}", cluster.halted[2]);
+}
+
+#[test]
 fn a_late_member_that_is_too_old_learns_it_from_its_peers_and_halts() {
     let mut cluster = started(CLUSTER_VERSION, true);
     restart(&mut cluster, 2, 4, false);

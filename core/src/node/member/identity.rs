@@ -81,7 +81,8 @@ impl Member {
         match rejection {
             PeerRejection::OlderVersion => {
                 out.mark(Mark::OlderMember);
-                if may_reply {
+                // A member that replaces its directory sends nothing else, and that never in reply to a hello.
+                if may_reply || matches!(body, Body::Hello(hello) if hello.replaces_directory) {
                     self.report_cluster_version(speaker.member, out);
                 }
             }
