@@ -189,6 +189,7 @@ fn a_member_that_is_listed_by_its_host_name_replaces_unusable_data() {
     (0..3).for_each(|place| add_flags(&mut cluster, place, &["--initial-cluster", &list, "--auto-replace"]));
     cluster.start_all().expect("they start");
     write_everywhere(&cluster, &[0, 1, 2], "precious");
+    wait_for("the directories to be bound", || cluster.has_met());
     cluster.kill(2);
     for marker in ["member/unusable", "member/rolled-back"] {
         std::fs::write(cluster.members()[2].data_dir().join(marker), "").expect("written");
