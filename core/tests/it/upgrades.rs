@@ -162,7 +162,11 @@ fn a_member_that_replaces_its_directory_learns_that_it_is_too_old() {
     let mut cluster = started(CLUSTER_VERSION, false);
     cluster.kill(2);
     cluster.disks[2].clear();
-    cluster.config_mut(2).joins = true;
+    let config = cluster.config_mut(2);
+    // The seed decides the ID of the new directory.
+    config.seed += 1;
+    config.joins = true;
+    config.may_found = false;
     restart(&mut cluster, 2, 4, false);
     assert!(matches!(cluster.halted[2], Some(HaltReason::TooOld { .. })), "{:?}", cluster.halted[2]);
 }
