@@ -9,7 +9,7 @@ use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 use detcd_sim::sorted::SortedMap;
 
-use super::services::{ANY_EXIT, DIVERGED, Unit};
+use super::services::{ANY_EXIT, DIVERGED, OUTDATED_JOINS, Unit};
 use super::{Kept, Operator, Tended};
 use crate::clients::streams;
 use crate::cluster::{Exit, run_process};
@@ -137,7 +137,7 @@ impl Operator {
         let keeps_flag = self.makes(Mistake::RepeatedStep);
         self.edit(machine, |unit| unit.forces = keeps_flag);
         if let Some(waiting) = waiting {
-            self.auto_join(waiting).await?;
+            self.auto_join_despite(waiting, OUTDATED_JOINS).await?;
         }
         self.maybe_bring_back(lost).await?;
         self.grow_to(if self.chance(500) { 3 } else { 2 }).await?;

@@ -29,6 +29,9 @@ pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
 pub(super) const REMOVED: &str = "Success";
 /// The errors of a member that joins, while its peers are down or have not applied the changes.
 pub(super) const FAILED_JOINS: &[&str] = &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED];
+/// The same, if it had begun to join before the cluster was forced.
+pub(super) const OUTDATED_JOINS: &[&str] =
+    &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED, "was joining has been forced"];
 /// The errors of a member that replaces itself, while its peers are down or its volumes are not its own.
 const FAILED_REPLACEMENTS: &[&str] = &["cannot reach any member", BOOTSTRAPPED, "no longer leads to", "--wal-dir: "];
 /// The error of a member that has lost what it had acknowledged.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
-use super::services::{ANY_EXIT, BOOTSTRAPPED, Unit};
+use super::services::{ANY_EXIT, BOOTSTRAPPED, FAILED_JOINS, Unit};
 use super::{Kept, Operator};
 use crate::event::{Origin, Seen};
 use crate::flags::peer_url;
@@ -105,10 +105,15 @@ impl Operator {
 
     /// Restarts all members with `--auto-join`, and starts `machine` with the volume that it has. It adds itself.
     pub(super) async fn auto_join(self: &Rc<Self>, machine: MachineId) -> Kept {
+        self.auto_join_despite(machine, FAILED_JOINS).await
+    }
+
+    /// Like [`Self::auto_join`], for a member that may first exit with one of these errors.
+    pub(super) async fn auto_join_despite(self: &Rc<Self>, machine: MachineId, exits: &'static [&'static str]) -> Kept {
         let members = self.world.members();
         self.roll(&members, |unit| unit.adds_itself = true).await?;
         self.maybe_interrupt(machine);
-        self.start(machine, Unit { adds_itself: true, ..self.unit(&members).joining() });
+        self.start(machine, Unit { adds_itself: true, exits, ..self.unit(&members).joining() });
         self.world.lock().tended.push(machine);
         self.settle().await?;
         // The other procedures expect that a removed member exits.
