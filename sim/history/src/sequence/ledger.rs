@@ -230,7 +230,7 @@ impl Ledger {
                 && is_plain
                 && self.hosts.iter().all(|other| other.started_with == *flags)
         };
-        let may_be_told_to_exit = |disk: &Disk| {
+        let may_be_expelled = |disk: &Disk| {
             let has_diverged = |other: &Disk| !is_related(disk, other) && !disk.keys.is_disjoint(&other.keys);
             disk.is_displaced
                 || disk.may_be_removed && self.hosts.iter().any(|it| it.is_started && has_diverged(&it.disk))
@@ -238,7 +238,7 @@ impl Ledger {
         let has_quorum = |Host { disk, .. }: &Host| {
             let is_intact = |it: &&Host| it.is_started && it.disk.members == disk.members && is_related(disk, &it.disk);
             let intact = disk.members.iter().map(|it| &self.hosts[*it]).filter(is_intact);
-            2 * intact.filter(|it| !may_be_told_to_exit(&it.disk)).count() > disk.members.len()
+            2 * intact.filter(|it| !may_be_expelled(&it.disk)).count() > disk.members.len()
         };
         if self.hosts.iter().all(is_fresh) {
             Some("all were emptied, and have the same flags")
