@@ -43,6 +43,7 @@ pub const CHECKPOINTS: Activity = Activity {
     perform: |session| {
         session.set_flag("--snapshot-count=3", true);
         bootstrap(session, 5)?;
+        wait_for("a checkpoint", || session.cluster.members()[0].log().contains("saved snapshot to disk"));
         session.cluster.terminate(0).map_err(|error| error.to_string())?;
         serve(session)
     },
