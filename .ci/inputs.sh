@@ -3,7 +3,6 @@
 # Prints the inputs of a section as Git pathspecs, or nothing if it depends on the whole commit. `install` and
 # `programs` must stay among those, because they build the last commit instead of the working tree.
 inputs_of() {
-    # `scenarios/rules.md` is not among these, because a program includes it.
     local prose=(':!docs' ':!*README.md' ':(glob,exclude)*.md' ':!.github')
     local cargo=(.ci .cargo Cargo.toml Cargo.lock rust-toolchain.toml)
     local simulator=("${cargo[@]}" core sim scenarios replay shim/recording "${prose[@]}")

@@ -32,8 +32,16 @@ pub fn read(document: &str) -> String {
 /// Panics if the table is missing or differs.
 pub fn check(document: &str, heading: &str, rows: &str) {
     let text = read(document);
-    let [before, written, after] =
-        split(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));
+    let parts = split(&text, heading).unwrap_or_else(|| panic!("{document}: no table below '{heading}'"));
+    compare(document, parts, rows);
+}
+
+/// Like [`check`], for a file that has nothing but the rows.
+pub fn check_file(file: &str, rows: &str) {
+    compare(file, ["", &read(file), ""], rows);
+}
+
+fn compare(document: &str, [before, written, after]: [&str; 3], rows: &str) {
     match std::env::var(VARIABLE).as_deref() {
         Ok("rewrite") => {
             let text = [before, rows, after].concat();

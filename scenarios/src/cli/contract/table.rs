@@ -1,4 +1,4 @@
-//! The rules of the contract from `scenarios/contract.toml`, with their checkers from `scenarios/rules.md`.
+//! The rules of the contract from `scenarios/contract.toml`, with their checkers from `scenarios/evidence/rules.tsv`.
 
 use serde::Deserialize;
 
@@ -60,10 +60,11 @@ impl Table {
     /// Returns the table that is built into the program.
     pub fn built_in() -> Table {
         let mut table: Table = toml::from_str(include_str!("../../../contract.toml")).expect("a test parses it");
-        let rows = include_str!("../../../rules.md").lines().skip_while(|line| !line.starts_with("|---")).skip(1);
+        let rows = include_str!("../../../evidence/rules.tsv").lines();
         for (rule, row) in table.sections.iter_mut().flat_map(|section| &mut section.rules).zip(rows) {
-            let mut cells = row.split(" | ").skip(2).map(|cell| cell.replace('`', ""));
-            (rule.succeeds, rule.refused) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
+            let mut cells = row.split('\t').skip(1).map(String::from);
+            rule.succeeds = cells.next().unwrap_or_default();
+            rule.refused = cells.next().unwrap_or_default();
         }
         table
     }

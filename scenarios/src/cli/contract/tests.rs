@@ -84,11 +84,11 @@ fn read_claims(path: &Path, level: &str, claims: &mut Claims) {
 fn evidence() -> Claims {
     let mut evidence = Claims::new();
     for level in ["core", "server"] {
-        let text = crate::doc_tables::read(&format!("scenarios/evidence/{level}.md"));
-        for row in text.lines().skip_while(|line| !line.starts_with("|---")).skip(1) {
-            let cells: Vec<&str> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
-            let direction = DIRECTIONS.into_iter().find(|it| *it == cells[2]).expect("a row has a direction");
-            evidence.entry((cells[1].into(), direction)).or_default().insert(cells[3].into());
+        let text = crate::doc_tables::read(&format!("scenarios/evidence/{level}.tsv"));
+        for row in text.lines() {
+            let cells: Vec<&str> = row.split('\t').collect();
+            let direction = DIRECTIONS.into_iter().find(|it| *it == cells[1]).expect("a row has a direction");
+            evidence.entry((cells[0].into(), direction)).or_default().insert(cells[2].into());
         }
     }
     evidence
@@ -96,7 +96,7 @@ fn evidence() -> Claims {
 
 /// Formats the checkers of a rule in one direction.
 fn cell(proven: &BTreeSet<String>, claiming: &BTreeSet<String>) -> String {
-    let list = |prefix: &str, names: Vec<String>| (!names.is_empty()).then(|| format!("{prefix}`{}`", names.join(" ")));
+    let list = |prefix: &str, names: Vec<String>| (!names.is_empty()).then(|| format!("{prefix}{}", names.join(" ")));
     let claimed = list(&format!("{} ", table::CLAIMED), claiming.difference(proven).cloned().collect());
     let parts = Vec::from_iter(list("", proven.iter().cloned().collect()).into_iter().chain(claimed));
     if parts.is_empty() { table::NONE.into() } else { parts.join(" ") }
@@ -116,12 +116,12 @@ fn the_table_has_the_evidence_and_the_claims_of_both_levels() {
                 let key = (format!("{} {}", section.number(), rule.name), direction);
                 cell(&evidence.remove(&key).unwrap_or_default(), &claims.remove(&key).unwrap_or_default())
             });
-            rows += &format!("| {} | {} | {succeeds} | {refused} | {} |\n", section.number(), rule.name, rule.gap);
+            rows += &format!("{} {}\t{succeeds}\t{refused}\n", section.number(), rule.name);
         }
     }
     claims.append(&mut evidence);
     assert_eq!(claims, Claims::new(), "scenarios/contract.toml has no such rules");
-    crate::doc_tables::check("scenarios/rules.md", "# Which checkers judge each rule", &rows);
+    crate::doc_tables::check_file("scenarios/evidence/rules.tsv", &rows);
 }
 
 #[test]

@@ -68,10 +68,10 @@ fn the_evidence_lists_the_first_falsification_of_each_rule_direction_and_checker
     let mut rows = BTreeMap::new();
     for label in whole_table().labels() {
         for rule in label.rules.split("; ") {
-            let row = format!("| {rule} | {} | `{}` | {} |\n", label.direction, label.checker, label.description);
+            let row = format!("{rule}\t{}\t{}\t{}\n", label.direction, label.checker, label.description);
             rows.entry((rule, label.direction, label.checker)).or_insert(row);
         }
     }
     let rows: String = rows.into_values().collect();
-    doc_tables::check("scenarios/evidence/core.md", "# Falsified observations at the core level", &rows);
+    doc_tables::check_file("scenarios/evidence/core.tsv", &rows);
 }

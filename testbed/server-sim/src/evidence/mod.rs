@@ -1,4 +1,4 @@
-//! The evidence that drills and checkers object when a rule is broken, for `scenarios/evidence/server.md`.
+//! The evidence that drills and checkers object when a rule is broken, for `scenarios/evidence/server.tsv`.
 //!
 //! Each [`Case`] runs one of them on members without faults: once with one observation falsified, and once without.
 

@@ -21,8 +21,7 @@ fn the_table_of_evidence_lists_exactly_the_verified_cases() {
     cases.sort_by_key(|case| case.rule.split(' ').next());
     let distinct: BTreeSet<_> = cases.iter().map(|case| (case.rule, case.direction)).collect();
     assert_eq!(distinct.len(), cases.len(), "a rule has two cases in one direction");
-    let row =
-        |it: &Case| format!("| {} | {} | `server:{}` | {} |\n", it.rule, it.direction, it.checker, it.description);
+    let row = |it: &Case| format!("{}\t{}\tserver:{}\t{}\n", it.rule, it.direction, it.checker, it.description);
     let rows: String = cases.iter().map(row).collect();
-    detcd_scenarios::doc_tables::check("scenarios/evidence/server.md", "# Evidence at the server level", &rows);
+    detcd_scenarios::doc_tables::check_file("scenarios/evidence/server.tsv", &rows);
 }
