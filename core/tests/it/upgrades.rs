@@ -4,7 +4,9 @@ use detcd_core::api::{Caller, Request, Response, Status};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::testing::cluster::Cluster;
-use detcd_core::{HaltReason, Mark, NodeConfig};
+use detcd_core::{HaltReason, Mark, NodeConfig, Readiness};
+
+use crate::voters::restart_empty;
 
 fn versions(cluster: &Cluster) -> Vec<u64> {
     cluster.nodes.iter().flatten().map(|node| node.view().version()).collect()
@@ -160,15 +162,39 @@ fn a_new_cluster_agrees_without_a_member_that_died_right_after_its_start() {
 #[test]
 fn a_member_that_replaces_its_directory_learns_that_it_is_too_old() {
     let mut cluster = started(CLUSTER_VERSION, false);
-    cluster.kill(2);
-    cluster.disks[2].clear();
-    let config = cluster.config_mut(2);
-    // The seed decides the ID of the new directory.
-    config.seed += 1;
-    config.joins = true;
-    config.may_found = false;
-    restart(&mut cluster, 2, 4, false);
+    cluster.config_mut(2).version = 4;
+    restart_empty(&mut cluster, 2, true);
+    cluster.run_ms(5_000);
     assert!(matches!(cluster.halted[2], Some(HaltReason::TooOld { .. })), "{:?}", cluster.halted[2]);
+}
+
+#[test]
+fn a_late_founder_waits_for_its_binding_if_the_version_rises_during_its_corruption_check() {
+    let mut cluster = Cluster::unopened(3, with_client_urls);
+    cluster.open(0);
+    cluster.open(1);
+    let follower = 1 - cluster.leader();
+    cluster.run_ms(50);
+    // The entry that raises the version can only commit with the late founder.
+    cluster.held[follower] = true;
+    cluster.run_ms(3_000);
+    assert!(!versions(&cluster).contains(&CLUSTER_VERSION));
+    cluster.holds_hashes = true;
+    cluster.config_mut(2).compares_itself = true;
+    cluster.open(2);
+    cluster.run_ms(500);
+    assert_eq!(cluster.node(2).view().version(), CLUSTER_VERSION);
+    assert!(!cluster.hashing.is_empty(), "the check began below that version");
+
+    cluster.holds_hashes = false;
+    cluster.release_hashes();
+    cluster.run_ms(500);
+    assert_eq!(cluster.node(2).status().readiness, Readiness::CatchingUp);
+
+    cluster.held[follower] = false;
+    cluster.release(follower, cluster.withheld[follower].len());
+    cluster.run_ms(5_000);
+    assert_eq!(cluster.node(2).status().readiness, Readiness::Ready);
 }
 
 #[test]

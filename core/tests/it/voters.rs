@@ -43,11 +43,14 @@ fn running() -> (Cluster, [usize; 3]) {
 }
 
 /// Restarts a member on an empty disk. A joiner replaces the directory that it had; an initial member does not.
-fn restart_empty(cluster: &mut Cluster, at: usize, joins: bool) {
+pub(crate) fn restart_empty(cluster: &mut Cluster, at: usize, joins: bool) {
     cluster.kill(at);
     cluster.disks[at].clear();
     let config = cluster.config_mut(at);
-    (config.seed, config.joins, config.may_found) = (config.seed + 1, joins, !joins);
+    // The seed decides the ID of the new directory.
+    config.seed += 1;
+    config.joins = joins;
+    config.may_found = !joins;
     cluster.open(at);
 }
 

@@ -124,6 +124,11 @@ impl DeferredQueue {
         self.is_compared = true;
     }
 
+    /// Defers reads until [`DeferredQueue::update_progress`] finds the read barrier passed once more.
+    pub(crate) fn restore_barrier(&mut self) {
+        self.is_past_barrier = false;
+    }
+
     /// Returns how ready the member is to serve clients.
     pub(crate) fn readiness(&self) -> Readiness {
         match self.reached() {

@@ -55,7 +55,13 @@ impl Member {
         }
         match self.maintenance.comparison.compare_itself(&self.ctx, &mut self.store, out).map(|it| it.verdict) {
             None => {}
-            Some(Ok(())) => self.clients.deferred.set_compared(),
+            Some(Ok(())) => {
+                self.clients.deferred.set_compared();
+                // During the check, the cluster may have begun to bind data directories, without this member's.
+                if self.may_have_served_more() {
+                    self.clients.deferred.restore_barrier();
+                }
+            }
             Some(Err(reason)) => self.halt(reason),
         }
     }
