@@ -27,13 +27,14 @@ pub(super) const OLD_VERSION: u64 = CLUSTER_VERSION - 1;
 pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
 /// The exit of a removed member.
 pub(super) const REMOVED: &str = "Success";
+const UNREACHABLE: &str = "cannot reach any member";
+const UNLISTED: &str = "no member has peer URLs";
 /// The errors of a member that joins, while its peers are down or have not applied the changes.
-pub(super) const FAILED_JOINS: &[&str] = &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED];
+pub(super) const FAILED_JOINS: &[&str] = &[UNREACHABLE, UNLISTED, BOOTSTRAPPED];
 /// The same, if it had begun to join before the cluster was forced.
-pub(super) const OUTDATED_JOINS: &[&str] =
-    &["cannot reach any member", "no member has peer URLs", BOOTSTRAPPED, "was joining has been forced"];
+pub(super) const OUTDATED_JOINS: &[&str] = &[UNREACHABLE, UNLISTED, BOOTSTRAPPED, "was joining has been forced"];
 /// The errors of a member that replaces itself, while its peers are down or its volumes are not its own.
-const FAILED_REPLACEMENTS: &[&str] = &["cannot reach any member", BOOTSTRAPPED, "no longer leads to", "--wal-dir: "];
+const FAILED_REPLACEMENTS: &[&str] = &[UNREACHABLE, BOOTSTRAPPED, "no longer leads to", "--wal-dir: "];
 /// The error of a member that has lost what it had acknowledged.
 pub(super) const ROLLED_BACK: &str = "lost data that it had acknowledged";
 /// The error of a member whose history conflicts with a quorum's.

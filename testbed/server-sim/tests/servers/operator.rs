@@ -80,3 +80,25 @@ fn only_an_undetected_rollback_excuses_a_loss_and_reunited_members_agree_on_it()
     assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 4]), read(&[1, 2, 4])]));
     assert!(!passes(vec![Seen::Reunited { cluster: 0 }, read(&[1, 2, 4]), read(&[1, 4])]));
 }
+
+#[test]
+fn two_clusters_may_take_writes_for_ten_seconds_after_a_member_has_returned() {
+    const SECOND: u64 = 1_000_000_000;
+    let machine = MachineId::first(1).next().expect("one machine");
+    let passes_until = |seconds: u64| {
+        let wrote = |cluster, at| (at, Seen::Wrote { cluster, machine, key: at, sent_at: at, term: 2 });
+        let events = [
+            (0, Seen::Founded(Origin::Flags)),
+            wrote(0, 0),
+            (SECOND, Seen::Founded(Origin::Flags)),
+            wrote(1, SECOND),
+            (20 * SECOND, Seen::Returned),
+            wrote(0, seconds * SECOND),
+            wrote(1, seconds * SECOND),
+        ];
+        let mut promises = Promises::default();
+        events.into_iter().all(|(now, seen)| promises.observe(now, seen).is_ok())
+    };
+    assert!(passes_until(30));
+    assert!(!passes_until(31));
+}
