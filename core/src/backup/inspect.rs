@@ -69,6 +69,12 @@ pub struct Newest {
     pub term: Term,
     /// The index of an entry that this version does not support, if replay stopped there.
     pub unknown: Option<LogIndex>,
+    /// The last entry in it that the member knew to be committed.
+    pub committed: LogIndex,
+    /// The revision after that entry.
+    pub committed_revision: Revision,
+    /// The first index of each term, from the checkpoint's last entry on.
+    pub terms: Vec<(LogIndex, Term)>,
 }
 
 /// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
@@ -206,16 +212,27 @@ fn rebuild(
     }
     let mut kept = wanted.filter(|wanted| *wanted <= state.as_view().revision()).map(|_| state.view());
     let mut unknown = None;
+    let commit = log.parts.iter().map(|part| part.hard_state.commit).max().unwrap_or_default();
+    let mut committed = index;
+    let mut committed_revision = state.as_view().revision();
+    let mut terms = vec![(index, term)];
     for entry in entries {
         let Some(command) = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known) else {
             unknown = Some(entry.index);
             break;
         };
         state.apply(entry.index, &command);
+        if entry.term != term {
+            terms.push((entry.index, entry.term));
+        }
         term = entry.term;
+        if entry.index <= commit {
+            committed = entry.index;
+            committed_revision = state.as_view().revision();
+        }
         if wanted == Some(state.as_view().revision()) {
             kept = Some(state.view());
         }
     }
-    (Some(Newest { view: state.view(), term, unknown }), kept)
+    (Some(Newest { view: state.view(), term, unknown, committed, committed_revision, terms }), kept)
 }

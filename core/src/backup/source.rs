@@ -9,11 +9,12 @@ use super::from_etcd::{EtcdMeta, StoppedEtcd, StoppedEtcdError};
 use super::inspect::Inspected;
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, auth_scalars, each};
+use crate::digest::Digest;
 use crate::input::Listing;
 use crate::log::EntryKind;
 use crate::proto::etcdserverpb as pb;
 use crate::state_machine::{MemberAction, MemberChange};
-use crate::types::{ClusterId, LogIndex, NodeId, Term};
+use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::voters::Binding;
 use crate::wal::{ABSTENTION_FILE, ReadFile, Recovery};
 
@@ -36,6 +37,24 @@ pub struct Source {
     pub bindings: BTreeMap<NodeId, Binding>,
     /// The cluster version after that entry, or 0 for etcd.
     pub version: u64,
+    /// What tells its history from another one. etcd's directories are not compared.
+    history: Option<History>,
+}
+
+/// A summary of a [`Newest`](super::Newest).
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct History {
+    digest: Digest,
+    revision: Revision,
+    committed: LogIndex,
+    committed_revision: Revision,
+    terms: Vec<(LogIndex, Term)>,
+}
+
+impl History {
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term)
+    }
 }
 
 impl Source {
@@ -54,7 +73,29 @@ impl Source {
             directory_ids,
             bindings: view.members().map(|member| NodeId(member.id)).map(|id| (id, view.binding_of(id))).collect(),
             version: view.version(),
+            history: Some(History {
+                digest: view.digest(),
+                revision: view.revision(),
+                committed: newest.committed,
+                committed_revision: newest.committed_revision,
+                terms: newest.terms.clone(),
+            }),
         }
+    }
+
+    /// Returns whether this directory is proven to lack something that `other` has committed, or to have other data
+    /// after the same entry. Within one history, that does not happen to the newest of a quorum's directories.
+    pub fn lacks_history_of(&self, other: &Source) -> bool {
+        let Some((own, theirs)) = self.history.as_ref().zip(other.history.as_ref()) else { return false };
+        // A member that has only bootstrapped has nothing to lose, and may have had another member list.
+        if other.last.0 <= Term(1) && theirs.revision <= 1 {
+            return false;
+        }
+        let index = theirs.committed;
+        index > self.last.1
+            || theirs.committed_revision > own.revision
+            || own.term_at(index).is_some_and(|term| Some(term) != theirs.term_at(index))
+            || self.last == other.last && own.digest != theirs.digest
     }
 
     fn binding_of(&self, member: NodeId) -> Binding {

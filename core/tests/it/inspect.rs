@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use detcd_core::api::Request;
-use detcd_core::backup::{BackupWriter, Inspected, Revisions, inspect, restore, write_member};
+use detcd_core::backup::{BackupWriter, Inspected, Revisions, Source, inspect, restore, write_member};
 use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
@@ -49,6 +49,57 @@ fn what_is_found_is_what_the_member_had() {
             assert_eq!((newest.view.digest(), newest.term, newest.unknown), (view.digest(), status.term, None));
         }
     }
+}
+
+fn source(disk: &Files) -> Source {
+    Source::of_member(&inspected(disk))
+}
+
+fn put(key: &'static str) -> Request {
+    Request::Put(PutRequest { key: key.into(), ..PutRequest::default() })
+}
+
+#[test]
+fn a_rolled_back_directory_lacks_the_history_that_it_has_lost() {
+    let start = used(1).disks[0].clone();
+    let continued = |elections: usize, keys: &[&'static str]| {
+        let mut cluster = Cluster::unopened(1, |_| {});
+        cluster.disks[0] = start.clone();
+        for _ in 0..elections {
+            cluster.kill(0);
+            cluster.open(0);
+            cluster.run_ms(3_000);
+        }
+        for key in keys {
+            cluster.ask(0, put(key)).expect("it writes");
+        }
+        cluster.run_ms(3_000);
+        source(&cluster.disks[0])
+    };
+    let lost = continued(1, &["a"; 5]);
+    assert!(!lost.lacks_history_of(&source(&start)));
+    assert!(!continued(1, &["a"; 9]).lacks_history_of(&lost));
+    assert!(continued(2, &[]).lacks_history_of(&lost), "it is shorter");
+    assert!(continued(2, &["b"; 9]).lacks_history_of(&lost), "its entry has another term");
+    assert!(continued(1, &["b"; 5]).lacks_history_of(&lost), "it has other data");
+}
+
+#[test]
+fn the_uncommitted_entries_of_a_deposed_leader_are_no_other_history() {
+    let mut cluster = used(3);
+    let deposed = cluster.leader();
+    cluster.filter(|_| 0);
+    for _ in 0..5 {
+        cluster.call(deposed, put("uncommitted"));
+    }
+    cluster.run_ms(100);
+    cluster.kill(deposed);
+    cluster.filter(|_| 1);
+    cluster.run_ms(5_000);
+    let leader = cluster.leader();
+    let [newest, stale] = [leader, deposed].map(|at| source(&cluster.disks[at]));
+    assert!(stale.last.1 > newest.last.1);
+    assert!(!newest.lacks_history_of(&stale));
 }
 
 #[test]

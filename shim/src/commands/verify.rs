@@ -31,9 +31,9 @@ pub struct Verified {
 /// Checks data directories without modifying them, and saves a backup of the newest one if `args.save` is set.
 ///
 /// # Errors
-/// Returns a one-line message if a directory does not belong to a stopped detcd member of the same cluster as the
-/// others, if a key is missing, or if the backup cannot be written. Damage is not an error: it is described in the
-/// report.
+/// Returns a one-line message if a directory does not belong to a stopped detcd member of the same cluster and
+/// history as the others, if a key is missing, or if the backup cannot be written. Damage is not an error: it is
+/// described in the report.
 pub fn verify(args: &Verify) -> Result<Verified, String> {
     if args.save.is_none() && args.point != PointInTime::default() {
         return Err("--revision, --time, --bump-revision and --mark-compacted require --save".into());
@@ -65,6 +65,7 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
         reports.push(if is_alone { String::new() } else { format(Report::new(path, &examined)) });
         selection.add(path, Source::of_member(&examined.found), is_intact, (at, examined))?;
     }
+    selection.check_history()?;
     let (Selected { dir, source, contents: (at, examined) }, incomplete) = selection.finish();
     let (saved, warnings) = match (&args.save, &examined.found.newest) {
         (Some(file), Some(newest)) => {

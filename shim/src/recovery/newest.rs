@@ -10,7 +10,7 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 /// The directories that have been read so far, and what was read from the newest one.
 pub(crate) struct Selection<T> {
     /// The directories whose logs are intact.
-    compared: Vec<Source>,
+    compared: Vec<(PathBuf, Source)>,
     /// The first directory with a cluster incarnation ID, or else with a cluster ID.
     reference: Option<(PathBuf, Source)>,
     newest: Option<Selected<T>>,
@@ -43,7 +43,7 @@ impl<T> Selection<T> {
             if self.reference.as_ref().is_none_or(|(_, other)| other.incarnation == 0) {
                 self.reference = Some((dir.into(), source.clone()));
             }
-            self.compared.extend(is_intact.then(|| source.clone()));
+            self.compared.extend(is_intact.then(|| (dir.into(), source.clone())));
         }
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
         let rank = |source: &Source| (source.last, source.owner);
@@ -53,13 +53,30 @@ impl<T> Selection<T> {
         Ok(())
     }
 
+    /// Checks that the newest directory has all that the intact ones have committed.
+    ///
+    /// # Errors
+    /// Fails if their histories differ, as after a disk rollback or a restore of different backups.
+    pub(crate) fn check_history(&self) -> Result<(), String> {
+        let Some(newest) = &self.newest else { return Ok(()) };
+        match self.compared.iter().find(|(_, other)| newest.source.lacks_history_of(other)) {
+            None => Ok(()),
+            Some((other, _)) => Err(format!(
+                "{} and {} have different histories, so neither is the newest; run `detcd verify` on each alone, \
+                 and use only the one whose data you want to keep",
+                newest.dir.display(),
+                other.display()
+            )),
+        }
+    }
+
     /// Returns the newest directory, and a warning if the members that were not compared may have newer entries.
     ///
     /// # Panics
     /// Panics if no directory was added.
     pub(crate) fn finish(self) -> (Selected<T>, Option<String>) {
         let newest = self.newest.expect("there is a directory");
-        let compared: BTreeSet<NodeId> = self.compared.iter().filter_map(|it| newest.source.voter_of(it)).collect();
+        let compared: BTreeSet<NodeId> = self.compared.iter().filter_map(|(_, it)| newest.source.voter_of(it)).collect();
         let voters = || newest.source.voters();
         let missing = || voters().filter(|member| !compared.contains(&NodeId(member.id)));
         // The newest directory's own member is named only if another directory is bound to it.

@@ -270,6 +270,7 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
             return Err(cannot_restore(path)("the directory contains no etcd data"));
         }
     }
+    selection.check_history()?;
     let (Selected { dir, source, contents }, incomplete) = selection.finish();
     warnings.extend(incomplete.filter(|_| args.point.revision() == Ok(None)));
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
