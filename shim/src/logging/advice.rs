@@ -8,4 +8,5 @@ pub const FREE_SPACE: &str =
     "delete keys and run `etcdctl compact`, or raise --quota-backend-bytes; then run `etcdctl alarm disarm`";
 
 /// What to do about a CORRUPT alarm.
-pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names, then run `etcdctl alarm disarm`";
+pub const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names, then run \
+    `etcdctl alarm disarm`; if it names none, no quorum has the same data, so restore one backup on all members";

@@ -222,6 +222,7 @@ fn a_forced_survivor_serves_without_its_archive_and_names_it_once_it_answers() {
     std::fs::remove_dir_all(aged.first.members()[0].data_dir()).expect("it is there");
     aged.first.start_all().expect("it bootstraps");
     wait_until("the warning", || aged.first.members()[0].log().contains(NEWER_ARCHIVE));
+    assert!(aged.first.members()[0].log().contains("later-archive"), "its own history was restored, and has gone on");
 }
 
 #[test]
