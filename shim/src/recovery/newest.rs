@@ -76,7 +76,8 @@ impl<T> Selection<T> {
     /// Panics if no directory was added.
     pub(crate) fn finish(self) -> (Selected<T>, Option<String>) {
         let newest = self.newest.expect("there is a directory");
-        let compared: BTreeSet<NodeId> = self.compared.iter().filter_map(|(_, it)| newest.source.voter_of(it)).collect();
+        let compared: BTreeSet<NodeId> =
+            self.compared.iter().filter_map(|(_, it)| newest.source.voter_of(it)).collect();
         let voters = || newest.source.voters();
         let missing = || voters().filter(|member| !compared.contains(&NodeId(member.id)));
         // The newest directory's own member is named only if another directory is bound to it.

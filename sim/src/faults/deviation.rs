@@ -50,6 +50,11 @@ impl Outcomes {
         *longest_ns = wait_ns.max(*longest_ns);
     }
 
+    /// Returns whether this fault has affected anything.
+    pub fn has_struck(&self, fault: &Episode) -> bool {
+        self.strikes.get(&fault.id) > Some(&0)
+    }
+
     /// Lists the deviations. Of the faults whose times are drawn, some always miss: it is enough that one has struck.
     pub fn deviations(&self, templates: &[FaultSpec], planned: &[Episode]) -> Vec<Deviation> {
         let mut deviations = Vec::new();
@@ -81,7 +86,7 @@ impl Outcomes {
                     .then_some("was cut short by the end of the fault phase"),
             };
             let starts_min = spec.at_ms.as_ref().map_or(1, Vec::len);
-            let has_struck = own.iter().any(|fault| self.strikes.get(&fault.id) > Some(&0));
+            let has_struck = own.iter().any(|fault| self.has_struck(fault));
             // That is how a sweep turns a fault off.
             let is_off = spec.per_minute.is_some_and(|rate| rate.max == 0) || spec.at_ms == Some(Vec::new());
             match own.iter().find_map(omission) {

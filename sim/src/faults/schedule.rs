@@ -298,6 +298,18 @@ impl Schedule {
         self.outcomes.deviations(&self.templates, &self.planned)
     }
 
+    /// Lists the faults with given times that have never struck. A program ends when it likes, so it need not meet
+    /// every repetition, or a fault whose times are drawn.
+    pub fn unstruck(&self) -> Vec<Deviation> {
+        let mut deviations = self.deviations();
+        deviations.retain(|Deviation { template, .. }| {
+            let spec = &self.templates[*template];
+            let mut own = self.planned.iter().filter(|fault| fault.template() == *template);
+            spec.per_minute.is_none() && spec.when.is_none() && !own.any(|fault| self.outcomes.has_struck(fault))
+        });
+        deviations
+    }
+
     /// Records that `strike` is in effect, and sets its timers. One that was applied late keeps its duration.
     pub fn applied(&mut self, strike: Strike, now: u64) -> Vec<Action> {
         let Strike { number, fault, .. } = strike;

@@ -12,7 +12,7 @@ use crate::disk::Damage;
 /// One fault every 10 ms.
 const PER_MINUTE_MAX: u64 = 6_000;
 const EVERY_MS_MIN: u64 = 10;
-const REPETITIONS_MAX: u64 = 100_000;
+pub(super) const REPETITIONS_MAX: u64 = 100_000;
 /// A day.
 const DURATION_MS_MAX: u64 = 86_400_000;
 /// In nanoseconds, each of these is above every factor of `slow-disk`, so that one strength can hold either.

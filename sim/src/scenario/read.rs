@@ -93,6 +93,28 @@ impl Scenario {
         }
         Ok(scenario)
     }
+
+    /// Changes the length of the fault phase. Timed faults beyond it are dropped, and those that have an interval in
+    /// `text`, from which this scenario was parsed, repeat until its end.
+    #[doc(hidden)]
+    pub fn resize_fault_phase(&mut self, text: &str, phase_ms: u64) {
+        self.phases.faults_ms = super::Span::fixed(phase_ms);
+        let mut numbers = BTreeMap::new();
+        let mut reader = Reader::of_document(text).expect("it was parsed before").with_numbers(&mut numbers);
+        reader.expand_preset();
+        let written = reader.deserialize().and_then(|scenario| scenario.faults);
+        for (fault, mut written) in self.faults.iter_mut().flatten().zip(written.into_iter().flatten()) {
+            if let Some(interval) = written.every_ms {
+                written.expand_interval(phase_ms.min(interval * super::fault::REPETITIONS_MAX));
+                fault.at_ms = written.at_ms.or(Some(Vec::new()));
+            }
+            if let Some(times) = &mut fault.at_ms
+                && fault.after.is_none()
+            {
+                times.retain(|at_ms| *at_ms < phase_ms);
+            }
+        }
+    }
 }
 
 impl FaultSpec {

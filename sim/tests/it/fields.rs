@@ -198,3 +198,14 @@ fn what_is_cut_short_never_happens_or_would_not_start_gets_a_warning() {
     }
     assert_eq!(warnings(&format!("nodes = 3\n{}", timed("kind = 'rot', place = 'follower'"))), [""; 0]);
 }
+
+#[test]
+fn a_repeated_fault_follows_a_resized_fault_phase() {
+    let text = "name = 'x'\nwhy = ''\nnodes = 3\nphases.faults = '3s'\n\
+        faults = [{ kind = 'crash', every = '1s', duration = '100ms' }]";
+    for (phase_ms, expected) in [(500, &[][..]), (1_500, &[1_000]), (5_000, &[1_000, 2_000, 3_000, 4_000])] {
+        let mut scenario = Scenario::parse("x.toml", text).expect("it is valid");
+        scenario.resize_fault_phase(text, phase_ms);
+        assert_eq!(scenario.faults.expect("it has one")[0].at_ms.as_deref(), Some(expected));
+    }
+}

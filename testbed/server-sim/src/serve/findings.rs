@@ -87,7 +87,9 @@ impl<'a> Findings<'a> {
     }
 
     fn notes(&self, run: &Run<'_>) -> Vec<String> {
-        let mut notes = Vec::from_iter(run.story().is_empty().then(|| "no fault changed a call's result".into()));
+        let mut notes = Vec::from_iter(
+            run.story().is_empty().then(|| "no fault changed the result of a call that reached a member".into()),
+        );
         notes.extend(run.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("warning: {warning}")));
         let more = run.warnings.len().saturating_sub(WARNINGS_MAX);
         notes.extend((more > 0).then(|| format!("warning: and {more} more")));

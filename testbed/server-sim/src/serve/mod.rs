@@ -22,7 +22,6 @@ use std::rc::Rc;
 use detcd_scenarios::campaign::runner::quoted;
 use detcd_scenarios::catalogue;
 use detcd_scenarios::usage::{self, UsageError};
-use detcd_sim::scenario::Span;
 use serde_json::json;
 
 use self::args::{Cli, ServeArgs};
@@ -75,13 +74,12 @@ fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
 /// Makes the runs of each seed, until one fails.
 fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), UsageError> {
     let args = results.args;
-    let mut scenario = catalogue::one(&args.scenario)?.scenario;
+    let mut given = catalogue::one(&args.scenario)?;
     if let Some(time) = args.faults_for {
-        let end_ms = time.as_millis() as u64;
-        scenario.phases.faults_ms = Span::fixed(end_ms);
-        let timed = scenario.faults.iter_mut().flatten().filter(|fault| fault.after.is_none());
-        timed.flat_map(|fault| &mut fault.at_ms).for_each(|times| times.retain(|at_ms| *at_ms < end_ms));
+        given.scenario.resize_fault_phase(&given.toml, time.as_millis() as u64);
     }
+    catalogue::warn_about(&given);
+    let scenario = given.scenario;
     let runs = &Cell::new(0);
     let mut reported = Default::default();
     for seed in args.seeds.map_or(args.seed..=args.seed, |seeds| seeds.start..=seeds.end - 1) {

@@ -30,7 +30,7 @@ use crate::event::Event;
 use crate::host::call_faults::CallFault;
 use crate::host::executor::spawn;
 use crate::host::world::{MS, sleep};
-use crate::nemesis::{Followed, is_demanded};
+use crate::nemesis::{Followed, Nemesis, is_demanded};
 use crate::program::users::with_root;
 use crate::program::{CHECKER, warm_up};
 use crate::run::{Simulation, paused_runtime};
@@ -157,7 +157,8 @@ impl<'a> Trial<'a> {
         let mut unready = None;
         let mut outlasted = 0;
         if let Some(readiness) = self.start_cluster(&mut simulation, &runtime, ports, &environment) {
-            (end, output, elapsed) = self.serve(&mut simulation, &runtime, &environment.variables)?;
+            (end, output, elapsed) =
+                self.serve(&mut simulation, &runtime, &readiness.nemesis, &environment.variables)?;
             unready = readiness.obstacle.take();
             outlasted = if world.plan.faults.is_empty() { 0 } else { readiness.nemesis.outlasted() };
         }
@@ -222,6 +223,7 @@ impl<'a> Trial<'a> {
         &self,
         simulation: &mut Simulation<'_>,
         runtime: &Runtime,
+        nemesis: &Nemesis,
         variables: &[(&str, String)],
     ) -> Result<(End, String, Duration), UsageError> {
         let (Trial { args, interrupt, timeout, .. }, world) = (self, Arc::clone(&simulation.world));
@@ -243,6 +245,7 @@ impl<'a> Trial<'a> {
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());
         // The command's own failure comes before a warning.
         simulation.checkers.denies_warnings = args.deny_warnings && end == End::Exited(0);
+        world.emit(Event::Deviated(nemesis.schedule().unstruck()));
         world.emit(Event::HistoryEnded);
         match end {
             End::Exited(1..) => world.fail(ViolationKind::Safety, CHECKER, end.to_string()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use detcd_scenarios::campaign::runner::describe;
-use detcd_sim::scenario::FaultKind::{ClientCut, Crash, Pause, PowerLoss, Restart};
+use detcd_sim::scenario::FaultKind::{ClientCut, Crash, Pause, PowerLoss, Restart, WatchCut};
 
 use super::command::End;
 use super::run::Run;
@@ -129,13 +129,29 @@ impl Run<'_> {
         is_short.then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
     }
 
-    /// Only calls that reach a member are measured, so these faults can hide an outage.
+    /// Only calls that reach a member are measured, and a resumed watch counts as a new one. So some faults can hide
+    /// what a bound is about.
     fn unmeasured(&self) -> Option<String> {
         let expect = &self.trial.source.scenario.expect;
-        expect.write_outage_ms_max.or(expect.read_outage_ms_max)?;
-        let mut kinds = self.account.faults.iter().map(|fault| fault.kind);
-        let kind = kinds.find(|kind| matches!(kind, ClientCut | Crash | Pause | PowerLoss | Restart))?;
-        Some(format!("the outage of calls that `{}` kept from the members was not measured", kind.name()))
+        let bounds_on_calls = [
+            expect.write_outage_ms_max,
+            expect.read_outage_ms_max,
+            expect.write_p99_ms_max,
+            expect.read_p99_ms_max,
+            expect.failed_max,
+            expect.indeterminate_max,
+        ];
+        self.account.faults.iter().find_map(|fault| {
+            let name = fault.kind.name();
+            let cuts_calls = matches!(fault.kind, ClientCut | Crash | Pause | PowerLoss | Restart);
+            if cuts_calls && bounds_on_calls.iter().any(Option::is_some) {
+                Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
+            } else if (cuts_calls || fault.kind == WatchCut) && expect.watch_lag_p99_ms_max.is_some() {
+                Some(format!("the time to resume a watch after `{name}` was not measured"))
+            } else {
+                None
+            }
+        })
     }
 
     pub fn status(&self) -> u8 {

@@ -347,8 +347,6 @@ async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() ->
 
 #[tokio::test]
 async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outcome {
-    let file = scenario("{ kind = 'power-loss', at_ms = 0, duration_ms = 500 }")?;
-    std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect.write_outage_ms_max = 600_000")?;
     let program = async |mut client: Client| {
         let mut watch = client.watch("k", None).await?;
         client.get("k", None).await?;
@@ -356,7 +354,16 @@ async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outc
         while watch.message().await.is_ok() {}
         Ok(true)
     };
-    let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
-    assert!(result["detail"].to_string().contains("was not measured"), "{result:#}");
+    let late = "{ kind = 'isolate', at_ms = 25_000, duration_ms = 500 }";
+    for (more, bound, expected) in [
+        ("", "write_outage_ms_max", "was not measured"),
+        ("", "failed_max", "was not measured"),
+        (late, "failed_max", "fault 2 (`isolate`) did not start"),
+    ] {
+        let file = scenario(&format!("{{ kind = 'power-loss', at_ms = 0, duration_ms = 500 }}, {more}"))?;
+        std::fs::write(&file, std::fs::read_to_string(&file)? + &format!("\nexpect.{bound} = 600_000"))?;
+        let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
+        assert!(result["detail"].to_string().contains(expected), "{bound}: {result:#}");
+    }
     Ok(())
 }

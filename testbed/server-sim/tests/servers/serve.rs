@@ -41,6 +41,7 @@ fn mistakes_on_the_command_line_and_omitted_faults_are_named() {
         ("serve --startup-faults --ready-on-begin -- true", 64, "cannot be used with"),
         ("serve --faults-for 1s -- true", 0, "inconclusive"),
         ("fault heal", 64, "DETCD_CONTROL"),
+        ("fault kill m1", 64, "DETCD_CONTROL"),
     ] {
         let (actual, text) = run(&line.split(' ').collect::<Vec<_>>());
         assert!(actual == Some(status) && text.contains(expected), "{line}: {text}");
