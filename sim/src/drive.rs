@@ -8,6 +8,7 @@ use crate::faults::Episode;
 use crate::machine::MachineId;
 use crate::plan::DiskOdds;
 use crate::prng::{Domain, Position, Prng, below, nth, permille};
+use crate::scenario::FaultKind;
 
 /// A simulated disk together with its latency model and fault state.
 #[derive(Debug)]
@@ -46,6 +47,19 @@ pub struct Met {
     pub refusals: u64,
     /// I/O errors.
     pub errors: u64,
+}
+
+impl Met {
+    /// Returns the counter that grows when a fault of this kind has an effect, if it is a fault of the drive.
+    pub fn hits_of(&self, kind: FaultKind) -> Option<u64> {
+        match kind {
+            FaultKind::SlowDisk | FaultKind::DiskStall => Some(self.actions),
+            FaultKind::SyncStall | FaultKind::SyncIgnored => Some(self.syncs),
+            FaultKind::NoSpace => Some(self.refusals),
+            FaultKind::WriteError | FaultKind::SyncError => Some(self.errors),
+            _ => None,
+        }
+    }
 }
 
 /// The corruption that was injected into a disk, and how the member reacted to it.

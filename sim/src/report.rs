@@ -169,9 +169,13 @@ impl RunReport {
                  `ops_per_second`, set `open_loop = true` or raise `clients`"
             ));
         }
-        // Otherwise, a swarm has drawn the faults.
-        if scenario.faults.is_some() {
-            let has_bounds = scenario.expect.upper_bounds() != Expect::default();
+        let has_bounds = scenario.expect.upper_bounds() != Expect::default();
+        if has_bounds && scenario.ends_at_a_fault() {
+            self.untested
+                .push("the bounds are untested, because the load ends at the last fault; add a `sleep`".into());
+        }
+        // The faults that a swarm has drawn are not the author's. Without bounds, steps have their own expectations.
+        if scenario.faults.is_some() || !scenario.swarm && has_bounds {
             for Deviation { text, is_omission, .. } in deviations {
                 if is_omission && has_bounds {
                     self.untested.push(format!("the bounds are untested, because {text}"));

@@ -1,13 +1,14 @@
 //! Records where the faults of a run differ from their templates.
 
 use super::{Episode, MS};
+use crate::plan::Script;
 use crate::scenario::FaultSpec;
 use crate::sorted::{SortedMap, SortedSet};
 
-/// A difference between a `[[faults]]` entry and what the run did.
+/// A difference between a `[[faults]]` entry, or the fault of a step, and what the run did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deviation {
-    /// The index of the entry.
+    /// The index of the entry. Steps are numbered after the entries.
     pub template: usize,
     /// A sentence for the user, which names the entry.
     pub text: String,
@@ -24,9 +25,24 @@ pub(super) struct Outcomes {
     omissions: SortedMap<u64, String>,
     /// By template, the longest wait for a leader.
     waits_ns: SortedMap<usize, u64>,
+    /// By the index of a step, its fault and whether that was cut short.
+    of_steps: SortedMap<usize, (Episode, bool)>,
+}
+
+const CUT_SHORT: &str = "was cut short by the end of the fault phase";
+
+fn is_cut_short(spec: &FaultSpec, fault: &Episode) -> bool {
+    spec.duration_ms.is_some_and(|span| fault.duration_ns() < span.min * MS)
 }
 
 impl Outcomes {
+    /// Follows a fault that is not in the plan, if a step has injected it.
+    pub fn add_unplanned(&mut self, spec: &FaultSpec, fault: Episode) {
+        if let Some(step) = Script::step_of(&fault) {
+            self.of_steps.insert(step, (fault, is_cut_short(spec, &fault)));
+        }
+    }
+
     pub fn add_strike(&mut self, fault: &Episode) {
         *self.strikes.entry(fault.id).or_default() += 1;
     }
@@ -80,10 +96,7 @@ impl Outcomes {
             let omission = |fault: &&Episode| match self.omissions.get(&fault.id) {
                 Some(what) => Some(what.as_str()),
                 None if !self.strikes.contains_key(&fault.id) => Some(never),
-                None => spec
-                    .duration_ms
-                    .is_some_and(|span| fault.duration_ns() < span.min * MS)
-                    .then_some("was cut short by the end of the fault phase"),
+                None => is_cut_short(spec, fault).then_some(CUT_SHORT),
             };
             let starts_min = spec.at_ms.as_ref().map_or(1, Vec::len);
             let has_struck = own.iter().any(|fault| self.has_struck(fault));
@@ -93,6 +106,12 @@ impl Outcomes {
                 Some(what) if !(is_drawn && has_struck) => add(what, true),
                 None if own.len() < starts_min && !is_off => add(never, true),
                 _ => {}
+            }
+        }
+        for (step, (fault, is_cut_short)) in &self.of_steps {
+            if let Some(what) = self.omission_of(fault).or(is_cut_short.then_some(CUT_SHORT)) {
+                let text = format!("step {} (`{}`) {what}", step + 1, fault.kind.name());
+                deviations.push(Deviation { template: templates.len() + step, text, is_omission: true });
             }
         }
         deviations

@@ -56,6 +56,12 @@ impl Driver {
         self.perform(actions, now);
     }
 
+    /// Like [`Schedule::dismiss`].
+    #[doc(hidden)]
+    pub fn dismiss(&mut self, strike: &Strike, why: &str) {
+        self.schedule.dismiss(strike, why);
+    }
+
     /// Returns the schedule, which knows the active strikes.
     pub fn schedule(&self) -> &Schedule {
         &self.schedule

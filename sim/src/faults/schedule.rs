@@ -284,6 +284,7 @@ impl Schedule {
         fault: Episode,
         cluster: &dyn ClusterView,
     ) -> Option<(Vec<MachineId>, Vec<Strike>)> {
+        self.outcomes.add_unplanned(spec, fault);
         (0..DRAWS_MAX).find_map(|attempt| {
             let fault = Episode { draw: nth(fault.draw, attempt), ..fault };
             let (machines, via) = self.choose(spec, fault.draw, cluster);
@@ -303,7 +304,7 @@ impl Schedule {
     pub fn unstruck(&self) -> Vec<Deviation> {
         let mut deviations = self.deviations();
         deviations.retain(|Deviation { template, .. }| {
-            let spec = &self.templates[*template];
+            let Some(spec) = self.templates.get(*template) else { return false };
             let mut own = self.planned.iter().filter(|fault| fault.template() == *template);
             spec.per_minute.is_none() && spec.when.is_none() && !own.any(|fault| self.outcomes.has_struck(fault))
         });

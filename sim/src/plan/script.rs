@@ -86,6 +86,11 @@ impl Script {
         FIRST_FAULT + index as u64
     }
 
+    /// Returns the index of the step that has injected a fault which is not in the plan.
+    pub(crate) fn step_of(fault: &Episode) -> Option<usize> {
+        usize::try_from(fault.id.checked_sub(FIRST_FAULT)?).ok()
+    }
+
     /// Identifies a fault in a trace.
     pub(crate) fn name(&self, fault: &Episode) -> String {
         if self.owns(fault) { format!("step {}", fault.id - FIRST_FAULT + 1) } else { format!("number {}", fault.id) }

@@ -46,7 +46,7 @@ pub struct Call {
     pub machine: MachineId,
     /// The request.
     pub request: Request,
-    /// Whether it only tests a condition, and so has no part in the impact.
+    /// Whether it only tests a condition or fills the store, and so has no part in the impact.
     pub is_probe: bool,
 }
 

@@ -162,7 +162,8 @@ impl Interpreter {
                 put.value = padded(self.values, FIRST_ID.unsigned_abs(), *value_bytes);
             }
             batch.in_flight += 1;
-            stage.send(Call { step: index, machine, request, is_probe: matches!(task.command, Command::Until(_)) });
+            let is_probe = matches!(task.command, Command::Until(_) | Command::Fill { .. });
+            stage.send(Call { step: index, machine, request, is_probe });
         }
         let Some(Batch { mut results, error, .. }) = task.batch.take_if(|batch| batch.in_flight == 0) else {
             return Attempt::InFlight;

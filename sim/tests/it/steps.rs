@@ -112,3 +112,22 @@ fn values_and_faults_can_be_typed_as_people_do() {
         assert_eq!(Vec::from_iter(faults.iter().map(|fault| fault.duration_ms)), vec![600; members]);
     }
 }
+
+#[test]
+fn a_step_whose_fault_falls_short_leaves_the_bounds_untested() {
+    for (steps, phase, expected) in [
+        ("'no-space all for 1s'", "", "step 1 (`no-space`) had no effect"),
+        ("'sleep 2s', 'isolate follower for 20s'", "phases.faults = '3s'", "step 2 (`isolate`) was cut short"),
+        ("'sleep 2s', 'crash leader'", "", "the load ends at the last fault"),
+        ("'crash leader', 'sleep 2s'", "", ""),
+    ] {
+        let text = format!("nodes = 3\nsteps = [{steps}]\nexpect.write_outage_max = '9s'\n{phase}");
+        let untested = detcd_sim::run(&scenario(&text), 1, &Default::default()).untested.concat();
+        assert!(untested.contains(expected) && untested.is_empty() == expected.is_empty(), "{steps}: {untested}");
+    }
+}
+
+#[test]
+fn a_fill_does_not_dilute_the_figures_of_the_workload() {
+    assert!(pass("'fill 500 keys of 10B', 'sleep 1s'", "").impact.writes < 100);
+}

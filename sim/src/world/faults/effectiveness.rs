@@ -38,16 +38,12 @@ impl World<'_> {
     /// Returns a counter that grows whenever a strike of this kind on `machine` has an effect.
     fn hits(&self, kind: FaultKind, machine: MachineId) -> u64 {
         use FaultKind as Kind;
-        let (host, drive) = (&self.cluster[machine], &self.cluster[machine].drive);
+        let host = &self.cluster[machine];
         match kind {
             // `message_is_lost` tracks partitions.
             _ if kind.cuts_links() => 0,
             Kind::Loss | Kind::Delay => self.run.stats.messages,
-            Kind::SlowDisk | Kind::DiskStall => drive.met.actions,
-            Kind::SyncStall | Kind::SyncIgnored => drive.met.syncs,
-            Kind::NoSpace => drive.met.refusals,
-            Kind::WriteError | Kind::SyncError => drive.met.errors,
-            _ => host.process.boot.into(),
+            _ => host.drive.met.hits_of(kind).unwrap_or(host.process.boot.into()),
         }
     }
 

@@ -82,6 +82,8 @@ pub(crate) struct Checkers<'a> {
     logged: Vec<String>,
     newest_term: Term,
     leader_changes: u64,
+    /// Their number when the history ended. The drills and the disaster that follow are not the scenario's.
+    final_leader_changes: Option<u64>,
     ops: u64,
     messages: u64,
     message_bytes: u64,
@@ -142,6 +144,7 @@ impl<'a> Checkers<'a> {
             logged: Vec::new(),
             newest_term: Term(0),
             leader_changes: 0,
+            final_leader_changes: None,
             ops: 0,
             messages: 0,
             message_bytes: 0,
@@ -275,6 +278,7 @@ impl<'a> Checkers<'a> {
                 self.store.check_keys(revision, keys).map_err(violation("recovery"))?
             }
             Event::HistoryEnded => {
+                self.final_leader_changes = Some(self.leader_changes);
                 self.program
                     .iter_mut()
                     .for_each(|(mistakes, encounters)| mistakes.end(now, &encounters.borrow().served));
@@ -443,7 +447,7 @@ impl<'a> Checkers<'a> {
             ops: self.ops,
             ops_planned: world.plan.ops.iter().filter(|op| throttle.admits(op)).count() as u64,
             faults,
-            leader_changes: self.leader_changes,
+            leader_changes: self.final_leader_changes.unwrap_or(self.leader_changes),
             messages: self.messages,
             marks: self.marks,
             states: self.record.states.reached,

@@ -30,13 +30,21 @@ impl StrikeTask {
 
     pub async fn run(self) {
         self.nemesis.report(&self.strike, true);
+        let hits_before = self.disk_hits();
         if self.strike.fault.kind.is_for_programs() {
             self.strike_program().await
         } else {
             self.strike_members().await
         }
+        if hits_before.is_some() && hits_before == self.disk_hits() {
+            self.nemesis.driver.borrow_mut().dismiss(&self.strike, "it met no disk operation");
+        }
         self.nemesis.report(&self.strike, false);
         self.nemesis.tasks.borrow_mut().remove(&self.strike.number);
+    }
+
+    fn disk_hits(&self) -> Option<u64> {
+        self.world().lock().machines[self.strike.machine].volume.drive.met.hits_of(self.strike.fault.kind)
     }
 
     async fn strike_members(&self) {

@@ -33,6 +33,14 @@ fn a_seed_has_the_same_digest_with_and_without_a_trace() {
 }
 
 #[test]
+fn a_disk_fault_without_an_effect_tests_no_bound_and_the_disaster_is_no_leader_change() {
+    let mut scenario = scenario("{ kind = 'no-space', at_ms = [1500], duration_ms = 1 }", 0);
+    scenario.expect.leader_changes_max = Some(0);
+    let untested = passing(&scenario, 1).untested.concat();
+    assert!(untested.contains("it met no disk operation"), "{untested}");
+}
+
+#[test]
 fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() {
     let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_of_server_level()).collect();
     let fault = |(n, kind): (usize, &FaultKind)| {
