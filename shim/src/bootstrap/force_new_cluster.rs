@@ -98,7 +98,7 @@ pub async fn begin(
             "the new cluster lacks acknowledged writes, because this member's disk was rolled back"
         );
     }
-    if others.is_empty() && Marker::Displaced.is_set(&config.data_dir) {
+    if others.is_empty() && (Marker::Displaced.is_set(&config.data_dir) || has_unlisted_peers(config)) {
         tracing::warn!(hint = "remove --force-new-cluster", "keeping this member's own cluster");
     } else if others.is_empty() {
         tracing::warn!("--force-new-cluster has no effect: this member is already the only one; remove the flag");
@@ -112,6 +112,12 @@ pub async fn begin(
     Ok(())
 }
 
+/// Returns whether peers of the same incarnation have stopped this member. If it lists none, its disk is from before
+/// they were added, and it needs a new incarnation to ignore them.
+fn has_unlisted_peers(config: &Config) -> bool {
+    [Marker::Diverged, Marker::RolledBack].iter().any(|marker| marker.is_set(&config.data_dir))
+}
+
 /// Makes the member the only one of its cluster, unless it already is. Returns the former other members.
 async fn force(
     config: &Config,
@@ -122,7 +128,7 @@ async fn force(
 ) -> Result<Vec<String>, ForceError> {
     let survivor = find_survivor(node, encryption.as_ref(), dir)?;
     let others: Vec<pb::Member> = survivor.others().cloned().collect();
-    if survivor.is_independent() {
+    if survivor.is_independent() && !has_unlisted_peers(config) {
         return Ok(Vec::new());
     }
     if survivor.breaks_hold(node) {

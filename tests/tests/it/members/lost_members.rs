@@ -1,5 +1,7 @@
 //! Tests recovery from permanently lost members: a lost quorum (`--force-new-cluster`), or a member that never started.
 
+use std::process::Command;
+
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::launch;
 
@@ -54,6 +56,24 @@ fn a_former_member_that_comes_back_is_excluded_until_it_is_added_again() {
     add_flags(&mut cluster, 1, &["--initial-cluster-state", "existing", "--initial-cluster", &both]);
     cluster.restart(1).expect("it joins");
     write_everywhere(&cluster, &[1, 0], "of two");
+}
+
+#[test]
+fn a_sole_member_that_has_diverged_gets_a_new_incarnation_when_it_is_forced() {
+    let mut cluster = sole_survivor();
+    let dir = cluster.members()[0].data_dir().to_path_buf();
+    let mut incarnation_after = |flag: &str| {
+        cluster.kill(0);
+        add_flags(&mut cluster, 0, &[flag]);
+        cluster.restart(0).expect("it starts");
+        cluster.terminate(0).expect("it stops");
+        let output = Command::new(launch::detcd()).args(["verify", "--json"]).arg(&dir).output().expect("it runs");
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a report");
+        report["cluster"]["founding"].as_str().expect("an incarnation ID").to_owned()
+    };
+    let before = incarnation_after("--force-new-cluster=false");
+    std::fs::write(dir.join("member/diverged"), "").expect("it is writable");
+    assert_ne!(incarnation_after(FORCE), before);
 }
 
 #[test]
