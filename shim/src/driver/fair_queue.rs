@@ -29,6 +29,8 @@ const SPARE_BYTES_MAX: usize = 1 << 30;
 const CALL_COST: u64 = 2;
 /// What a waiting request takes beside its message.
 const REQUEST_BYTES: usize = 1 << 10;
+/// What a decoded compare or operation takes beside its keys and values.
+const TXN_PART_BYTES: usize = 256;
 /// A request is unlikely to finish in the last of this many parts of its timeout, if the member is at its capacity.
 const TIMEOUT_PARTS: u32 = 4;
 
@@ -102,8 +104,18 @@ impl Demand {
             _ => return None,
         };
         let cost = CALL_COST + (operations + bytes / 1024) as u64;
-        Some(Demand { origin, class, cost, bytes: REQUEST_BYTES + bytes })
+        let parts = if let Request::Txn(txn) = request { parts_of(txn) } else { 0 };
+        Some(Demand { origin, class, cost, bytes: REQUEST_BYTES + parts * TXN_PART_BYTES + bytes })
     }
+}
+
+/// Returns the number of a transaction's compares and of the operations of both branches, at all levels.
+fn parts_of(txn: &TxnRequest) -> usize {
+    let of_operation = |operation: &RequestOp| match &operation.request {
+        Some(request_op::Request::RequestTxn(nested)) => 1 + parts_of(nested),
+        _ => 1,
+    };
+    txn.compare.len() + txn.success.iter().chain(&txn.failure).map(of_operation).sum::<usize>()
 }
 
 /// Returns the number of a transaction's compares and of the operations of its longer branch, at all levels.

@@ -258,3 +258,12 @@ fn puts_that_wait_for_the_quota_do_not_hold_up_later_requests() {
     model.run(1, |_, _| ());
     assert_eq!(model.queue.waiting(), 9, "their memory stays bounded");
 }
+
+#[test]
+fn a_transaction_is_charged_for_its_decoded_operations() {
+    let puts = vec![RequestOp { request: Some(request_op::Request::RequestPut(Default::default())) }; 100];
+    let txn = TxnRequest { compare: Vec::new(), success: puts.clone(), failure: puts };
+    let origin = Origin { connection: Connection::Unix(0), timeout: None };
+    let demand = Demand::of(&Request::Txn(txn), origin).expect("it takes a turn");
+    assert!(demand.bytes > 200 * size_of::<RequestOp>());
+}

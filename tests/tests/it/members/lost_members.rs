@@ -67,7 +67,7 @@ fn a_sole_member_that_has_diverged_gets_a_new_incarnation_when_it_is_forced() {
         add_flags(&mut cluster, 0, &[flag]);
         cluster.restart(0).expect("it starts");
         cluster.terminate(0).expect("it stops");
-        let output = Command::new(launch::detcd()).args(["verify", "--json"]).arg(&dir).output().expect("it runs");
+        let output = Command::new(launch::detcd()).args(["verify", "-w", "json"]).arg(&dir).output().expect("it runs");
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a report");
         report["cluster"]["founding"].as_str().expect("an incarnation ID").to_owned()
     };
