@@ -1,4 +1,5 @@
-//! Decides which objects have expired, and deletes them. That always takes two clocks.
+//! Decides which objects have expired, and deletes them. A second clock must agree with the member's, so that one
+//! fast clock cannot delete the archive.
 
 use std::time::Duration;
 
