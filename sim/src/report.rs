@@ -151,7 +151,7 @@ pub struct RunReport {
 impl RunReport {
     /// Like [`RunReport::checked_against`], but also says where the load or the faults differed from `scenario`.
     #[doc(hidden)]
-    pub fn compared_with(mut self, scenario: &Scenario, deviations: Vec<Deviation>) -> RunReport {
+    pub fn compared_with(mut self, scenario: &Scenario, mut deviations: Vec<Deviation>) -> RunReport {
         // A violation cuts the plan short, and so does the shrinker.
         let has_whole_plan = self.verdict == Verdict::Ok && scenario.only.is_none();
         self = self.checked_against(&scenario.expect);
@@ -170,12 +170,15 @@ impl RunReport {
             ));
         }
         let has_bounds = scenario.expect.upper_bounds() != Expect::default();
-        if has_bounds && scenario.ends_at_a_fault() {
-            self.untested
-                .push("the bounds are untested, because the load ends at the last fault; add a `sleep`".into());
+        // Steps that expect nothing are run for their figures, as in a sweep.
+        let measures =
+            has_bounds || planned > 0 && scenario.steps.iter().all(|it| it.expect.is_none() && !it.repeats());
+        if measures && self.impact.ends_before_recovery && scenario.faults.is_none() {
+            let text = "the load ends before the cluster has recovered from the last fault; end with a `sleep`".into();
+            deviations.push(Deviation { template: scenario.steps.len(), text, is_omission: true });
         }
-        // The faults that a swarm has drawn are not the author's. Without bounds, steps have their own expectations.
-        if scenario.faults.is_some() || !scenario.swarm && has_bounds {
+        // The faults that a swarm has drawn are not the author's.
+        if scenario.faults.is_some() || measures && !scenario.swarm {
             for Deviation { text, is_omission, .. } in deviations {
                 if is_omission && has_bounds {
                     self.untested.push(format!("the bounds are untested, because {text}"));

@@ -37,8 +37,9 @@ fn is_cut_short(spec: &FaultSpec, fault: &Episode) -> bool {
 
 impl Outcomes {
     /// Follows a fault that is not in the plan, if a step has injected it.
-    pub fn add_unplanned(&mut self, spec: &FaultSpec, fault: Episode) {
+    pub fn add_unplanned(&mut self, spec: &FaultSpec, fault: Episode, strikes: usize) {
         if let Some(step) = Script::step_of(&fault) {
+            self.strikes.insert(fault.id, strikes as u64);
             self.of_steps.insert(step, (fault, is_cut_short(spec, &fault)));
         }
     }
@@ -109,7 +110,9 @@ impl Outcomes {
             }
         }
         for (step, (fault, is_cut_short)) in &self.of_steps {
-            if let Some(what) = self.omission_of(fault).or(is_cut_short.then_some(CUT_SHORT)) {
+            // A step may name members that an earlier one has stopped.
+            let omission = if self.has_struck(fault) { None } else { self.omission_of(fault) };
+            if let Some(what) = omission.or(is_cut_short.then_some(CUT_SHORT)) {
                 let text = format!("step {} (`{}`) {what}", step + 1, fault.kind.name());
                 deviations.push(Deviation { template: templates.len() + step, text, is_omission: true });
             }

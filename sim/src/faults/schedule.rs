@@ -284,13 +284,14 @@ impl Schedule {
         fault: Episode,
         cluster: &dyn ClusterView,
     ) -> Option<(Vec<MachineId>, Vec<Strike>)> {
-        self.outcomes.add_unplanned(spec, fault);
-        (0..DRAWS_MAX).find_map(|attempt| {
+        let (machines, strikes) = (0..DRAWS_MAX).find_map(|attempt| {
             let fault = Episode { draw: nth(fault.draw, attempt), ..fault };
             let (machines, via) = self.choose(spec, fault.draw, cluster);
             let strikes = self.strikes(spec, fault, &machines, &via, cluster);
             (!strikes.iter().all(Strike::cuts_nothing)).then_some((machines, strikes))
-        })
+        })?;
+        self.outcomes.add_unplanned(spec, fault, strikes.len());
+        Some((machines, strikes))
     }
 
     /// Returns how the faults of a finished run have differed from their templates.

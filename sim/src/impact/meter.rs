@@ -35,6 +35,8 @@ pub struct Meter {
     accounted: SortedSet<u64>,
     /// When a planned call last ended.
     last_end: Nanos,
+    /// When the latest read or write that has succeeded was due.
+    served_due: Nanos,
     committed_at: SortedMap<Revision, Nanos>,
     watchers: SortedMap<WatcherId, Due>,
     leases: SortedMap<i64, Lease>,
@@ -344,6 +346,7 @@ impl Meter {
         };
         if call.class.is_some() && matches!(end, End::Ok { .. }) {
             self.start(at);
+            self.served_due = self.served_due.max(call.due.at);
         }
         if let Some((collector, class)) = self.collector.as_mut().zip(call.class) {
             collector.response(class, outcome);
@@ -391,7 +394,9 @@ impl Meter {
         });
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();
-        Impact { regions, overview, ..self.tallies.all.finish(now, &self.background) }
+        let ends_before_recovery = !self.tallies.all.counts.steps.is_empty()
+            && self.background.faults.values().any(|fault| fault.start > self.served_due);
+        Impact { regions, overview, ends_before_recovery, ..self.tallies.all.finish(now, &self.background) }
     }
 }
 

@@ -78,6 +78,9 @@ pub struct Impact {
     #[doc(hidden)]
     #[serde(skip)]
     pub overview: Option<Box<Overview>>,
+    /// In a run with steps, whether no read or write succeeded that was due after the last fault had begun.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ends_before_recovery: bool,
 }
 
 /// What a step of the scenario has done.

@@ -118,7 +118,10 @@ fn a_step_whose_fault_falls_short_leaves_the_bounds_untested() {
     for (steps, phase, expected) in [
         ("'no-space all for 1s'", "", "step 1 (`no-space`) had no effect"),
         ("'sleep 2s', 'isolate follower for 20s'", "phases.faults = '3s'", "step 2 (`isolate`) was cut short"),
-        ("'sleep 2s', 'crash leader'", "", "the load ends at the last fault"),
+        ("'sleep 2s', 'crash leader'", "", "the load ends before"),
+        ("'sleep 2s', { do = 'crash leader', name = 'x' }, 'start x'", "", "the load ends before"),
+        ("'sleep 2s', 'rate 0', 'crash leader', 'sleep 2s'", "", "the load ends before"),
+        ("'crash m1', 'slow-disk all by 10 for 4s'", "", ""),
         ("'crash leader', 'sleep 2s'", "", ""),
     ] {
         let text = format!("nodes = 3\nsteps = [{steps}]\nexpect.write_outage_max = '9s'\n{phase}");

@@ -117,13 +117,6 @@ impl Scenario {
         self.parsed_steps().filter_map(|(step, command)| Some((step, command.ok()?)))
     }
 
-    /// Returns whether the fault phase ends as soon as the fault of the last step has begun.
-    pub(crate) fn ends_at_a_fault(&self) -> bool {
-        let last = self.commands().last();
-        self.phases.ends_with_steps == Some(true)
-            && matches!(last, Some((_, Command::Fault(spec))) if spec.duration_ms.is_none())
-    }
-
     /// Returns the highest number of a machine that a step adds, or 0.
     pub(crate) fn last_added_machine(&self) -> u64 {
         let additions = self.steps.iter().filter(|step| step.text().contains("add"));
