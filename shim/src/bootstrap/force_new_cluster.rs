@@ -94,7 +94,7 @@ pub async fn begin(
     dir.set_forced(true)?;
     if Marker::RolledBack.is_set(&config.data_dir) {
         tracing::warn!(
-            hint = "keep the other members' directories, and compare them with `detcd verify`",
+            hint = "keep the other members' directories, and run `detcd verify` on each",
             "the new cluster lacks acknowledged writes, because this member's disk was rolled back"
         );
     }

@@ -10,7 +10,9 @@ use detcd_core::types::{LogIndex, NodeId, Term};
 /// The directories that have been read so far, and what was read from the newest one.
 pub(crate) struct Selection<T> {
     /// The directories whose logs are intact.
-    compared: Vec<(PathBuf, Source)>,
+    compared: Vec<Source>,
+    /// All directories. One that is damaged or marked may still have the only copy of a write.
+    all: Vec<(PathBuf, Source)>,
     /// The first directory with a cluster incarnation ID, or else with a cluster ID.
     reference: Option<(PathBuf, Source)>,
     newest: Option<Selected<T>>,
@@ -25,7 +27,7 @@ pub(crate) struct Selected<T> {
 
 impl<T> Selection<T> {
     pub(crate) fn new() -> Selection<T> {
-        Selection { compared: Vec::new(), reference: None, newest: None }
+        Selection { compared: Vec::new(), all: Vec::new(), reference: None, newest: None }
     }
 
     /// Adds a directory. One that is not intact may lack entries that its member acknowledged.
@@ -43,7 +45,8 @@ impl<T> Selection<T> {
             if self.reference.as_ref().is_none_or(|(_, other)| other.incarnation == 0) {
                 self.reference = Some((dir.into(), source.clone()));
             }
-            self.compared.extend(is_intact.then(|| (dir.into(), source.clone())));
+            self.compared.extend(is_intact.then(|| source.clone()));
+            self.all.push((dir.into(), source.clone()));
         }
         // Members with equal logs may store them differently, so the order of the arguments must not decide.
         let rank = |source: &Source| (source.last, source.owner);
@@ -53,13 +56,13 @@ impl<T> Selection<T> {
         Ok(())
     }
 
-    /// Checks that the newest directory has all that the intact ones have committed.
+    /// Checks that the newest directory has all that the others have committed.
     ///
     /// # Errors
     /// Fails if their histories differ, as after a disk rollback or a restore of different backups.
     pub(crate) fn check_history(&self) -> Result<(), String> {
         let Some(newest) = &self.newest else { return Ok(()) };
-        match self.compared.iter().find(|(_, other)| newest.source.lacks_history_of(other)) {
+        match self.all.iter().find(|(_, other)| newest.source.lacks_history_of(other)) {
             None => Ok(()),
             Some((other, _)) => Err(format!(
                 "{} and {} have different histories, so neither is the newest; run `detcd verify` on each alone, \
@@ -76,8 +79,7 @@ impl<T> Selection<T> {
     /// Panics if no directory was added.
     pub(crate) fn finish(self) -> (Selected<T>, Option<String>) {
         let newest = self.newest.expect("there is a directory");
-        let compared: BTreeSet<NodeId> =
-            self.compared.iter().filter_map(|(_, it)| newest.source.voter_of(it)).collect();
+        let compared: BTreeSet<NodeId> = self.compared.iter().filter_map(|it| newest.source.voter_of(it)).collect();
         let voters = || newest.source.voters();
         let missing = || voters().filter(|member| !compared.contains(&NodeId(member.id)));
         // The newest directory's own member is named only if another directory is bound to it.
@@ -113,6 +115,10 @@ pub(crate) fn position((term, index): (Term, LogIndex)) -> String {
 
 #[cfg(test)]
 mod tests {
+    use detcd_core::api::Request;
+    use detcd_core::backup::inspect;
+    use detcd_core::testing::cluster::Cluster;
+    use detcd_core::testing::disk::{listing, reader};
     use detcd_core::types::ClusterId;
     use detcd_core::voters::{BINDINGS_SINCE, Binding};
 
@@ -186,6 +192,24 @@ mod tests {
         let bindings = [Binding::Bound(3), Binding::Bound(4), Binding::Unbound, Binding::Open];
         assert_eq!(bindings.map(|third| warns(third, 3)), [false, true, true, true]);
         assert_eq!(bindings.map(|third| warns(third, 2)), [false; 4]);
+    }
+
+    #[test]
+    fn another_history_is_refused_even_in_a_directory_that_is_not_intact() {
+        for is_intact in [true, false] {
+            let mut selection = Selection::new();
+            for key in ["a", "b"] {
+                let mut cluster = Cluster::new(1, |_| {});
+                let leader = cluster.leader();
+                let put = pb::PutRequest { key: key.into(), ..Default::default() };
+                cluster.ask(leader, Request::Put(put)).expect("it writes");
+                let disk = &cluster.disks[leader];
+                let source = Source::of_member(&inspect(&listing(disk), &Default::default(), &reader(disk)));
+                assert_eq!(selection.check_history(), Ok(()));
+                selection.add(Path::new(key), source, is_intact, ()).expect("they are of one cluster");
+            }
+            assert!(selection.check_history().is_err_and(|why| why.starts_with("a and b have different histories")));
+        }
     }
 
     #[test]
