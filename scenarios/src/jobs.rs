@@ -22,7 +22,7 @@ pub(crate) fn memory_limit_bytes() -> u64 {
     memory.map_or(0, |memory| memory.limit_bytes)
 }
 
-/// Estimates the peak memory of the largest run of `scenario`. `docs/simulator/impact.md` has the measurements.
+/// Estimates the peak memory of the largest run of `scenario`.
 fn estimated_bytes(scenario: &Scenario) -> u64 {
     let load = scenario.workload.clone().unwrap_or_default();
     let load_ms = scenario.phases.warmup_ms.max / 2 + scenario.phases.faults_ms.max;

@@ -1,4 +1,4 @@
-//! Holds the costs of operations and the failover time to the budgets in `docs/simulator/impact.md`.
+//! Holds the costs of operations and the failover time to the budgets in `docs/reference/costs.md`.
 
 use detcd_scenarios::doc_tables;
 use detcd_sim::impact::Percentiles;
@@ -20,7 +20,7 @@ fn run(text: &str, seed: u64, for_ms: u64) -> RunReport {
 /// Measures each row of the table below `heading`, whose last `N` cells are the budgets. A budget must be neither
 /// exceeded nor more than a tenth too high.
 fn check_budgets<const N: usize>(heading: &str, measure: impl Fn(&[&str]) -> [f64; N]) {
-    let page = doc_tables::read("docs/simulator/impact.md");
+    let page = doc_tables::read("docs/reference/costs.md");
     let lines = page.lines().skip_while(|line| *line != heading).skip_while(|line| !line.starts_with("|---"));
     let rows: Vec<&str> = lines.skip(1).take_while(|line| line.starts_with('|')).collect();
     assert!(!rows.is_empty(), "no table below {heading}");
@@ -33,7 +33,7 @@ fn check_budgets<const N: usize>(heading: &str, measure: impl Fn(&[&str]) -> [f6
             offences += &format!("\n{row} measures {measured:?}");
         }
     }
-    assert!(offences.is_empty(), "budgets in docs/simulator/impact.md are exceeded or too loose:{offences}");
+    assert!(offences.is_empty(), "budgets in docs/reference/costs.md are exceeded or too loose:{offences}");
 }
 
 /// Returns the number of operations and the costs in `for_ms` after the warm-up.

@@ -412,7 +412,7 @@ impl Line<'_> {
     /// Logs an error that comes from the state of the cluster, and not from a mistake of the client.
     fn log_rejection(&self, why: Status) {
         const FAILED: &str = "failed to apply request";
-        const START_MEMBERS: &str = "start or remove the members that are down";
+        const START_MEMBERS: &str = "start or remove the members that are down; if none is, retry in five seconds";
         let (message, next_step) = match (why, self.name) {
             (Status::NoSpace, _) => (FAILED, FREE_SPACE),
             (Status::Corrupt, _) => (FAILED, REPLACE_MEMBER),
