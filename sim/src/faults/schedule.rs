@@ -300,16 +300,24 @@ impl Schedule {
         self.outcomes.deviations(&self.templates, &self.planned)
     }
 
-    /// Lists the faults with given times that have never struck. A program ends when it likes, so it need not meet
+    /// Lists the faults with given times that a program, which has just ended, has not seen through. It need not meet
     /// every repetition, or a fault whose times are drawn.
-    pub fn unstruck(&self) -> Vec<Deviation> {
-        let mut deviations = self.deviations();
-        deviations.retain(|Deviation { template, .. }| {
-            let Some(spec) = self.templates.get(*template) else { return false };
-            let mut own = self.planned.iter().filter(|fault| fault.template() == *template);
-            spec.per_minute.is_none() && spec.when.is_none() && !own.any(|fault| self.outcomes.has_struck(fault))
-        });
-        deviations
+    pub fn unfinished(&self) -> Vec<Deviation> {
+        let timed = self.templates.iter().enumerate().filter(|(_, it)| it.per_minute.is_none() && it.when.is_none());
+        let deviation = |(template, spec): (usize, &FaultSpec)| {
+            let own = || self.planned.iter().filter(|fault| fault.template() == template);
+            let struck = || own().filter(|fault| self.outcomes.has_struck(fault));
+            let is_active = |fault: &Episode| self.active().any(|strike| strike.fault.id == fault.id);
+            let what = if struck().next().is_none() {
+                own().find_map(|fault| self.omission_of(fault)).unwrap_or("did not start while the program ran")
+            } else if spec.duration_ms.is_some() && struck().all(is_active) {
+                "was still active when the program ended"
+            } else {
+                return None;
+            };
+            Some(Deviation { template, text: format!("the fault `{}` {what}", spec.kind.name()), is_omission: true })
+        };
+        timed.filter_map(deviation).collect()
     }
 
     /// Records that `strike` is in effect, and sets its timers. One that was applied late keeps its duration.

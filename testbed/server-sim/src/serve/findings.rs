@@ -88,7 +88,7 @@ impl<'a> Findings<'a> {
 
     fn notes(&self, run: &Run<'_>) -> Vec<String> {
         let mut notes = Vec::from_iter(
-            run.story().is_empty().then(|| "no fault changed the result of a call that reached a member".into()),
+            run.story().is_empty().then(|| "no fault changed a call's result, as far as the members saw".into()),
         );
         notes.extend(run.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("warning: {warning}")));
         let more = run.warnings.len().saturating_sub(WARNINGS_MAX);

@@ -74,11 +74,10 @@ fn serve(args: &ServeArgs) -> Result<u8, UsageError> {
 /// Makes the runs of each seed, until one fails.
 fn serve_seeds(results: &mut Results<'_>, interrupt: &Interrupt) -> Result<(), UsageError> {
     let args = results.args;
-    let mut given = catalogue::one(&args.scenario)?;
+    let mut given = catalogue::one(&args.scenario).inspect(catalogue::warn_about)?;
     if let Some(time) = args.faults_for {
         given.scenario.resize_fault_phase(&given.toml, time.as_millis() as u64);
     }
-    catalogue::warn_about(&given);
     let scenario = given.scenario;
     let runs = &Cell::new(0);
     let mut reported = Default::default();

@@ -245,7 +245,7 @@ impl<'a> Trial<'a> {
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());
         // The command's own failure comes before a warning.
         simulation.checkers.denies_warnings = args.deny_warnings && end == End::Exited(0);
-        world.emit(Event::Deviated(nemesis.schedule().unstruck()));
+        world.emit(Event::Deviated(nemesis.schedule().unfinished()));
         world.emit(Event::HistoryEnded);
         match end {
             End::Exited(1..) => world.fail(ViolationKind::Safety, CHECKER, end.to_string()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use detcd_scenarios::campaign::runner::describe;
-use detcd_sim::scenario::FaultKind::{ClientCut, Crash, Pause, PowerLoss, Restart, WatchCut};
+use detcd_sim::scenario::FaultKind;
 
 use super::command::End;
 use super::run::Run;
@@ -87,6 +87,14 @@ fn is_alike(one: &str, other: &str) -> bool {
     2 * one.intersection(&other).count() > one.len().max(other.len())
 }
 
+/// Returns whether a fault can keep a call, or its response, from passing between the program and a member.
+fn cuts_calls(kind: FaultKind) -> bool {
+    use FaultKind::*;
+    kind.stops_members()
+        || matches!(kind, Pause | ClientCut | CertificateExpiry)
+        || matches!(kind, ConnectionReset | ConnectionStall | ConnectionVanish | HalfClose)
+}
+
 impl Run<'_> {
     pub fn verdict(&self) -> Verdict {
         match (&self.ending, self.end) {
@@ -143,10 +151,11 @@ impl Run<'_> {
         ];
         self.account.faults.iter().find_map(|fault| {
             let name = fault.kind.name();
-            let cuts_calls = matches!(fault.kind, ClientCut | Crash | Pause | PowerLoss | Restart);
+            let cuts_calls = cuts_calls(fault.kind);
+            let cuts_watches = matches!(fault.kind, FaultKind::WatchCut | FaultKind::WatchCompact);
             if cuts_calls && bounds_on_calls.iter().any(Option::is_some) {
                 Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
-            } else if (cuts_calls || fault.kind == WatchCut) && expect.watch_lag_p99_ms_max.is_some() {
+            } else if (cuts_calls || cuts_watches) && expect.watch_lag_p99_ms_max.is_some() {
                 Some(format!("the time to resume a watch after `{name}` was not measured"))
             } else {
                 None

@@ -80,7 +80,7 @@ pub(super) fn run(
             guests.step();
             let limit_ms = world.plan.converge_within_ns / MS;
             if guests.get(0).finished.is_cancelled() {
-                world.emit(Event::Deviated(guests.nemesis.schedule().unstruck()));
+                world.emit(Event::Deviated(guests.nemesis.schedule().unfinished()));
                 world.emit(Event::HistoryEnded);
                 world.finish();
             } else if world.now() > world.plan.heal_at + limit_ms * MS {

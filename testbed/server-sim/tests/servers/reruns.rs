@@ -352,15 +352,18 @@ async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outc
         client.get("k", None).await?;
         while client.put("other", "v", None).await.is_ok() {}
         while watch.message().await.is_ok() {}
+        while client.put("other", "v", None).await.is_err() {}
         Ok(true)
     };
     let late = "{ kind = 'isolate', at_ms = 25_000, duration_ms = 500 }";
+    let long = "{ kind = 'delay', at_ms = 0, duration_ms = 25_000, strength = 1 }";
     for (more, bound, expected) in [
         ("", "write_outage_ms_max", "was not measured"),
         ("", "failed_max", "was not measured"),
-        (late, "failed_max", "fault 2 (`isolate`) did not start"),
+        (late, "failed_max", "`isolate` did not start"),
+        (long, "failed_max", "`delay` was still active"),
     ] {
-        let file = scenario(&format!("{{ kind = 'power-loss', at_ms = 0, duration_ms = 500 }}, {more}"))?;
+        let file = scenario(&format!("{{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }}, {more}"))?;
         std::fs::write(&file, std::fs::read_to_string(&file)? + &format!("\nexpect.{bound} = 600_000"))?;
         let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
         assert!(result["detail"].to_string().contains(expected), "{bound}: {result:#}");
