@@ -26,6 +26,9 @@ use crate::machine::MachineId;
 use crate::prng::{Domain, Prng, below, nth};
 use crate::scenario::{Count, Cue, FaultKind, FaultSpec, Span};
 
+/// The ID of the fault of the first step. It is above those of the first template, and below those of the second.
+pub(crate) const FIRST_STEP_FAULT: u64 = 1_000_000_000;
+
 /// One planned fault of a run. Its targets are chosen when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Episode {

@@ -1,7 +1,6 @@
 //! Records where the faults of a run differ from their templates.
 
-use super::{Episode, MS};
-use crate::plan::Script;
+use super::{Episode, FIRST_STEP_FAULT, MS};
 use crate::scenario::FaultSpec;
 use crate::sorted::{SortedMap, SortedSet};
 
@@ -38,9 +37,9 @@ fn is_cut_short(spec: &FaultSpec, fault: &Episode) -> bool {
 impl Outcomes {
     /// Follows a fault that is not in the plan, if a step has injected it.
     pub fn add_unplanned(&mut self, spec: &FaultSpec, fault: Episode, strikes: usize) {
-        if let Some(step) = Script::step_of(&fault) {
+        if let Some(step) = fault.id.checked_sub(FIRST_STEP_FAULT) {
             self.strikes.insert(fault.id, strikes as u64);
-            self.of_steps.insert(step, (fault, is_cut_short(spec, &fault)));
+            self.of_steps.insert(step as usize, (fault, is_cut_short(spec, &fault)));
         }
     }
 

@@ -3,16 +3,13 @@
 use detcd_core::NodeConfig;
 use detcd_core::api::Request;
 
-use crate::faults::Episode;
+use crate::faults::{Episode, FIRST_STEP_FAULT};
 use crate::history::{MS, Nanos};
 use crate::machine::MachineId;
 use crate::prng::{Domain, Prng, below, nth};
 use crate::scenario::steps::Command;
 use crate::scenario::{Count, Scenario, Step};
 use crate::workload::PlannedOp;
-
-/// The ID of the fault of the first step. It is above those of the first template, and below those of the second.
-const FIRST_FAULT: u64 = 1_000_000_000;
 
 /// The steps of a run. All is empty if it has none.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +49,7 @@ impl Script {
                 Command::Fault(spec) => {
                     // The draw stays the same if the shrinker removes other kinds of steps.
                     let ordinal = script.faults.iter().filter(|other| other.kind == spec.kind).count() as u64;
-                    let draw = prng.draw(Domain::Fault, &[FIRST_FAULT, spec.kind as u64, ordinal]);
+                    let draw = prng.draw(Domain::Fault, &[FIRST_STEP_FAULT, spec.kind as u64, ordinal]);
                     script.faults.push(Episode::on_demand(&spec, Script::fault_id(index), 0, draw));
                     script.group_faults.extend((spec.place.count != Count::One).then_some(Script::fault_id(index)));
                 }
@@ -83,22 +80,21 @@ impl Script {
 
     /// Returns the ID of the fault that the step at `index` injects.
     pub(crate) fn fault_id(index: usize) -> u64 {
-        FIRST_FAULT + index as u64
-    }
-
-    /// Returns the index of the step that has injected a fault which is not in the plan.
-    pub(crate) fn step_of(fault: &Episode) -> Option<usize> {
-        usize::try_from(fault.id.checked_sub(FIRST_FAULT)?).ok()
+        FIRST_STEP_FAULT + index as u64
     }
 
     /// Identifies a fault in a trace.
     pub(crate) fn name(&self, fault: &Episode) -> String {
-        if self.owns(fault) { format!("step {}", fault.id - FIRST_FAULT + 1) } else { format!("number {}", fault.id) }
+        if self.owns(fault) {
+            format!("step {}", fault.id - FIRST_STEP_FAULT + 1)
+        } else {
+            format!("number {}", fault.id)
+        }
     }
 
     /// Returns whether a step injects `fault`.
     pub(crate) fn owns(&self, fault: &Episode) -> bool {
-        (FIRST_FAULT..Script::fault_id(self.steps.len())).contains(&fault.id)
+        (FIRST_STEP_FAULT..Script::fault_id(self.steps.len())).contains(&fault.id)
     }
 
     /// Returns the rate at which the operations of the plan are drawn.

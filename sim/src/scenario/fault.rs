@@ -214,7 +214,8 @@ impl FaultKind {
     }
 
     /// Returns whether this kind stops its targets, and keeps them down until it ends.
-    pub(crate) fn stops_members(self) -> bool {
+    #[doc(hidden)]
+    pub fn stops_members(self) -> bool {
         use FaultKind::{Crash, NewAddress, PowerLoss, Restart};
         matches!(self, Crash | PowerLoss | Restart | NewAddress) || self.damage().is_some()
     }
