@@ -9,7 +9,7 @@ use detcd_sim::{RunReport, Scenario};
 pub const PUTS: &str =
     "workload.plain_requests = true\nworkload.long_values_permille = 0\nworkload.mix = { put = 1, others = 0 }\n";
 /// A first election that is over before the load begins.
-pub const QUICK: &str = "knobs = { heartbeat_interval = '50ms', election_timeout = '400ms' }\n";
+pub const QUICK: &str = "knobs.heartbeat_interval = '50ms'\nknobs.election_timeout = '400ms'\n";
 
 pub fn scenario(text: &str) -> Scenario {
     Scenario::parse("", &format!("name = 'test'\n{text}")).unwrap_or_else(|error| panic!("{error}\n{text}"))

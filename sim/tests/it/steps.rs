@@ -82,12 +82,14 @@ fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
         let place = if *kind == FaultKind::PowerLoss { "" } else { "leader" };
         let strength = if kind.strengths().is_some() { "by 300" } else { "" };
         let (duration, end) = match kind {
-            _ if kind.is_instant() => ("", ""),
+            _ if kind.is_instant() => ("", "'sleep 2s'"),
             _ if kind.can_end_early() && *kind != FaultKind::Restart => ("", "{ after = '2s', do = 'heal it' }"),
             _ => ("for 2s", "{ until = 'it' }"),
         };
         let steps = format!("{{ do = '{} {place} {strength} {duration}', name = 'it' }}, {end}", kind.name());
-        let fault = &pass(&steps, "workload.ops_per_second = 20").impact.faults[0];
+        // A full disk strikes only when the WAL needs another segment.
+        let knobs = if *kind == FaultKind::NoSpace { "knobs.wal_segment_bytes = 1024" } else { "" };
+        let fault = &pass(&steps, &format!("{knobs}\nworkload.ops_per_second = 20")).impact.faults[0];
         assert_eq!(fault.kind, kind.name());
         assert_near(fault.duration_ms, if kind.is_instant() { 0 } else { 2_000 }, 200);
     }
