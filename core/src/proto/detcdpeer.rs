@@ -49,20 +49,20 @@ pub struct HistoryPoint {
 }
 
 /// The recipient's history conflicts with the sender's.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Conflict {
     /// The point, from a frame of the recipient, that is not in the sender's history.
     #[prost(message, required, tag = "1")]
     pub point: HistoryPoint,
-    /// The size of the quorum that has confirmed the sender's history since, or 0 if none has.
-    #[prost(uint64, tag = "2")]
-    pub confirmed_by: u64,
     /// The sender conflicts with so many voters that no quorum can have its history.
     #[prost(bool, tag = "3")]
     pub is_in_minority: bool,
     /// This is the reply to a conflict whose point the sender does not find in its history.
     #[prost(bool, tag = "4")]
     pub is_denied: bool,
+    /// The members of the quorum that has confirmed the sender's history since, if one has.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub confirmed_by: Vec<u64>,
 }
 
 pub mod frame {
@@ -91,7 +91,7 @@ pub mod frame {
 }
 
 /// Announces the sender's identity, which is in the frame. Since cluster version 3, a leader also reports its state.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Hello {
     /// The sender's applied index, or 0 if it reports no state.
     #[prost(uint64, tag = "1")]

@@ -3,8 +3,8 @@
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb as pb;
-use detcd_core::testing::cluster::{Cluster, snapshots_soon};
-use detcd_core::{HaltReason, NodeConfig, Readiness, Role};
+use detcd_core::testing::cluster::{Cluster, id, snapshots_soon};
+use detcd_core::{HaltReason, Input, NodeConfig, Readiness, Role};
 
 fn put(cluster: &mut Cluster, at: usize, value: &str) {
     let put = pb::PutRequest { key: "k".into(), value: value.to_owned().into(), ..Default::default() };
@@ -27,7 +27,7 @@ fn add(cluster: &mut Cluster, at: usize, is_learner: bool) -> Result<pb::MemberA
     }
 }
 
-fn remove(cluster: &mut Cluster, at: usize, gone: usize) -> Result<(), Status> {
+pub(crate) fn remove(cluster: &mut Cluster, at: usize, gone: usize) -> Result<(), Status> {
     cluster.ask(at, Request::MemberRemove(pb::MemberRemoveRequest { id: gone as u64 + 1 })).map(|_| ())
 }
 
@@ -95,6 +95,18 @@ fn a_leader_that_is_removed_transfers_leadership_first_and_nobody_waits_for_an_e
         |cluster: &Cluster| cluster.nodes.iter().flatten().filter(|node| node.status().role == Role::Leader).count();
     assert!(led(&cluster) == 1 && cluster.now_ms - begun < 900, "it took {} ms", cluster.now_ms - begun);
     assert_eq!(cluster.halted[leader], Some(HaltReason::Removed));
+}
+
+#[test]
+fn a_leader_whose_removal_only_one_peer_reports_lets_another_member_lead() {
+    let (mut cluster, leader) = settled(3, |_| {});
+    let reporter = (leader + 1) % 3;
+    let follower = (leader + 2) % 3;
+    cluster.kill(reporter);
+    cluster.input(leader, Input::Removed { by: id(reporter) });
+    cluster.run_ms(3_000);
+    assert_eq!(cluster.node(follower).status().role, Role::Leader);
+    put(&mut cluster, follower, "after the report");
 }
 
 #[test]

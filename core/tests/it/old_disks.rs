@@ -3,8 +3,8 @@
 //! reported as soon as a member that has those entries returns.
 
 use detcd_core::api::{Request, Response};
-use detcd_core::proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
-use detcd_core::testing::cluster::{Cluster, snapshots_soon};
+use detcd_core::proto::etcdserverpb::{CompactionRequest, MoveLeaderRequest, PutRequest, RangeRequest};
+use detcd_core::testing::cluster::{Cluster, id, snapshots_soon};
 use detcd_core::{HaltReason, Mark, NodeConfig, PeerRejection, seed};
 
 /// After this long, a member's commit index is durable and survives a restart.
@@ -194,6 +194,39 @@ fn a_founder_that_is_rolled_back_to_when_it_was_alone_stops_no_other_member() {
     cluster.run_ms(10_000);
     assert!(has_diverged(&cluster, 0), "{:?}", cluster.halted);
     cluster.ask(1, put("on")).expect("the other two are a quorum");
+}
+
+#[test]
+fn a_quorum_that_includes_a_removed_member_halts_nobody() {
+    let mut cluster = Cluster::new(3, |_| {});
+    let leader = cluster.leader();
+    cluster.run_ms(6_000);
+    let images = cluster.disks.clone();
+    let removed = (leader + 1) % 3;
+    let intact = [(leader + 2) % 3, crate::membership::grow(&mut cluster, leader)];
+    cluster.run_ms(6_000);
+    crate::membership::remove(&mut cluster, leader, removed).expect("three members remain");
+    cluster.ask(leader, put("new")).expect("a write");
+    cluster.run_ms(3_000);
+
+    // The first two return from their images. Only one of them is still a member, and it leads.
+    (0..4).for_each(|at| cluster.kill(at));
+    for at in [leader, removed] {
+        cluster.disks[at] = images[at].clone();
+        cluster.open(at);
+    }
+    if cluster.leader() == removed {
+        let transfer = MoveLeaderRequest { target_id: id(leader).0 };
+        cluster.ask(removed, Request::MoveLeader(transfer)).expect("a transfer");
+    }
+    cluster.ask(leader, put("fork")).expect("a write");
+    intact.into_iter().for_each(|at| cluster.open(at));
+    cluster.run_ms(15_000);
+    for at in intact {
+        assert_eq!(cluster.halted[at], None);
+        assert!(has(&mut cluster, at, "new") && !has(&mut cluster, at, "fork"));
+        cluster.ask(at, put("on")).expect("they are a quorum");
+    }
 }
 
 /// Returns whether any member has reported lost history.

@@ -57,7 +57,7 @@ impl Log {
         self.full_peers.has_reported = is_full;
         let hello = pb::Hello { is_disk_full: Some(is_full), ..pb::Hello::default() };
         for voter in self.consensus.applied().conf_state.voters.iter().filter(|id| **id != ctx.config.node_id) {
-            ctx.send_peer(*voter, Body::Hello(hello), out);
+            ctx.send_peer(*voter, Body::Hello(hello.clone()), out);
         }
     }
 

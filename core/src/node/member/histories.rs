@@ -168,8 +168,10 @@ impl Member {
         }
         self.histories.of(peer).is_in_minority = conflict.is_in_minority;
         self.record_conflict(peer, theirs, out);
-        // A peer that was rolled back to a smaller membership may be a quorum in its own eyes only.
-        if conflict.confirmed_by >= quorum(self.voters().len()) as u64 {
+        // Peers that were rolled back to an earlier membership may be a quorum in their own eyes only.
+        let view = self.store.state.as_view();
+        let confirmations = conflict.confirmed_by.iter().filter(|id| !view.has_removed(NodeId(**id))).count();
+        if confirmations >= quorum(self.voters().len()) {
             self.halt(HaltReason::Diverged { by: peer });
         }
     }
@@ -223,7 +225,7 @@ impl Member {
         };
         let open: Vec<NodeId> = self.histories.peers.iter().filter(is_open).map(|(peer, _)| *peer).collect();
         for peer in open {
-            let confirmed_by = if leads { self.challenge(peer, out) } else { 0 };
+            let confirmed_by = if leads { self.challenge(peer, out) } else { Vec::new() };
             if let Some(point) = self.histories.of(peer).conflict {
                 let is_in_minority = self.histories.is_in_minority;
                 self.send_conflict(peer, pb::Conflict { point, confirmed_by, is_in_minority, is_denied: false }, out);
@@ -235,10 +237,10 @@ impl Member {
         }
     }
 
-    /// Has this leader's history confirmed against that of `peer`. Returns the size of the quorum that did, or 0.
-    fn challenge(&mut self, peer: NodeId, out: &mut Outputs) -> u64 {
+    /// Has this leader's history confirmed against that of `peer`. Returns the quorum that did, if one has.
+    fn challenge(&mut self, peer: NodeId, out: &mut Outputs) -> Vec<u64> {
         if self.ctx.speaker.founding == 0 && self.peers.last_identity(peer).is_some_and(|it| it.founding != 0) {
-            return 0;
+            return Vec::new();
         }
         let term = self.log.consensus.soft_state().term;
         let last = self.log.consensus.last();
@@ -254,9 +256,10 @@ impl Member {
             Some(known) => known.agreed >= barrier && known.conflict.is_none() && self.log.consensus.counts(**voter),
             None => **voter == self.ctx.config.node_id && self.store.applied() >= barrier,
         };
-        let confirmed_by = self.voters().iter().filter(|voter| **voter != peer).filter(confirms).count();
-        if confirmed_by < quorum(self.voters().len()) {
-            return 0;
+        let others = self.voters().iter().filter(|voter| **voter != peer);
+        let confirmed_by: Vec<u64> = others.filter(confirms).map(|voter| voter.0).collect();
+        if confirmed_by.len() < quorum(self.voters().len()) {
+            return Vec::new();
         }
         if self.lacks(point) {
             self.record_conflict(peer, point, out);
@@ -264,7 +267,7 @@ impl Member {
             // With a reused term, this log can grow to contain the point.
             self.histories.of(peer).challenge = None;
         }
-        confirmed_by as u64
+        confirmed_by
     }
 
     fn send_conflict(&self, to: NodeId, conflict: pb::Conflict, out: &mut Outputs) {

@@ -223,6 +223,7 @@ impl Member {
         }
         // Before the tick, whose quorum check would forget a response that has just arrived.
         self.retry_shutdown_transfer();
+        self.transfer_if_leaving();
         self.run_timers(out);
         self.settle(out);
         self.exit.take()

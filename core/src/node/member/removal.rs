@@ -82,6 +82,14 @@ impl Member {
         }
     }
 
+    /// If this member leads although a peer has reported its removal, transfers leadership. It accepts no proposals, so
+    /// its followers would wait forever if they have not applied that removal, as after a disk rollback.
+    pub(super) fn transfer_if_leaving(&mut self) {
+        if self.leaving.is_some() && !self.log.consensus.is_transferring_leadership() {
+            self.transfer_to_successor();
+        }
+    }
+
     /// If this member has been removed, sends a hello to each voter that has not confirmed it. A voter that has applied
     /// the removal replies with a confirmation.
     pub(super) fn poll_removal_status(&self, out: &mut Outputs) {

@@ -66,7 +66,7 @@ impl Store {
         let hello = pb::Hello { applied, state_low, state_high, ..pb::Hello::default() };
         let others = view.members().map(|member| NodeId(member.id)).filter(|id| *id != ctx.config.node_id);
         for member in others.filter(|id| to.is_none_or(|to| to == *id)) {
-            ctx.send_peer(member, Body::Hello(hello), out);
+            ctx.send_peer(member, Body::Hello(hello.clone()), out);
         }
     }
 }
