@@ -177,7 +177,7 @@ impl Member {
         // Before the count advances, so that the first tick syncs the watermark.
         log.write_watermark();
         log.advance_ticks();
-        snapshots.sending_tick(ctx, log, store, maintenance.memory.is_scarce, out);
+        snapshots.sending_tick(ctx, log, store, maintenance.memory.is_scarce, maintenance.memory.is_low(), out);
     }
 
     fn tick_requests(&mut self, out: &mut Outputs) {

@@ -157,6 +157,7 @@ impl Snapshots {
         log: &mut Log,
         store: &Store,
         is_memory_scarce: bool,
+        has_memory_alarm: bool,
         out: &mut Outputs,
     ) {
         let timeouts = if is_memory_scarce { IDLE_ELECTION_TIMEOUTS } else { STALL_ELECTION_TIMEOUTS };
@@ -166,7 +167,9 @@ impl Snapshots {
         for peer in peers {
             let Attempt { meta, window, until, compacted } = &self.sending.to[&peer];
             let (index, all_sent) = (meta.index, window.is_all_sent());
-            let holds_memory = holds_log || !all_sent && *compacted < store.state.as_view().compacted();
+            // Even without a compaction, the view keeps what the store has swept, compressed or repacked since.
+            let is_view_costly = has_memory_alarm || *compacted < store.state.as_view().compacted();
+            let holds_memory = holds_log || !all_sent && is_view_costly;
             let late = *until <= ctx.now || holds_memory && is_stalled(window.progressed_at);
             let acknowledged = !log.consensus.wants_snapshot(peer);
             if !acknowledged && !late {

@@ -113,3 +113,29 @@ fn the_log_is_kept_for_a_follower_with_a_hung_disk_only_for_a_while_and_not_if_m
         assert!(cluster.node(leader).log_in_memory().1 < 1_000);
     }
 }
+
+#[test]
+fn a_stalled_snapshot_releases_its_view_under_the_memory_alarm_even_without_a_compaction() {
+    for (used_percent, is_released) in [(85, false), (95, true)] {
+        let mut cluster = Cluster::new(3, |config| {
+            config.log_bytes_max = 1_000;
+            config.checkpoint_chunk_bytes = 256;
+        });
+        cluster.run_ms(3_000);
+        let leader = cluster.leader();
+        let hung = (leader + 1) % 3;
+        cluster.kill(hung);
+        for key in 0..200 {
+            cluster.ask(leader, put(&format!("k{key}"), &"v".repeat(600))).expect("a write");
+        }
+        cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+        cluster.open(hung);
+        cluster.run_ms(500);
+        cluster.held[hung] = true;
+        cluster.filter(|_| 1);
+        cluster.input(leader, Input::Memory(MemoryUse { used_bytes: used_percent << 30, limit_bytes: 100 << 30 }));
+        cluster.discarded[leader].clear();
+        cluster.run_ms(15_000);
+        assert_eq!(!cluster.discarded[leader].is_empty(), is_released, "at {used_percent} %");
+    }
+}
