@@ -3,7 +3,7 @@
 //! - `promised-data`: a disk never takes a write without the keys that it has shown before. An image and a backup
 //!   carry their keys with them.
 //! - `split-brain`: empty members found no cluster beside a running member with data that their flags list. Nor does a
-//!   sole one, beside a cluster that lists it and takes writes.
+//!   sole one, beside a cluster that lists it and takes writes, unless that may still be connected to its killed host.
 //! - `procedures`: somebody serves in the end, if a quorum has kept its disks, or if all members were emptied and
 //!   agree on a new cluster. A sole founder is no such quorum once the cluster that it belongs to has served beside it.
 //!   Nor does an old copy of a removed member count, beside a member that may know of the removal.
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use detcd_sim::check::{Finding, Source};
 use detcd_sim::finding;
-use detcd_sim::history::Nanos;
+use detcd_sim::history::{MS, Nanos};
 use detcd_sim::machine::{MachineId, PerMachine};
 use detcd_sim::scenario::sequence::Setting;
 
@@ -39,6 +39,9 @@ pub struct Summary {
     /// How many keys some disk has shown, and the best of these hosts lacks.
     pub missing: Option<usize>,
 }
+
+/// Peers dial a host again within this time after its connections have vanished.
+const REDIAL_WITHIN: Nanos = 7_000 * MS;
 
 /// One start of a host's service.
 type Start = (MachineId, u64);
@@ -68,7 +71,11 @@ struct Host {
     starts: u64,
     is_started: bool,
     was_removed: bool,
+    /// Whether it has lost a disk with data since the first write of the current cluster.
+    has_lost_data: bool,
     stopped_at: Nanos,
+    /// Until when its peers may not have noticed that it was killed.
+    unnoticed_until: Nanos,
     /// When the last acknowledged write since its start was sent.
     served_at: Option<Nanos>,
 }
@@ -127,16 +134,18 @@ impl Ledger {
         std::mem::take(&mut self.hosts[host].is_started)
     }
 
-    pub fn stopped(&mut self, host: MachineId, now: Nanos) {
+    pub fn stopped(&mut self, host: MachineId, now: Nanos, is_graceful: bool) {
         self.hosts[host].stopped_at = now;
+        self.hosts[host].unnoticed_until = if is_graceful { 0 } else { now + REDIAL_WITHIN };
     }
 
     pub fn started(&mut self, host: MachineId, now: Nanos, forces: bool) {
         if forces {
             self.members_changed(now);
         }
-        let Host { flags, stopped_at, .. } = &self.hosts[host];
+        let Host { flags, stopped_at, unnoticed_until, .. } = &self.hosts[host];
         let guards = |(name, other): &(MachineId, &Host)| match flags.listed[..] {
+            [_] if now < *unnoticed_until => false,
             [_] => {
                 let is_live = |it: &MachineId| *it == host || self.serves(*it, *stopped_at);
                 other.disk.members.contains(&host) && other.disk.members.iter().all(is_live) && self.serves(*name, 0)
@@ -161,7 +170,9 @@ impl Ledger {
         let may_be_removed = self.hosts[host].was_removed;
         let with =
             |keys| Disk { keys, may_have_data: true, may_be_removed, guards: Some(Vec::new()), ..Disk::default() };
-        self.hosts[host].disk = keys.map(with).unwrap_or_default();
+        let own = &mut self.hosts[host];
+        own.has_lost_data |= own.disk.may_have_data;
+        own.disk = keys.map(with).unwrap_or_default();
     }
 
     pub fn removed(&mut self, host: MachineId) {
@@ -192,7 +203,13 @@ impl Ledger {
         has_exited: impl Fn(MachineId) -> bool,
     ) -> Result<(), (&'static str, Finding)> {
         let lost = self.hosts[host].disk.keys.difference(&keys).count();
-        let founder_guard = if self.seen.is_disjoint(&keys) { self.guard_of_all_founders(has_exited) } else { None };
+        let is_first = self.seen.is_disjoint(&keys);
+        let founder_guard = if is_first { self.guard_of_all_founders(has_exited) } else { None };
+        // A member may have a write without having answered one. An emptied one is refused, and stays empty.
+        for other in self.hosts.iter_mut() {
+            other.has_lost_data &= !is_first;
+            other.disk.may_have_data |= other.disk.guards.is_some() && !other.has_lost_data;
+        }
         self.first_seen.extend(keys.difference(&self.seen).map(|key| (sent_at, *key)));
         self.seen.extend(&keys);
         for member in self.hosts[host].disk.members.clone() {
@@ -301,6 +318,35 @@ mod tests {
             ledger.configure(M1, &[Setting::List(Vec::new())]);
             reinstall(&mut ledger, M1);
             assert_eq!(write(&mut ledger, M1, &[2]), expected);
+        }
+    }
+
+    #[test]
+    fn a_killed_sole_founder_is_guarded_once_its_peers_dial_again() {
+        for (start, expected) in [(REDIAL_WITHIN - 1, None), (REDIAL_WITHIN, Some("split-brain"))] {
+            let mut ledger = running();
+            ledger.configure(M1, &[Setting::List(Vec::new())]);
+            ledger.stopping(M1);
+            ledger.stopped(M1, 0, false);
+            ledger.replace_disk(M1, None);
+            ledger.started(M1, start, false);
+            assert_eq!(write(&mut ledger, M1, &[2]), expected);
+        }
+    }
+
+    #[test]
+    fn a_founder_that_has_answered_no_write_is_not_empty_but_one_that_was_wiped_is() {
+        for (is_wiped, must_serve) in [(false, false), (true, true)] {
+            let mut ledger = Ledger::new(2);
+            MachineId::first(2).for_each(|host| ledger.started(host, 0, false));
+            assert_eq!(write(&mut ledger, M2, &[1]), None);
+            ledger.listed(M2, 1, 5, vec![M1, M2]);
+            if is_wiped {
+                reinstall(&mut ledger, M1);
+            }
+            assert_eq!(write(&mut ledger, M2, &[1, 2]), None);
+            reinstall(&mut ledger, M2);
+            assert_eq!(ledger.why_somebody_must_serve().is_some(), must_serve);
         }
     }
 

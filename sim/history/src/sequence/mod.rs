@@ -199,7 +199,7 @@ impl<H: Hosts> Operator<H> {
         let is_started = self.ledger.borrow_mut().stopping(host);
         if is_started {
             self.hosts.stop(host, is_graceful).await;
-            self.ledger.borrow_mut().stopped(host, self.hosts.now());
+            self.ledger.borrow_mut().stopped(host, self.hosts.now(), is_graceful);
         }
     }
 

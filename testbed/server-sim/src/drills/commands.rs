@@ -18,8 +18,8 @@ use crate::host::world::{SECOND, host_name, within};
 use crate::pki::{Defect, Subject};
 use crate::settings::{KeyKind, ORIGINAL};
 
-/// The flags for which `?` is a valid value, or does not matter to a member that has data.
-const FREE_FORM: [&str; 15] = [
+/// The flags for which `?` is a valid value, is only a warning, or does not matter to a member that has data.
+const FREE_FORM: [&str; 17] = [
     "name",
     "data-dir",
     "wal-dir",
@@ -35,6 +35,8 @@ const FREE_FORM: [&str; 15] = [
     "log-outputs",
     "pre-vote",
     "enable-pprof",
+    "enable-distributed-tracing",
+    "distributed-tracing-sampling-rate",
 ];
 
 const PORT_TAKEN: &str = "cannot listen";
