@@ -94,5 +94,7 @@ fn a_region_that_is_cut_off_has_an_outage_and_distance_alone_is_none() {
     let overview = report.impact.overview.expect("it was requested");
     let outages = overview.notable_outages("");
     assert!(outages[0].region.as_deref() == Some("far") && outages[0].length() > 3_500 * MS, "{outages:?}");
+    let of_cut = outages[0].causes.iter().find(|(cause, _)| cause == "clients waiting for m3 to find the leader");
+    assert!(of_cut.is_some_and(|(_, length)| *length > 3_500 * MS), "{outages:?}");
     assert!(outages.iter().all(|outage| !outage.after.is_empty()), "{outages:?}");
 }

@@ -265,6 +265,15 @@ impl Cluster {
         }
     }
 
+    /// Like [`Cluster::cause`], for the writes of one region. The replication of other regions' writes is no obstacle
+    /// beside a member that cannot serve its clients.
+    pub fn regional_cause(&self) -> Option<Cause> {
+        let cause = self.cause(Class::Write);
+        let (Some(leader), None | Some(Cause::Replication)) = (self.leader(), cause) else { return cause };
+        let cut_off = Machines::from_iter(self.members.keys().copied()).filter(|it| !self.are_connected(leader, it));
+        if cut_off.count() > 0 { Some(Cause::Leaderless(cut_off)) } else { self.unready_members().or(cause) }
+    }
+
     fn unready_members(&self) -> Option<Cause> {
         let running = Machines::from_iter(self.members.keys().copied()).filter(|it| self.state(it) < State::Paused);
         let leaderless = running.filter(|it| self.state(it) == State::Leaderless);

@@ -45,6 +45,7 @@ pub(in crate::impact) struct Collector {
     overview: Overview,
     cluster: Cluster,
     periods: [Periods; 2],
+    regional_periods: Periods,
     /// By its number, the index of each fault in the overview, and what it does. One that flaps starts again.
     faults: SortedMap<usize, (usize, ActiveFault)>,
 }
@@ -55,6 +56,7 @@ impl Collector {
             overview: Overview { bucket_ns: MS, ..Overview::default() },
             cluster: Cluster::default(),
             periods: Default::default(),
+            regional_periods: Periods::default(),
             faults: SortedMap::new(),
         }
     }
@@ -87,6 +89,7 @@ impl Collector {
         for class in [Class::Write, Class::Read] {
             self.periods[class as usize].set(self.overview.end, self.cluster.cause(class));
         }
+        self.regional_periods.set(self.overview.end, self.cluster.regional_cause());
     }
 
     pub fn event(&mut self, at: Nanos, machine: Option<MachineId>, facts: &Facts) {
@@ -177,12 +180,15 @@ impl Collector {
             has_failed: step.is_unexpected_error || step.has_failed,
         }));
         overview.steps.sort_by_key(|step| step.from);
-        for periods in &mut self.periods {
+        for periods in self.periods.iter_mut().chain([&mut self.regional_periods]) {
             periods.set(overview.end, None);
             periods.ended.sort_by_key(|(from, ..)| *from);
         }
         for mut outage in outages {
-            let periods = &self.periods[usize::from(!outage.is_of_writes)].ended;
+            let periods = match outage.region {
+                Some(_) => &self.regional_periods.ended,
+                None => &self.periods[usize::from(!outage.is_of_writes)].ended,
+            };
             if self.cluster.is_observed() {
                 outage.causes = outage::causes(periods, outage.from, outage.to);
             }
