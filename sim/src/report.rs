@@ -173,12 +173,15 @@ impl RunReport {
         // Steps that expect nothing are run for their figures, as in a sweep.
         let measures =
             has_bounds || planned > 0 && scenario.steps.iter().all(|it| it.expect.is_none() && !it.repeats());
-        if measures && self.impact.ends_before_recovery && scenario.faults.is_none() {
-            let text = "the load ends before the cluster has recovered from the last fault; end with a `sleep`".into();
-            deviations.push(Deviation { template: scenario.steps.len(), text, is_omission: true });
+        let needs_recovery = if scenario.faults.is_some() { scenario.expect.bounds_calls() } else { measures };
+        if needs_recovery && self.impact.ends_before_recovery {
+            let remedy = if scenario.steps.is_empty() { "let the load outlast it" } else { "end with a `sleep`" };
+            let text = format!("the load ends before the cluster has recovered from the last fault; {remedy}");
+            let template = scenario.faults.as_ref().map_or(0, Vec::len) + scenario.steps.len();
+            deviations.push(Deviation { template, text, is_omission: true });
         }
         // The faults that a swarm has drawn are not the author's.
-        if scenario.faults.is_some() || measures && !scenario.swarm {
+        if scenario.faults.is_some() || !scenario.swarm {
             for Deviation { text, is_omission, .. } in deviations {
                 if is_omission && has_bounds {
                     self.untested.push(format!("the bounds are untested, because {text}"));

@@ -89,6 +89,7 @@ impl Driver {
         fault: Episode,
         cluster: &dyn ClusterView,
     ) -> Option<(Vec<MachineId>, Vec<Change>)> {
+        spec.resolve_majorities(|name| self.schedule.has_group(name));
         widen_power_loss(&mut spec);
         let (machines, strikes) = self.schedule.draw_unplanned(&spec, fault, cluster)?;
         Some((machines, self.perform(strikes.into_iter().map(Action::Start).collect(), fault.start)))
@@ -106,6 +107,8 @@ impl Driver {
         self.schedule.awaiting_event.clear();
         let ending = self.schedule.active().filter(|strike| can_end_early(strike.fault.kind));
         let numbers: Vec<usize> = ending.map(|strike| strike.number).collect();
+        let interrupted = Vec::from_iter(self.schedule.active().map(|strike| strike.fault.id));
+        self.schedule.healed.extend(interrupted);
         numbers.into_iter().flat_map(|number| self.end(number, now)).collect()
     }
 

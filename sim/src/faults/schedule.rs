@@ -149,6 +149,8 @@ pub struct Schedule {
     has_had_leader: bool,
     /// By index, since when faults have been waiting for a leader.
     awaiting_leader: BTreeMap<usize, u64>,
+    /// The IDs of the faults that were active when a program called `heal`, which ends them or waits for their end.
+    pub(super) healed: Vec<u64>,
     outcomes: Outcomes,
 }
 
@@ -197,6 +199,7 @@ impl Schedule {
             chosen: BTreeMap::new(),
             scripts: BTreeMap::new(),
             active: BTreeMap::new(),
+            healed: Vec::new(),
             has_exact_faults: false,
             has_had_leader: false,
             awaiting_leader: BTreeMap::new(),
@@ -294,30 +297,38 @@ impl Schedule {
         Some((machines, strikes))
     }
 
+    /// Returns whether a rack or a fault has this name.
+    pub(super) fn has_group(&self, name: &str) -> bool {
+        self.racks.contains_key(name) || self.templates.iter().any(|it| it.name.as_deref() == Some(name))
+    }
+
     /// Returns how the faults of a finished run have differed from their templates.
     #[doc(hidden)]
     pub fn deviations(&self) -> Vec<Deviation> {
         self.outcomes.deviations(&self.templates, &self.planned)
     }
 
-    /// Lists the faults with given times that a program, which has just ended, has not seen through. It need not meet
-    /// every repetition, or a fault whose times are drawn.
+    /// Lists the entries of which a program, which has just ended, has seen no fault through. It need not meet a fault
+    /// that waits for something that it never does.
     pub fn unfinished(&self) -> Vec<Deviation> {
-        let timed = self.templates.iter().enumerate().filter(|(_, it)| it.per_minute.is_none() && it.when.is_none());
+        let is_due = |spec: &FaultSpec| spec.when.is_none() && spec.per_minute.is_none_or(|rate| rate.max > 0);
+        let due = self.templates.iter().enumerate().filter(|(_, spec)| is_due(spec));
         let deviation = |(template, spec): (usize, &FaultSpec)| {
             let own = || self.planned.iter().filter(|fault| fault.template() == template);
             let struck = || own().filter(|fault| self.outcomes.has_struck(fault));
-            let is_active = |fault: &Episode| self.active().any(|strike| strike.fault.id == fault.id);
+            let is_unfinished = |fault: &Episode| {
+                self.healed.contains(&fault.id) || self.active().any(|strike| strike.fault.id == fault.id)
+            };
             let what = if struck().next().is_none() {
                 own().find_map(|fault| self.omission_of(fault)).unwrap_or("did not start while the program ran")
-            } else if spec.duration_ms.is_some() && struck().all(is_active) {
-                "was still active when the program ended"
+            } else if spec.duration_ms.is_some() && struck().all(is_unfinished) {
+                "was still active when the program ended or called `heal`"
             } else {
                 return None;
             };
             Some(Deviation { template, text: format!("the fault `{}` {what}", spec.kind.name()), is_omission: true })
         };
-        timed.filter_map(deviation).collect()
+        due.filter_map(deviation).collect()
     }
 
     /// Records that `strike` is in effect, and sets its timers. One that was applied late keeps its duration.

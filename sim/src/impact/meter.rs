@@ -394,8 +394,10 @@ impl Meter {
         });
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();
-        let ends_before_recovery = !self.tallies.all.counts.steps.is_empty()
-            && self.background.faults.values().any(|fault| fault.start > self.served_due);
+        // Faults at random times often strike just before the end, so one recovery is enough unless there are steps.
+        let starts = self.background.faults.values().map(|fault| fault.start);
+        let decisive_start = if self.tallies.all.counts.steps.is_empty() { starts.min() } else { starts.max() };
+        let ends_before_recovery = decisive_start > Some(self.served_due);
         Impact { regions, overview, ends_before_recovery, ..self.tallies.all.finish(now, &self.background) }
     }
 }

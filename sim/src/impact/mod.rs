@@ -78,7 +78,7 @@ pub struct Impact {
     #[doc(hidden)]
     #[serde(skip)]
     pub overview: Option<Box<Overview>>,
-    /// In a run with steps, whether no read or write succeeded that was due after the last fault had begun.
+    /// Whether no read or write succeeded that was due after the first fault had begun, or with steps, the last one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ends_before_recovery: bool,
 }

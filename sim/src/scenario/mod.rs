@@ -472,6 +472,15 @@ impl Expect {
     pub fn upper_bounds(&self) -> Expect {
         Expect { ops: 0, faults: 0, fault_kinds: 0, leader_changes: 0, sim_ms: 0, marks: Vec::new(), ..*self }
     }
+
+    /// Returns whether it bounds the outages, latencies or errors of calls.
+    #[doc(hidden)]
+    pub fn bounds_calls(&self) -> bool {
+        let outages = [self.write_outage_ms_max, self.read_outage_ms_max];
+        let latencies = [self.write_p99_ms_max, self.read_p99_ms_max];
+        let errors = [self.failed_max, self.indeterminate_max];
+        [outages, latencies, errors].as_flattened().iter().any(Option::is_some)
+    }
 }
 
 #[cfg(test)]

@@ -125,6 +125,15 @@ impl FaultSpec {
     pub fn parse(table: &str) -> Result<FaultSpec, String> {
         parse_section("faults", table).map_err(|what| ScenarioError::at("", "", 0, &what).what)
     }
+
+    /// Reads `majority` and `minority` in its places as parts of the cluster, unless they name a group.
+    pub(crate) fn resolve_majorities(&mut self, is_group: impl Fn(&str) -> bool) {
+        for place in [&mut self.place].into_iter().chain(&mut self.to).chain(&mut self.via) {
+            if !matches!(&place.of[..], [Group::Named(name)] if is_group(name)) {
+                place.resolve_majority();
+            }
+        }
+    }
 }
 
 /// Reads the section at `path` from an inline table. Returns the first error.
@@ -362,11 +371,10 @@ impl<'a> Reader<'a> {
             scenario.fit_phase_to_steps();
         }
         let of_faults = scenario.faults.iter().flatten().flat_map(|fault| &fault.name);
-        let names = Vec::from_iter(scenario.racks.keys().chain(of_faults).cloned().map(Group::Named));
+        let names = Vec::from_iter(scenario.racks.keys().chain(of_faults).cloned());
         for fault in scenario.faults.iter_mut().flatten() {
             fault.expand_interval(scenario.phases.faults_ms.min);
-            let places = [&mut fault.place].into_iter().chain(&mut fault.to).chain(&mut fault.via);
-            places.filter(|place| !names.contains(&place.of[0])).for_each(|place| place.resolve_majority());
+            fault.resolve_majorities(|name| names.iter().any(|known| known == name));
         }
         scenario
     }

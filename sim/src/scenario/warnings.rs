@@ -5,7 +5,7 @@ use detcd_core::config::{ELECTION_TIMEOUT_MS_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use detcd_core::state_machine::SWEEP_RECORDS_MAX;
 
 use super::read::typed_places;
-use super::{Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, MemberSpec, Scenario, Span, When};
+use super::{Count, Cue, FaultKind, FaultSpec, FaultTarget, Group, KnobSpec, MemberSpec, Mix, Scenario, Span, When};
 use crate::machine::MachineId;
 
 impl Scenario {
@@ -21,8 +21,16 @@ impl Scenario {
         let reduced = sweep_records
             .filter(|records| records.max > SWEEP_RECORDS_MAX.into())
             .map(|_| format!("`sweep_records` above {SWEEP_RECORDS_MAX} is reduced to that"));
-        let of_clients = self.region_warnings().into_iter().chain(self.reduced_timeout());
+        let of_clients =
+            self.region_warnings().into_iter().chain(self.reduced_timeout()).chain(self.load_beside_steps());
         faults.chain(knobs).chain(reduced).chain(self.disabled_fields()).chain(of_clients).collect()
+    }
+
+    fn load_beside_steps(&self) -> Option<String> {
+        const WARNING: &str = "`[workload]` replaces the light load beside the steps, and its default requests compact \
+            and delete what the steps may expect; set `preset` or `mix`";
+        let load = self.workload.as_ref()?;
+        (!self.steps.is_empty() && load.ops_per_second.max > 0 && load.mix == Mix::default()).then(|| WARNING.into())
     }
 
     fn reduced_timeout(&self) -> Option<String> {

@@ -188,6 +188,7 @@ fn what_is_cut_short_never_happens_or_would_not_start_gets_a_warning() {
         (5, timed("kind = 'wipe', place = 'all members'"), "only 2 of its 5 targets"),
         (3, timed("kind = 'loss', place = 'all followers', strength = 9"), "gets it twice"),
         (3, "workload.timeout = '60s'".into(), "reduced to 7000"),
+        (3, "workload.timeout = '2s'\nsteps = ['put a 1']".into(), "replaces the light load"),
         (3, "workload.cut_with_region = true".into(), "no client is in a region with members"),
         (2, regions.into(), "the clients are in no region"),
         (2, format!("{regions}workload = {{ regions = ['a', 'b'], clients = 1 }}"), "to have one in `b`"),

@@ -136,3 +136,21 @@ fn a_step_whose_fault_falls_short_leaves_the_bounds_untested() {
 fn a_fill_does_not_dilute_the_figures_of_the_workload() {
     assert!(pass("'fill 500 keys of 10B', 'sleep 1s'", "").impact.writes < 100);
 }
+
+#[test]
+fn a_fault_without_effect_is_a_warning_beside_steps_that_expect_something() {
+    let warnings = run("'no-space all for 5s', { do = 'put a 1', expect = 'ok' }", "").warnings;
+    assert!(warnings.concat().contains("step 1 (`no-space`) had no effect"), "{warnings:?}");
+}
+
+#[test]
+fn a_crash_just_before_the_end_of_the_load_leaves_a_bound_on_outages_untested() {
+    for (at, is_tested) in [("1s", true), ("3990ms", false)] {
+        let text = format!(
+            "nodes = 3\nphases.faults = '4s'\nfaults = [{{ kind = 'crash', place = 'leader', at = '{at}' }}]\n\
+             workload = {{ preset = 'kubernetes', ops_per_second = 20 }}\nexpect.write_outage_max = '9s'"
+        );
+        let untested = detcd_sim::run(&scenario(&text), 1, &Default::default()).untested;
+        assert_eq!(untested.is_empty(), is_tested, "{at}: {untested:?}");
+    }
+}

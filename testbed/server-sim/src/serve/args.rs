@@ -168,6 +168,10 @@ fn parse_fault_time(text: &str) -> Result<Duration, String> {
 }
 
 impl ServeArgs {
+    pub fn denies_inconclusive(&self) -> bool {
+        self.deny_inconclusive || self.deny_warnings
+    }
+
     /// Lowers the case of names. A driver's flags are in a test's source, so the environment can override them.
     pub fn resolve(mut self) -> Result<ServeArgs, UsageError> {
         self.allow.iter_mut().chain(self.each_call.iter_mut().flatten()).for_each(|name| name.make_ascii_lowercase());

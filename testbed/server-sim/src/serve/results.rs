@@ -85,7 +85,7 @@ impl Results<'_> {
     }
 
     fn is_denied(&self) -> bool {
-        (self.args.deny_inconclusive || self.args.deny_warnings) && matches!(self.verdict(), Verdict::Inconclusive(_))
+        self.args.denies_inconclusive() && matches!(self.verdict(), Verdict::Inconclusive(_))
     }
 
     pub fn status(&self) -> u8 {

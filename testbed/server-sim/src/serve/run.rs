@@ -166,8 +166,12 @@ impl<'a> Trial<'a> {
         let plan = &world.plan;
         let in_plan = |id: u64| plan.faults.iter().find(|planned| planned.id == id).map(FaultName::of);
         let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
-        let (report, fitting) =
-            (simulation.checkers.report(scenario, seed, &world), world.tap.lock().calls.take_recorded());
+        let mut report = simulation.checkers.report(scenario, seed, &world);
+        if self.only.is_some() {
+            // The minima and the planned faults are not required of a selection.
+            report = report.checked_against(&scenario.expect.upper_bounds());
+        }
+        let fitting = world.tap.lock().calls.take_recorded();
         let ending = ending_of(&report);
         let finding = report.verdict.violation().map(|violation| violation.finding.clone());
         let successful_calls = report.ops;

@@ -117,12 +117,14 @@ impl Run<'_> {
     fn why_inconclusive(&self) -> Option<String> {
         let Run { trial, account, .. } = self;
         let expects_faults = self.expects_faults();
+        let is_healthy = !expects_faults && trial.args.each_call.is_none();
         Some(match account.faults.len() {
-            _ if !expects_faults && trial.args.each_call.is_none() => return None,
+            0 if is_healthy && !trial.args.denies_inconclusive() => return None,
             _ if !account.has_called && self.output.contains("(cached)") => {
                 "the program made no call, because Go has cached its result; use `go test -count=1`".into()
             }
             _ if !account.has_called => "the program made no call to ETCD_ENDPOINTS".into(),
+            _ if is_healthy => return None,
             _ if let Some(why) = &self.unready => format!("the program was never ready for faults: {why}"),
             _ if !expects_faults || account.faults_met > 0 => return None,
             0 if trial.only.is_some() => "the fault did not take place".into(),
@@ -131,29 +133,19 @@ impl Run<'_> {
         })
     }
 
-    /// The minima are for the scenario's own faults.
     fn shortfall(&self) -> Option<String> {
-        let is_short = self.trial.only.is_none() && !self.shortfalls.is_empty();
-        is_short.then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
+        (!self.shortfalls.is_empty()).then(|| format!("[expect] is not met: {}", self.shortfalls.join(", ")))
     }
 
     /// Only calls that reach a member are measured, and a resumed watch counts as a new one. So some faults can hide
     /// what a bound is about.
     fn unmeasured(&self) -> Option<String> {
         let expect = &self.trial.source.scenario.expect;
-        let bounds_on_calls = [
-            expect.write_outage_ms_max,
-            expect.read_outage_ms_max,
-            expect.write_p99_ms_max,
-            expect.read_p99_ms_max,
-            expect.failed_max,
-            expect.indeterminate_max,
-        ];
         self.account.faults.iter().find_map(|fault| {
             let name = fault.kind.name();
             let cuts_calls = cuts_calls(fault.kind);
             let cuts_watches = matches!(fault.kind, FaultKind::WatchCut | FaultKind::WatchCompact);
-            if cuts_calls && bounds_on_calls.iter().any(Option::is_some) {
+            if cuts_calls && expect.bounds_calls() {
                 Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
             } else if (cuts_calls || cuts_watches) && expect.watch_lag_p99_ms_max.is_some() {
                 Some(format!("the time to resume a watch after `{name}` was not measured"))

@@ -306,6 +306,8 @@ async fn a_skip_a_missed_minimum_and_a_bound_without_samples_are_inconclusive() 
     std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect = { ops = 9, read_p99_ms_max = 9 }")?;
     let result = drive(&[&file.path().to_string_lossy()], program).await?;
     assert_eq!(result["detail"], "[expect] is not met: 1 of 9 acknowledged operations, no sample for read_p99_ms_max");
+    let result = drive(&[&file.path().to_string_lossy(), "--each-call=lost-reply"], program).await?;
+    assert_eq!(result["runs"][0]["detail"], "[expect] is not met: no sample for read_p99_ms_max", "{result:#}");
     Ok(())
 }
 
@@ -362,11 +364,31 @@ async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outc
         ("", "failed_max", "was not measured"),
         (late, "failed_max", "`isolate` did not start"),
         (long, "failed_max", "`delay` was still active"),
+        ("{ kind = 'isolate', per_minute = 1, duration_ms = 500 }", "failed_max", "the fault `isolate`"),
     ] {
         let file = scenario(&format!("{{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }}, {more}"))?;
         std::fs::write(&file, std::fs::read_to_string(&file)? + &format!("\nexpect.{bound} = 600_000"))?;
         let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
         assert!(result["detail"].to_string().contains(expected), "{bound}: {result:#}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_bound_is_inconclusive_if_the_program_heals_its_fault_or_never_sees_a_recovery() -> Outcome {
+    for (duration, heals, expected) in [(", duration_ms = 5_000", true, "called `heal`"), ("", false, "recovered")] {
+        let file = scenario(&format!("{{ kind = 'sync-stall', at_ms = 10{duration} }}"))?;
+        std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect.write_outage_ms_max = 600_000")?;
+        let program = async |mut client: Client, control: Control| {
+            while tokio::time::timeout(Duration::from_secs(1), client.put("k", "v", None)).await.is_ok() {}
+            if heals {
+                control.post("heal").await?;
+                client.put("k", "v", None).await?;
+            }
+            Ok(true)
+        };
+        let result = drive_with_control(&[&file.path().to_string_lossy()], program).await?;
+        assert!(result["detail"].to_string().contains(expected), "{result:#}");
     }
     Ok(())
 }

@@ -66,7 +66,8 @@ fn a_run_that_has_tested_nothing_is_inconclusive_unless_its_scenario_has_no_faul
         ("serve --faults-for forever -- true", 0, "inconclusive: the program made no call"),
         ("serve --deny-inconclusive -- echo (cached)", 4, "-count=1"),
         ("serve --deny-warnings --seeds 0..2 -- true", 4, "(runs: 2, inconclusive: 2)"),
-        ("serve Healthy --deny-warnings -- true", 0, ": ok ("),
+        ("serve Healthy -- true", 0, ": ok ("),
+        ("serve healthy --deny-inconclusive -- true", 4, "inconclusive: the program made no call"),
     ] {
         let (actual, text) = run(&line.split(' ').collect::<Vec<_>>());
         assert!(actual == Some(status) && text.contains(expected), "{line}: {text}");
