@@ -63,6 +63,11 @@ impl FollowerObserver {
         }
     }
 
+    /// Drops the measurements in progress, because the leader itself has stalled.
+    pub(super) fn discard_timings(&mut self) {
+        self.followers.iter_mut().for_each(|follower| follower.timed = None);
+    }
+
     /// Updates the gauges.
     pub(super) fn sample(&self, step: &Step<'_>) {
         for follower in &self.followers {

@@ -114,8 +114,8 @@ impl NodeObserver {
             }
         }
         self.has_replayed = has_replayed;
-        self.followers.observe(step);
         self.check_heartbeat(step);
+        self.followers.observe(step);
         if step.began >= self.next_sample {
             self.next_sample = step.began + SAMPLE_INTERVAL;
             self.sample(step);
@@ -205,6 +205,7 @@ impl NodeObserver {
         let (gap, expected) = (step.began - led_at.unwrap_or(step.began), 2 * self.heartbeat_interval);
         if gap > expected && step.status.phase == Phase::Serving && step.view.members().count() > 1 {
             self.metrics.heartbeat_send_failures.inc();
+            self.followers.discard_timings();
             limited!(
                 1,
                 warn,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use detcd_core::activity::{Activity, AppliedEntries};
 use detcd_core::state_machine::Command;
-use detcd_core::{Instant, Note};
+use detcd_core::{Instant, Mark, Note};
 use prometheus::local::LocalHistogram;
 
 use crate::logging::{limited, name_of, request_text};
@@ -23,15 +23,31 @@ pub(super) struct StoreObserver {
     swept_records: u64,
     /// When the compaction in progress began, and how many records it has removed.
     compaction: Option<(Instant, u64)>,
+    /// When the entry that is being applied in slices began.
+    sliced_since: Option<Instant>,
 }
 
 impl StoreObserver {
     pub(super) fn new(host: Host, metrics: NodeMetrics, slow_apply_after: Duration) -> StoreObserver {
-        StoreObserver { host, metrics, slow_apply_after, durations: Vec::new(), swept_records: 0, compaction: None }
+        StoreObserver {
+            host,
+            metrics,
+            slow_apply_after,
+            durations: Vec::new(),
+            swept_records: 0,
+            compaction: None,
+            sliced_since: None,
+        }
     }
 
-    /// Records the entries that the step applied.
     pub(super) fn observe(&mut self, step: &Step<'_>) {
+        self.record_applied(step);
+        if step.outputs.notes.contains(&Note::Mark(Mark::EntryInSlices.text())) {
+            self.sliced_since = Some(step.began);
+        }
+    }
+
+    fn record_applied(&mut self, step: &Step<'_>) {
         let Activity { applied, operations, leases_renewed, .. } = &step.outputs.activity;
         if *leases_renewed > 0 {
             self.metrics.leases.renewed.inc_by(*leases_renewed);
@@ -51,7 +67,8 @@ impl StoreObserver {
             }
         }
         apply.put_bytes.add(operations.put_bytes.cast_signed());
-        let took = self.host.now() - step.began;
+        let now = self.host.now();
+        let took = now - self.sliced_since.take().unwrap_or(step.began);
         let entries: u32 = applied.iter().map(|entries| entries.count).sum();
         // The node has no clock, so the entries of a step share its duration.
         for kind in applied {
@@ -60,7 +77,7 @@ impl StoreObserver {
         if took > self.slow_apply_after {
             self.log_slow_apply(step, took, entries);
         }
-        self.follow_compaction(step, took);
+        self.follow_compaction(step, now - step.began);
     }
 
     pub(super) fn on_note(&mut self, note: &Note, step: &Step<'_>) {
@@ -83,7 +100,11 @@ impl StoreObserver {
                 let name = name_of(step.view, *proposer);
                 limited!(1, info, revision, from = %proposer, "from-name" = name, "compact tree index");
             }
-            Note::Installed { .. } => (self.swept_records, self.compaction) = (step.view.swept_records(), None),
+            Note::Installed { .. } => {
+                self.swept_records = step.view.swept_records();
+                self.compaction = None;
+                self.sliced_since = None;
+            }
             _ => {}
         }
     }
