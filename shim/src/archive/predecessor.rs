@@ -29,8 +29,9 @@ pub(super) fn compare(host: &Host, location: Location, own: History, revision: R
 }
 
 fn warn_if_newer(location: &Location, others: &[(History, Point)], own: History, revision: Revision) {
-    // Several clusters may share a URL, so histories with the same cluster ID come first.
-    let previous = others.iter().max_by_key(|(history, end)| (history.cluster_id == own.cluster_id, end.unix_ms));
+    // Several clusters may share a URL, so histories with the same cluster ID come first. The one that was written last
+    // may be from an accidental empty start.
+    let previous = others.iter().max_by_key(|(history, end)| (history.cluster_id == own.cluster_id, end.revision));
     let Some((history, end)) = previous.filter(|(_, end)| end.revision > revision) else { return };
     // A restore under a new token continues a history with another cluster ID.
     let later = others.iter().filter(|(_, other)| other.unix_ms > end.unix_ms).max_by_key(|(_, other)| other.unix_ms);
