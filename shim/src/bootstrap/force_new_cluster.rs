@@ -32,7 +32,11 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
 #[non_exhaustive]
 pub enum ForceError {
     /// The data directory holds no member data.
-    #[error("--force-new-cluster: {} contains no member data to start a new cluster from", .0.display())]
+    #[error(
+        "--force-new-cluster: {} contains no member data to start a new cluster from; to start from a backup or from \
+        the file member/snap/db, use `detcd restore`",
+        .0.display()
+    )]
     NoMember(PathBuf),
     /// Another member may still be running.
     #[error(

@@ -283,7 +283,8 @@ fn next_steps(standing: &Standing, file: &Path) -> String {
         "saved revision {} to {file}; the old cluster now rejects writes\n\n\
          1. Stop all old members ({}). They still serve reads, which would become stale.\n\
          2. Copy the backup to each member's machine, and restore it into a new data directory:\n{}\
-         3. Start detcd on that directory, with the member's former flags.\n\n\
+         3. Start detcd on that directory, with the member's former flags. If they have --wal-dir, give the restore \
+         and the member a new, empty one.\n\n\
          To go back before the new cluster's first write, stop it, start the old members, and run\n\
          `detcd migrate --undo DIR...` with all new data directories. Leases that have expired are then revoked.\n",
         standing.revision,

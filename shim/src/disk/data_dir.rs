@@ -141,7 +141,8 @@ pub enum DataDirError {
     /// The directory belongs to etcd, whose on-disk format is different.
     #[error(
         "--data-dir: {path} is an etcd data directory; nothing was written. Stop all members of that cluster, then \
-        import it with `detcd restore {path} OTHER-MEMBERS-DIRS... --data-dir NEW`",
+        import it with `detcd restore {path} OTHER-MEMBERS-DIRS... --data-dir NEW`. If it has no WAL, restore the \
+        file member/snap/db instead, with --skip-hash-check",
         path = .0.display()
     )]
     Etcds(PathBuf),

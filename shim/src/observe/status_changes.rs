@@ -71,7 +71,7 @@ fn log_rejection(published: &Published, peer: NodeId, why: PeerRejection) {
     let next_step = match why {
         PeerRejection::OlderVersion => "upgrade the peer",
         PeerRejection::OtherDirectory => {
-            "restore the peer's data directory, remove the peer and add it again, or start it with --auto-replace"
+            "mount the peer's own data directory; or empty it, and start it with --auto-replace or remove and add it"
         }
         PeerRejection::LostHistory => "start all members; one that differs from a quorum exits, and keeps its data",
         _ => "this is a split brain; stop the members on the wrong side, and keep their data directories",

@@ -266,6 +266,8 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
             let (source, is_intact) = (Source::of_member(&examined.found), loss.is_none());
             warnings.extend(loss.map(|why| format!("{} may lack acknowledged writes: {why}", path.display())));
             selection.add(path, source, is_intact, Contents::Detcd(Box::new(examined)))?;
+        } else if fs().exists(&path.join("bases")) {
+            return Err(cannot_restore(path)("a history of an archive must keep its directory's original name"));
         } else {
             return Err(cannot_restore(path)("the directory contains no etcd data"));
         }
