@@ -7,6 +7,7 @@
 //! later term was. Terms in a log never decrease, so in the second case the proposal is lost for certain.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -280,8 +281,9 @@ fn unlist(
 #[derive(Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
-    /// By member and directory ID, because a new directory counts its boots from 1 again.
-    by_member: BTreeMap<(NodeId, u64), SeenSequences>,
+    /// By member and directory ID, and then by boot. The running incarnation need not have the highest boot number: a
+    /// new directory counts from 1 again, and a disk may have been rolled back.
+    by_member: BTreeMap<(NodeId, u64), BTreeMap<u64, SeenSequences>>,
 }
 
 /// The result of looking up a forwarded proposal in the deduplication table.
@@ -295,12 +297,24 @@ pub(crate) enum DedupResult {
     OtherTerm,
 }
 
-/// The sequence numbers seen from one incarnation of a follower: all below `floor`, and those in `above`.
+/// The sequence numbers seen from one incarnation of a follower.
 #[derive(Default)]
 struct SeenSequences {
-    boot: u64,
-    floor: u64,
-    above: InOrder<()>,
+    /// All of these count as seen.
+    forgotten: Range<u64>,
+    recent: InOrder<()>,
+}
+
+impl SeenSequences {
+    /// Moves the oldest numbers into `forgotten`, until at most `count` are left.
+    fn shrink_to(&mut self, count: usize) {
+        while self.recent.len() > count {
+            let oldest = self.recent.first().expect("not empty");
+            self.recent.remove(oldest);
+            let start = if self.forgotten.is_empty() { oldest } else { self.forgotten.start.min(oldest) };
+            self.forgotten = start..self.forgotten.end.max(oldest.saturating_add(1));
+        }
+    }
 }
 
 /// The number of sequence numbers that are remembered for each follower. Older ones count as duplicates, which is safe:
@@ -318,21 +332,18 @@ impl ForwardDedup {
         if self.term != term || term == Term(0) {
             return DedupResult::OtherTerm;
         }
-        let window = self.by_member.entry(from).or_default();
-        if boot < window.boot {
+        let boots = self.by_member.entry(from).or_default();
+        if !boots.contains_key(&boot) {
+            for other in boots.values_mut() {
+                other.shrink_to(0);
+                other.recent = InOrder::default();
+            }
+        }
+        let seen = boots.entry(boot).or_default();
+        if seen.forgotten.contains(&sequence) || seen.recent.insert(sequence, ()).is_some() {
             return DedupResult::Duplicate;
         }
-        if boot > window.boot {
-            *window = SeenSequences { boot, ..SeenSequences::default() };
-        }
-        if sequence < window.floor || window.above.insert(sequence, ()).is_some() {
-            return DedupResult::Duplicate;
-        }
-        if window.above.len() > WINDOW {
-            let oldest = window.above.first().expect("not empty");
-            window.above.remove(oldest);
-            window.floor = oldest + 1;
-        }
+        seen.shrink_to(WINDOW);
         DedupResult::New
     }
 }
@@ -400,7 +411,9 @@ mod tests {
         assert_eq!(dedup.record(Term(3), (NodeId(3), 1), 1, 7), DedupResult::New, "another member");
         assert_eq!(dedup.record(Term(3), (NodeId(3), 2), 1, 7), DedupResult::New, "another directory");
         assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 2, 7), DedupResult::New, "another incarnation");
-        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 8), DedupResult::Duplicate, "from an earlier incarnation");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 7), DedupResult::Duplicate, "from an earlier incarnation");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 2), DedupResult::New, "a rolled-back one");
+        assert_eq!(dedup.record(Term(3), (NodeId(2), 1), 1, 2), DedupResult::Duplicate);
         assert_eq!(dedup.record(Term(4), (NodeId(2), 1), 2, 9), DedupResult::OtherTerm);
     }
 
@@ -408,10 +421,11 @@ mod tests {
     fn a_sequence_number_below_the_window_counts_as_a_duplicate() {
         let mut dedup = ForwardDedup::default();
         dedup.begin(Term(1));
-        for sequence in 10..10 + WINDOW as u64 + 1 {
+        for sequence in [2].into_iter().chain(10..10 + WINDOW as u64 + 1) {
             assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, sequence), DedupResult::New);
         }
-        assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, 10), DedupResult::Duplicate);
-        assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, 3), DedupResult::Duplicate);
+        for sequence in [2, 3, 10] {
+            assert_eq!(dedup.record(Term(1), (NodeId(2), 1), 1, sequence), DedupResult::Duplicate);
+        }
     }
 }
