@@ -68,7 +68,7 @@ pub(super) struct NodeContext {
     pub(super) is_stopping: bool,
     /// Whether this is an initial member that had never served before this start. It has no release to go back to.
     pub(super) is_founding: bool,
-    /// Whether it has also bootstrapped from its flags, and was not restored.
+    /// Whether its log begins with the bootstrap entries of the flags. That of a restored member does not.
     pub(super) is_from_flags: bool,
 }
 

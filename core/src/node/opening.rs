@@ -588,7 +588,7 @@ impl Reading {
             checkpointed,
             read_barrier,
             is_founding,
-            is_from_flags: is_founding && checkpoint.is_none(),
+            is_from_flags: !begins_with_nothing && checkpoint.is_none(),
             checkpoints,
             superseded,
         }))

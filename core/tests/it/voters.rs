@@ -195,6 +195,20 @@ fn two_of_three_founders_start_and_the_third_is_bound_when_it_comes() {
 }
 
 #[test]
+fn founders_that_restart_before_they_are_bound_still_know_that_they_began_from_flags() {
+    let mut cluster = Cluster::unopened(3, |_| {});
+    (0..2).for_each(|at| cluster.open(at));
+    let leader = cluster.leader();
+    cluster.ask(leader, put("early")).unwrap();
+    cluster.run_ms(200);
+    assert!(!cluster.node(leader).view().binds());
+    (0..2).for_each(|at| cluster.kill(at));
+    (0..2).for_each(|at| cluster.open(at));
+    cluster.run_ms(6_000);
+    assert!(cluster.node(0).view().binds() && cluster.node(0).view().is_from_flags());
+}
+
+#[test]
 fn empty_joiners_vote_but_found_no_cluster() {
     let mut cluster = Cluster::new(3, |config| (config.joins, config.may_found) = (config.node_id != id(0), true));
     cluster.kill(0);

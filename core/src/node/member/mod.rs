@@ -70,7 +70,7 @@ pub(super) struct MemberStart {
     pub(super) read_barrier: ReadBarrier,
     /// Whether this is an initial member that has never served.
     pub(super) is_founding: bool,
-    /// Whether it has also bootstrapped from its flags, and was not restored.
+    /// Whether its log begins with the bootstrap entries of the flags. That of a restored member does not.
     pub(super) is_from_flags: bool,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(super) damaged_files: Vec<FileName>,
