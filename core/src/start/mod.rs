@@ -97,8 +97,13 @@ impl Evidence<'_> {
     /// Returns whether nobody has data that the marker of a loss could protect. The answers must be of one round, and
     /// include all members of the list that has proved the loss.
     pub fn is_all_empty(&self) -> bool {
-        self.flags.pods.as_ref().is_none_or(|pods| !pods.is_empty())
-            && self.answers.iter().all(|answer| matches!(answer, Answer::Empty { .. } | Answer::Emptied))
+        let has_no_data = |answer: &Answer| match answer {
+            Answer::Empty { .. } | Answer::Emptied => true,
+            // It has founded a cluster while this member was down, and may wait for its vote.
+            Answer::Report(report) => self.is_founding(report) && !report.has_history(),
+            _ => false,
+        };
+        self.flags.pods.as_ref().is_none_or(|pods| !pods.is_empty()) && self.answers.iter().all(has_no_data)
     }
 
     fn without_data(&self) -> Decision {

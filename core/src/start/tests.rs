@@ -368,13 +368,14 @@ fn data_is_given_up_only_beside_a_quorum() {
 }
 
 #[test]
-fn a_loss_lapses_only_if_everybody_says_that_it_has_no_files() {
+fn a_loss_lapses_only_if_everybody_says_that_it_has_no_data() {
     let lapses = |flags: &Flags, answer: Answer| {
         Evidence { flags, directory: &Directory::Lost, answers: &[Answer::Emptied, answer], is_overdue: true }
             .is_all_empty()
     };
     let accepted = Vec::from_iter(alphabet().into_iter().map(|it| it.0).filter(|it| lapses(&flags(3), it.clone())));
     let empty = |founds| Answer::Empty { member: NodeId(2), founds };
-    assert_eq!(accepted, [empty(Some(OURS)), empty(None), empty(Some(OTHER)), Answer::Emptied]);
+    let expected = [empty(Some(OURS)), empty(None), empty(Some(OTHER)), Answer::Emptied, Answer::Report(genesis(OURS))];
+    assert!(accepted.len() == expected.len() && expected.iter().all(|it| accepted.contains(it)), "{accepted:?}");
     assert!(!lapses(&Flags { pods: Some(Vec::new()), ..flags(3) }, Answer::Emptied), "the pods are unknown");
 }
