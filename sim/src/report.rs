@@ -174,9 +174,9 @@ impl RunReport {
         let measures =
             has_bounds || planned > 0 && scenario.steps.iter().all(|it| it.expect.is_none() && !it.repeats());
         let needs_recovery = if scenario.faults.is_some() { scenario.expect.bounds_calls() } else { measures };
-        if needs_recovery && self.impact.ends_before_recovery {
+        if needs_recovery && self.impact.ends_before_recovery || self.impact.has_unrecovered_bound(&scenario.expect) {
             let remedy = if scenario.steps.is_empty() { "let the load outlast it" } else { "end with a `sleep`" };
-            let text = format!("the load ends before the cluster has recovered from the last fault; {remedy}");
+            let text = format!("the load ends before it has seen the cluster recover from a fault; {remedy}");
             let template = scenario.faults.as_ref().map_or(0, Vec::len) + scenario.steps.len();
             deviations.push(Deviation { template, text, is_omission: true });
         }

@@ -4,6 +4,14 @@ use super::{Impact, Percentiles};
 use crate::scenario::Expect;
 
 impl Impact {
+    /// Returns whether `expect` bounds the outages or latencies of operations whose recovery the run has not seen.
+    pub(crate) fn has_unrecovered_bound(&self, expect: &Expect) -> bool {
+        let bounds_writes = self.writes > 0 && expect.write_outage_ms_max.or(expect.write_p99_ms_max).is_some();
+        let bounds_reads = self.reads > 0 && expect.read_outage_ms_max.or(expect.read_p99_ms_max).is_some();
+        let [writes, reads] = self.is_unrecovered;
+        bounds_writes && writes || bounds_reads && reads
+    }
+
     /// Describes the first upper bound of `expect` that is exceeded, if there is one.
     pub fn excess(&self, expect: &Expect) -> Option<String> {
         let p99_ms = |it: Percentiles| it.p99.div_ceil(1_000);

@@ -9,6 +9,7 @@ use detcd_core::types::Revision;
 
 use super::outages::{Background, Fault};
 use super::overview::{Collector, Outage, Sample};
+use super::recovery::Recoveries;
 use super::tally::{Class, End, Tally};
 use super::{Impact, StepResult};
 use crate::facts::Facts;
@@ -35,8 +36,10 @@ pub struct Meter {
     accounted: SortedSet<u64>,
     /// When a planned call last ended.
     last_end: Nanos,
-    /// When the latest read or write that has succeeded was due.
-    served_due: Nanos,
+    /// By class.
+    recoveries: [Recoveries; 2],
+    /// When the runner has ended the remaining faults. A later success does not show that the cluster survives them.
+    healed_at: Option<Nanos>,
     committed_at: SortedMap<Revision, Nanos>,
     watchers: SortedMap<WatcherId, Due>,
     leases: SortedMap<i64, Lease>,
@@ -188,6 +191,7 @@ impl Meter {
     pub fn finish_plan(mut self, now: Nanos, plan: &Plan, is_assigned: impl Fn(&PlannedOp) -> bool) -> Impact {
         self.tallies.all.counts.warmup_ms = plan.script.begins_at / MS;
         let load_end = plan.heal_at.min(now);
+        self.healed_at = (!plan.ops.is_empty()).then_some(plan.heal_at);
         for op in plan.ops.iter().take_while(|op| op.at <= now).filter(|op| is_assigned(op)) {
             let end = match op.kind {
                 _ if self.accounted.contains(&op.id) => continue,
@@ -250,9 +254,10 @@ impl Meter {
         (number, kind, is_active): (usize, FaultKind, bool),
         machine: Option<MachineId>,
     ) {
-        if is_active {
+        if is_active && !self.background.faults.contains_key(&number) {
             self.start(at);
-            self.background.faults.entry(number).or_insert(Fault { kind, machine, start: at, end: None });
+            self.background.faults.insert(number, Fault { kind, machine, start: at, end: None });
+            self.recoveries.iter_mut().for_each(|recoveries| recoveries.add_fault(at));
         }
         if let Some(fault) = self.background.faults.get_mut(&number) {
             fault.end = (!is_active || kind.is_instant()).then_some(at);
@@ -344,9 +349,9 @@ impl Meter {
             Outcome::Failed(_) => End::Rejected,
             Outcome::Unknown => End::Indeterminate,
         };
-        if call.class.is_some() && matches!(end, End::Ok { .. }) {
+        if let (Some(class), End::Ok { .. }) = (call.class, end) {
             self.start(at);
-            self.served_due = self.served_due.max(call.due.at);
+            self.recoveries[class as usize].succeed(call.due.at, at);
         }
         if let Some((collector, class)) = self.collector.as_mut().zip(call.class) {
             collector.response(class, outcome);
@@ -364,6 +369,14 @@ impl Meter {
         self.tallies.of(due).for_each(|tally| tally.add(class, due.at, at, end, &self.background));
     }
 
+    /// Faults at random times often strike just before the end, so one recovery is enough unless there are steps.
+    fn misses_recovery(&self, class: Class) -> bool {
+        let starts = self.background.faults.values().map(|fault| fault.start);
+        let decisive_start = if self.tallies.all.counts.steps.is_empty() { starts.min() } else { starts.max() };
+        let deadline = self.healed_at.unwrap_or(Nanos::MAX);
+        decisive_start.is_some_and(|start| !self.recoveries[class as usize].has_recovered(start, deadline))
+    }
+
     /// Returns the impact of a run that ends at `now`.
     pub fn finish(mut self, now: Nanos) -> Impact {
         for call in std::mem::take(&mut self.open).into_values().filter(|call| call.due.planned.is_some()) {
@@ -373,6 +386,12 @@ impl Meter {
         for due in wanted.filter_map(|lease| lease.unanswered) {
             self.tallies.of(due).for_each(|tally| tally.counts.leases_in_doubt += 1);
         }
+        let misses_recovery = [Class::Write, Class::Read].map(|class| self.misses_recovery(class));
+        let ends_before_recovery = misses_recovery == [true; 2];
+        // A step such as `fill` causes an outage without a fault.
+        let has_steps = !self.tallies.all.counts.steps.is_empty();
+        let is_unrecovered = [Class::Write, Class::Read]
+            .map(|class| misses_recovery[class as usize] || has_steps && self.tallies.all.outages(class).is_open());
         for region in self.tallies.regions.values_mut() {
             self.tallies.all.extend_waits(region, now, &self.background);
         }
@@ -394,11 +413,8 @@ impl Meter {
         });
         let of_region = |tally: Tally| Impact { warmup_ms, ..tally.finish(now, &self.background) };
         let regions = self.tallies.regions.into_iter().map(|(name, tally)| (name, of_region(tally))).collect();
-        // Faults at random times often strike just before the end, so one recovery is enough unless there are steps.
-        let starts = self.background.faults.values().map(|fault| fault.start);
-        let decisive_start = if self.tallies.all.counts.steps.is_empty() { starts.min() } else { starts.max() };
-        let ends_before_recovery = decisive_start > Some(self.served_due);
-        Impact { regions, overview, ends_before_recovery, ..self.tallies.all.finish(now, &self.background) }
+        let all = self.tallies.all.finish(now, &self.background);
+        Impact { regions, overview, ends_before_recovery, is_unrecovered, ..all }
     }
 }
 

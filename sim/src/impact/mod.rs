@@ -6,6 +6,7 @@ mod meter;
 mod outages;
 #[doc(hidden)]
 pub mod overview;
+mod recovery;
 mod tally;
 
 use std::collections::BTreeMap;
@@ -81,6 +82,10 @@ pub struct Impact {
     /// Whether no read or write succeeded that was due after the first fault had begun, or with steps, the last one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ends_before_recovery: bool,
+    /// The same for writes alone, and for linearizable reads. With steps, it is also set if their last outage is open.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_unrecovered: [bool; 2],
 }
 
 /// What a step of the scenario has done.

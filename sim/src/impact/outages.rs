@@ -97,6 +97,11 @@ impl Outages {
         }
     }
 
+    /// Returns whether an operation has failed, and none has succeeded since.
+    pub fn is_open(&self) -> bool {
+        self.failed_at.is_some()
+    }
+
     /// Ends the run. Nothing is known about the time after the last attempt.
     pub fn finish(&mut self, now: Nanos, started_at: Nanos) {
         let until = if self.pending.is_empty() { self.failed_at.unwrap_or(now) } else { now };

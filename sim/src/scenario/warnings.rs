@@ -21,9 +21,21 @@ impl Scenario {
         let reduced = sweep_records
             .filter(|records| records.max > SWEEP_RECORDS_MAX.into())
             .map(|_| format!("`sweep_records` above {SWEEP_RECORDS_MAX} is reduced to that"));
-        let of_clients =
-            self.region_warnings().into_iter().chain(self.reduced_timeout()).chain(self.load_beside_steps());
+        let of_clients = self
+            .region_warnings()
+            .into_iter()
+            .chain(self.reduced_timeout())
+            .chain(self.load_beside_steps())
+            .chain(self.short_warmup());
         faults.chain(knobs).chain(reduced).chain(self.disabled_fields()).chain(of_clients).collect()
+    }
+
+    fn short_warmup(&self) -> Option<String> {
+        let needed_ms = 2 * self.knobs.as_ref()?.election_timeout_ms?.max;
+        let has_faults = self.faults.as_ref().is_some_and(|faults| !faults.is_empty());
+        (has_faults && needed_ms > self.phases.warmup_ms.max.max(2_000)).then(|| {
+            format!("a fault may be blamed for the first election; set `phases.warmup_ms` to at least {needed_ms}")
+        })
     }
 
     fn load_beside_steps(&self) -> Option<String> {

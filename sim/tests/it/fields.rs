@@ -184,6 +184,7 @@ fn what_is_cut_short_never_happens_or_would_not_start_gets_a_warning() {
         (3, "members.hold_permille = 3\n[releases]".into(), "`hold_permille` has no effect"),
         (3, "knobs.election_timeout_ms = 300".into(), "refuses to start with `election_timeout_ms` below 5 times"),
         (3, "knobs.election_timeout_ms = 50001".into(), "above 50000"),
+        (3, timed("kind = 'crash'") + "\nknobs.election_timeout = '5s'", "blamed for the first election"),
         (3, "knobs.sweep_records = 10001".into(), "above 10000"),
         (5, timed("kind = 'wipe', place = 'all members'"), "only 2 of its 5 targets"),
         (3, timed("kind = 'loss', place = 'all followers', strength = 9"), "gets it twice"),

@@ -123,8 +123,11 @@ fn a_step_whose_fault_falls_short_leaves_the_bounds_untested() {
         ("'sleep 2s', 'crash leader'", "", "the load ends before"),
         ("'sleep 2s', { do = 'crash leader', name = 'x' }, 'start x'", "", "the load ends before"),
         ("'sleep 2s', 'rate 0', 'crash leader', 'sleep 2s'", "", "the load ends before"),
+        ("'sleep 1s', 'crash m1, m2', 'sleep 2s'", "", "the load ends before"),
+        ("'sleep 1s', 'low-memory leader', 'sleep 3s'", "", "the load ends before"),
+        ("'sleep 1s', 'alarm raise nospace m1', 'sleep 3s'", "", "the load ends before"),
         ("'crash m1', 'slow-disk all by 10 for 4s'", "", ""),
-        ("'crash leader', 'sleep 2s'", "", ""),
+        ("'crash leader', 'sleep 3s'", "", ""),
     ] {
         let text = format!("nodes = 3\nsteps = [{steps}]\nexpect.write_outage_max = '9s'\n{phase}");
         let untested = detcd_sim::run(&scenario(&text), 1, &Default::default()).untested.concat();

@@ -168,8 +168,8 @@ impl<'a> Trial<'a> {
         let started = account.faults.iter().filter_map(|fault| in_plan(fault.id)).collect();
         let mut report = simulation.checkers.report(scenario, seed, &world);
         if self.only.is_some() {
-            // The minima and the planned faults are not required of a selection.
-            report = report.checked_against(&scenario.expect.upper_bounds());
+            // The minima are for all of the scenario's faults.
+            report.shortfalls = report.shortfalls_of(&scenario.expect.upper_bounds());
         }
         let fitting = world.tap.lock().calls.take_recorded();
         let ending = ending_of(&report);
@@ -249,7 +249,11 @@ impl<'a> Trial<'a> {
         let (end, elapsed) = (interrupt.status().map_or(end, End::Interrupted), stopwatch.elapsed());
         // The command's own failure comes before a warning.
         simulation.checkers.denies_warnings = args.deny_warnings && end == End::Exited(0);
-        world.emit(Event::Deviated(nemesis.schedule().unfinished()));
+        let mut unfinished = nemesis.schedule().unfinished();
+        if self.only.is_some() {
+            unfinished.retain(|it| world.plan.faults.iter().any(|fault| fault.template() == it.template));
+        }
+        world.emit(Event::Deviated(unfinished));
         world.emit(Event::HistoryEnded);
         match end {
             End::Exited(1..) => world.fail(ViolationKind::Safety, CHECKER, end.to_string()),

@@ -91,7 +91,7 @@ fn is_alike(one: &str, other: &str) -> bool {
 fn cuts_calls(kind: FaultKind) -> bool {
     use FaultKind::*;
     kind.stops_members()
-        || matches!(kind, Pause | ClientCut | CertificateExpiry)
+        || matches!(kind, Pause | ClientCut | CertificateExpiry | WriteError | SyncError)
         || matches!(kind, ConnectionReset | ConnectionStall | ConnectionVanish | HalfClose)
 }
 
@@ -141,13 +141,18 @@ impl Run<'_> {
     /// what a bound is about.
     fn unmeasured(&self) -> Option<String> {
         let expect = &self.trial.source.scenario.expect;
+        let tally = &self.account.tally;
+        if expect.watch_lag_p99_ms_max.is_some() && tally.watches_cut + tally.watches_compacted > 0 {
+            return Some("the time to resume a watch that was cut was not measured".into());
+        }
         self.account.faults.iter().find_map(|fault| {
             let name = fault.kind.name();
             let cuts_calls = cuts_calls(fault.kind);
-            let cuts_watches = matches!(fault.kind, FaultKind::WatchCut | FaultKind::WatchCompact);
             if cuts_calls && expect.bounds_calls() {
                 Some(format!("the outage of calls that `{name}` kept from the members was not measured"))
-            } else if (cuts_calls || cuts_watches) && expect.watch_lag_p99_ms_max.is_some() {
+            } else if cuts_calls && expect.leases_lost_max.is_some() && tally.leases_expired > 0 {
+                Some(format!("a lease has expired, and `{name}` may have kept its keepalives from the members"))
+            } else if cuts_calls && expect.watch_lag_p99_ms_max.is_some() {
                 Some(format!("the time to resume a watch after `{name}` was not measured"))
             } else {
                 None

@@ -376,7 +376,7 @@ async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outc
 
 #[tokio::test]
 async fn a_bound_is_inconclusive_if_the_program_heals_its_fault_or_never_sees_a_recovery() -> Outcome {
-    for (duration, heals, expected) in [(", duration_ms = 5_000", true, "called `heal`"), ("", false, "recovered")] {
+    for (duration, heals, expected) in [(", duration_ms = 5_000", true, "called `heal`"), ("", false, "recover from")] {
         let file = scenario(&format!("{{ kind = 'sync-stall', at_ms = 10{duration} }}"))?;
         std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect.write_outage_ms_max = 600_000")?;
         let program = async |mut client: Client, control: Control| {
