@@ -80,7 +80,7 @@ async function endEarly() {
   // At the deadline, etcd resets the stream, which the library takes for a cancellation if its own clock is behind.
   const codes = [];
   while (codes.length < 5) {
-    const late = await watch("clients/node/never", { deadline: Date.now() + 200 });
+    const late = await watch("clients/node/never", { deadline: Date.now() + 1000 });
     codes.push((await once(late, "error"))[0].code);
   }
   assert.ok(codes.includes(DEADLINE_EXCEEDED), `the codes are ${codes}`);
