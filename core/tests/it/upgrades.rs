@@ -30,7 +30,7 @@ fn status(cluster: &mut Cluster, at: usize) -> pb::StatusResponse {
     status
 }
 
-fn with_client_urls(config: &mut NodeConfig) {
+pub(crate) fn with_client_urls(config: &mut NodeConfig) {
     config.client_urls = vec![format!("http://m{}:2379", config.node_id)];
 }
 

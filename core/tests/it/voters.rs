@@ -196,7 +196,7 @@ fn two_of_three_founders_start_and_the_third_is_bound_when_it_comes() {
 
 #[test]
 fn founders_that_restart_before_they_are_bound_still_know_that_they_began_from_flags() {
-    let mut cluster = Cluster::unopened(3, |_| {});
+    let mut cluster = Cluster::unopened(3, crate::upgrades::with_client_urls);
     (0..2).for_each(|at| cluster.open(at));
     let leader = cluster.leader();
     cluster.ask(leader, put("early")).unwrap();
@@ -205,7 +205,8 @@ fn founders_that_restart_before_they_are_bound_still_know_that_they_began_from_f
     (0..2).for_each(|at| cluster.kill(at));
     (0..2).for_each(|at| cluster.open(at));
     cluster.run_ms(6_000);
-    assert!(cluster.node(0).view().binds() && cluster.node(0).view().is_from_flags());
+    assert!(cluster.node(0).view().binds(), "{:?}", cluster.node(0).status());
+    assert!(cluster.node(0).view().is_from_flags());
 }
 
 #[test]
