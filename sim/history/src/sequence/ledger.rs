@@ -156,8 +156,9 @@ impl Ledger {
         // A cluster that has not been seen with this member may take it as one that is late or added.
         let is_awaited =
             self.hosts.iter().any(|it| it.is_started && it.disk.may_have_data && it.disk.members.is_empty());
+        let is_late = !self.hosts[host].has_lost_data && self.hosts.iter().any(|it| it.served_at.is_some());
         let own = &mut self.hosts[host];
-        own.disk.may_have_data |= forces || own.flags.replaces_itself || is_awaited;
+        own.disk.may_have_data |= forces || own.flags.replaces_itself || is_awaited || is_late;
         own.disk.is_displaced &= !forces;
         own.disk.guards.get_or_insert(guards.clone()).retain(|guard| !forces && guards.contains(guard));
         own.started_with = own.flags.clone();
@@ -348,6 +349,17 @@ mod tests {
             reinstall(&mut ledger, M2);
             assert_eq!(ledger.why_somebody_must_serve().is_some(), must_serve);
         }
+    }
+
+    #[test]
+    fn a_late_founder_may_have_data_without_any_later_write() {
+        let mut ledger = Ledger::new(2);
+        ledger.started(M2, 0, false);
+        assert_eq!(write(&mut ledger, M2, &[1]), None);
+        ledger.listed(M2, 1, 5, vec![M1, M2]);
+        ledger.started(M1, 6, false);
+        reinstall(&mut ledger, M2);
+        assert_eq!(ledger.why_somebody_must_serve(), None);
     }
 
     #[test]
