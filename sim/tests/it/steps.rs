@@ -82,11 +82,12 @@ fn every_kind_of_fault_begins_and_ends_under_all_checkers() {
         let place = if *kind == FaultKind::PowerLoss { "" } else { "leader" };
         let strength = if kind.strengths().is_some() { "by 300" } else { "" };
         let (duration, end) = match kind {
-            _ if kind.is_instant() => ("", "'sleep 2s'"),
+            _ if kind.is_instant() => ("", "'sleep 1s'"),
             _ if kind.can_end_early() && *kind != FaultKind::Restart => ("", "{ after = '2s', do = 'heal it' }"),
             _ => ("for 2s", "{ until = 'it' }"),
         };
-        let steps = format!("{{ do = '{} {place} {strength} {duration}', name = 'it' }}, {end}", kind.name());
+        let steps =
+            format!("{{ do = '{} {place} {strength} {duration}', name = 'it' }}, {end}, 'sleep 3s'", kind.name());
         // A full disk strikes only when the WAL needs another segment.
         let knobs = if *kind == FaultKind::NoSpace { "knobs.wal_segment_bytes = 1024" } else { "" };
         let fault = &pass(&steps, &format!("{knobs}\nworkload.ops_per_second = 20")).impact.faults[0];

@@ -60,6 +60,7 @@ const UNMET: &[(&str, &str)] = &[
     ("Settings that cannot work", "as before"),
     ("Log outputs", "as before"),
     ("Text in the configuration file", "as before"),
+    ("Swapped volumes", "it needs two members' directories; core's tests of identity have it"),
     ("Dedicated WAL directories", "shim's tests of its disk and of etcd's settings have them"),
     ("Exit status", "the programs' own tests have it"),
     ("Compaction batch size", "as before"),
