@@ -34,6 +34,9 @@ pub struct Inspected {
     pub wanted: Option<StoreView>,
     /// The IDs in the directory's ID files. There is normally one.
     pub directory_ids: Vec<u64>,
+    /// The entries that lead to `newest`.
+    #[doc(hidden)]
+    pub lineage: Lineage,
 }
 
 impl Inspected {
@@ -69,12 +72,24 @@ pub struct Newest {
     pub term: Term,
     /// The index of an entry that this version does not support, if replay stopped there.
     pub unknown: Option<LogIndex>,
-    /// The last entry in it that the member knew to be committed.
+}
+
+/// What tells the log behind a [`Newest`] from that of another history.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// The last entry that the member knew to be committed.
     pub committed: LogIndex,
     /// The revision after that entry.
     pub committed_revision: Revision,
     /// The first index of each term, from the checkpoint's last entry on.
     pub terms: Vec<(LogIndex, Term)>,
+}
+
+impl Lineage {
+    pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term)
+    }
 }
 
 /// Reads the WAL and checkpoints of the data directory in `listing`, and reports their contents and any damage.
@@ -133,9 +148,9 @@ pub fn inspect_revision(
         && log.entries_after(LogIndex(0), Term(0)).iter().any(|entry| (entry.index, entry.term) == (index, term));
     let oldest_revision = if is_whole { 1 } else { compacted.max(1) };
     let revision = revision.filter(|revision| *revision >= oldest_revision);
-    let (newest, mut wanted) = rebuild(base, &log, revision);
+    let Rebuilt { newest, lineage, mut wanted } = rebuild(base, &log, revision);
     if is_whole && revision.is_some_and(|revision| revision < checkpointed) {
-        wanted = rebuild(None, &log, revision).1;
+        wanted = rebuild(None, &log, revision).wanted;
     }
     Inspected {
         log,
@@ -145,6 +160,7 @@ pub fn inspect_revision(
         oldest_revision,
         wanted,
         directory_ids: crate::wal::directory_ids(listing),
+        lineage,
     }
 }
 
@@ -194,13 +210,16 @@ pub(super) fn load(
     Ok((meta, state))
 }
 
-/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint. Also returns
-/// the last state with the revision `wanted`, or the checkpoint's if that is later.
-fn rebuild(
-    base: Option<(SnapshotMeta, StateMachine)>,
-    log: &Salvaged,
-    wanted: Option<Revision>,
-) -> (Option<Newest>, Option<StoreView>) {
+#[derive(Default)]
+struct Rebuilt {
+    newest: Option<Newest>,
+    lineage: Lineage,
+    /// The last state with the wanted revision, or the checkpoint's if that is later.
+    wanted: Option<StoreView>,
+}
+
+/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint.
+fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged, wanted: Option<Revision>) -> Rebuilt {
     let is_founding = base.is_none();
     let (SnapshotMeta { index, mut term, .. }, mut state) = base.unwrap_or_else(|| {
         let (_, cluster_id) = log.owner.unwrap_or_default();
@@ -208,14 +227,13 @@ fn rebuild(
     });
     let entries = if is_of_the_log(&state, log) { log.entries_after(index, term) } else { &[] };
     if is_founding && entries.is_empty() {
-        return (None, None);
+        return Rebuilt::default();
     }
     let mut kept = wanted.filter(|wanted| *wanted <= state.as_view().revision()).map(|_| state.view());
     let mut unknown = None;
     let commit = log.parts.iter().map(|part| part.hard_state.commit).max().unwrap_or_default();
-    let mut committed = index;
-    let mut committed_revision = state.as_view().revision();
-    let mut terms = vec![(index, term)];
+    let mut lineage =
+        Lineage { committed: index, committed_revision: state.as_view().revision(), terms: vec![(index, term)] };
     for entry in entries {
         let Some(command) = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known) else {
             unknown = Some(entry.index);
@@ -223,16 +241,16 @@ fn rebuild(
         };
         state.apply(entry.index, &command);
         if entry.term != term {
-            terms.push((entry.index, entry.term));
+            lineage.terms.push((entry.index, entry.term));
         }
         term = entry.term;
         if entry.index <= commit {
-            committed = entry.index;
-            committed_revision = state.as_view().revision();
+            lineage.committed = entry.index;
+            lineage.committed_revision = state.as_view().revision();
         }
         if wanted == Some(state.as_view().revision()) {
             kept = Some(state.view());
         }
     }
-    (Some(Newest { view: state.view(), term, unknown, committed, committed_revision, terms }), kept)
+    Rebuilt { newest: Some(Newest { view: state.view(), term, unknown }), lineage, wanted: kept }
 }

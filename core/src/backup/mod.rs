@@ -35,6 +35,8 @@ pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
 pub use self::from_view::{restore_revision, restore_view};
+#[doc(hidden)]
+pub use self::inspect::Lineage;
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};

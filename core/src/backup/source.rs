@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::from_etcd::{EtcdMeta, StoppedEtcd, StoppedEtcdError};
-use super::inspect::Inspected;
+use super::inspect::{Inspected, Lineage};
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, auth_scalars, each};
 use crate::digest::Digest;
@@ -46,15 +46,7 @@ pub struct Source {
 struct History {
     digest: Digest,
     revision: Revision,
-    committed: LogIndex,
-    committed_revision: Revision,
-    terms: Vec<(LogIndex, Term)>,
-}
-
-impl History {
-    fn term_at(&self, index: LogIndex) -> Option<Term> {
-        self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term)
-    }
+    lineage: Lineage,
 }
 
 impl Source {
@@ -73,13 +65,7 @@ impl Source {
             directory_ids,
             bindings: view.members().map(|member| NodeId(member.id)).map(|id| (id, view.binding_of(id))).collect(),
             version: view.version(),
-            history: Some(History {
-                digest: view.digest(),
-                revision: view.revision(),
-                committed: newest.committed,
-                committed_revision: newest.committed_revision,
-                terms: newest.terms.clone(),
-            }),
+            history: Some(History { digest: view.digest(), revision: view.revision(), lineage: found.lineage.clone() }),
         }
     }
 
@@ -91,10 +77,10 @@ impl Source {
         if other.last.0 <= Term(1) && theirs.revision <= 1 {
             return false;
         }
-        let index = theirs.committed;
+        let index = theirs.lineage.committed;
         index > self.last.1
-            || theirs.committed_revision > own.revision
-            || own.term_at(index).is_some_and(|term| Some(term) != theirs.term_at(index))
+            || theirs.lineage.committed_revision > own.revision
+            || own.lineage.term_at(index).is_some_and(|term| Some(term) != theirs.lineage.term_at(index))
             || self.last == other.last && own.digest != theirs.digest
     }
 
