@@ -265,11 +265,13 @@ impl Cluster {
         }
     }
 
-    /// Like [`Cluster::cause`], for the writes of one region. The replication of other regions' writes is no obstacle
-    /// beside a member that cannot serve its clients.
-    pub fn regional_cause(&self) -> Option<Cause> {
-        let cause = self.cause(Class::Write);
-        let (Some(leader), None | Some(Cause::Replication)) = (self.leader(), cause) else { return cause };
+    /// Adapts the [`Cluster::cause`] of all writes to those of one region. The replication of other regions' writes is
+    /// no obstacle beside a member that cannot serve its clients.
+    pub fn regional_cause(&self, cause: Option<Cause>) -> Option<Cause> {
+        if !matches!(cause, None | Some(Cause::Replication)) {
+            return cause;
+        }
+        let Some(leader) = self.leader() else { return cause };
         let cut_off = Machines::from_iter(self.members.keys().copied()).filter(|it| !self.are_connected(leader, it));
         if cut_off.count() > 0 { Some(Cause::Leaderless(cut_off)) } else { self.unready_members().or(cause) }
     }

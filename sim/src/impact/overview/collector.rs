@@ -86,10 +86,11 @@ impl Collector {
         let index = self.index_of(self.overview.end);
         change(self);
         self.cluster.add_to(&mut self.overview.buckets[index]);
-        for class in [Class::Write, Class::Read] {
-            self.periods[class as usize].set(self.overview.end, self.cluster.cause(class));
-        }
-        self.regional_periods.set(self.overview.end, self.cluster.regional_cause());
+        let now = self.overview.end;
+        let write_cause = self.cluster.cause(Class::Write);
+        self.periods[Class::Write as usize].set(now, write_cause);
+        self.periods[Class::Read as usize].set(now, self.cluster.cause(Class::Read));
+        self.regional_periods.set(now, self.cluster.regional_cause(write_cause));
     }
 
     pub fn event(&mut self, at: Nanos, machine: Option<MachineId>, facts: &Facts) {
