@@ -91,6 +91,15 @@ fn compactions_that_overtake_the_watch_hub_cancel_no_watcher() {
     assert!(cluster.marked(0, Mark::WatchHistoryRetained) && !cluster.marked(0, Mark::WatchCompacted));
 }
 
+/// Restarts a follower that needs a snapshot, and hangs its disk before the first chunk arrives.
+fn hang_during_snapshot(cluster: &mut Cluster, follower: usize) {
+    cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
+    cluster.open(follower);
+    cluster.run_ms(500);
+    cluster.held[follower] = true;
+    cluster.filter(|_| 1);
+}
+
 #[test]
 fn the_log_is_kept_for_a_follower_with_a_hung_disk_only_for_a_while_and_not_if_memory_is_scarce() {
     for (used_percent, kept_ms) in [(50, 58_000), (85, 1_000)] {
@@ -100,11 +109,7 @@ fn the_log_is_kept_for_a_follower_with_a_hung_disk_only_for_a_while_and_not_if_m
         let hung = (leader + 1) % 3;
         cluster.kill(hung);
         (0..4).for_each(|_| drop(cluster.ask(leader, put("k", &value)).unwrap()));
-        cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
-        cluster.open(hung);
-        cluster.run_ms(500);
-        cluster.held[hung] = true;
-        cluster.filter(|_| 1);
+        hang_during_snapshot(&mut cluster, hung);
         cluster.input(leader, Input::Memory(MemoryUse { used_bytes: used_percent << 30, limit_bytes: 100 << 30 }));
         (0..6).for_each(|_| drop(cluster.ask(leader, put("k", &value)).unwrap()));
         cluster.run_ms(kept_ms);
@@ -128,11 +133,7 @@ fn a_stalled_snapshot_releases_its_view_under_the_memory_alarm_even_without_a_co
         for key in 0..200 {
             cluster.ask(leader, put(&format!("k{key}"), &"v".repeat(600))).expect("a write");
         }
-        cluster.filter(|kind| usize::from(kind != "snapshot-chunk"));
-        cluster.open(hung);
-        cluster.run_ms(500);
-        cluster.held[hung] = true;
-        cluster.filter(|_| 1);
+        hang_during_snapshot(&mut cluster, hung);
         cluster.input(leader, Input::Memory(MemoryUse { used_bytes: used_percent << 30, limit_bytes: 100 << 30 }));
         cluster.discarded[leader].clear();
         cluster.run_ms(15_000);
