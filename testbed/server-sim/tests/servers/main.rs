@@ -1,5 +1,6 @@
 //! Tests of the server level, and of users' programs on it.
 
+mod bounds;
 mod evidence;
 mod failure_files;
 mod following;

@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// Runs `program` whenever `serve --driven` asks for it, with a client of the first member. Returns the result.
-async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outcome<bool>) -> Outcome<Value> {
+pub async fn drive(flags: &[&str], mut program: impl AsyncFnMut(Client) -> Outcome<bool>) -> Outcome<Value> {
     drive_with_control(flags, async |client, _| program(client).await).await
 }
 
 /// The control API's address.
-struct Control(String);
+pub struct Control(String);
 
 impl Control {
-    async fn post(&self, path: &str) -> Outcome {
+    pub async fn post(&self, path: &str) -> Outcome {
         let mut stream = tokio::net::TcpStream::connect(self.0.trim_start_matches("http://")).await?;
         stream.write_all(format!("POST /{path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
         let status = BufReader::new(stream).lines().next_line().await?;
@@ -26,7 +26,7 @@ impl Control {
     }
 }
 
-async fn drive_with_control(
+pub async fn drive_with_control(
     flags: &[&str],
     mut program: impl AsyncFnMut(Client, Control) -> Outcome<bool>,
 ) -> Outcome<Value> {
@@ -61,7 +61,7 @@ fn assert_fails(result: &Value, only: &str, story: &str) {
 }
 
 /// Writes a scenario for one member.
-fn scenario(faults: &str) -> Outcome<tempfile::NamedTempFile> {
+pub fn scenario(faults: &str) -> Outcome<tempfile::NamedTempFile> {
     let file = tempfile::Builder::new().suffix(".toml").tempfile()?;
     std::fs::write(&file, format!("name = 'x'\nwhy = ''\nnodes = 1\nprogram = {{}}\nfaults = [{faults}]"))?;
     Ok(file)
@@ -344,51 +344,5 @@ async fn a_pass_names_each_sort_of_call_and_each_case_that_no_fault_has_hit() ->
         "no put of \"/orders/\" lost its reply",
     ];
     assert_eq!(result["untested"], json!(expected));
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_bound_on_an_outage_that_no_member_could_see_is_inconclusive() -> Outcome {
-    let program = async |mut client: Client| {
-        let mut watch = client.watch("k", None).await?;
-        client.get("k", None).await?;
-        while client.put("other", "v", None).await.is_ok() {}
-        while watch.message().await.is_ok() {}
-        while client.put("other", "v", None).await.is_err() {}
-        Ok(true)
-    };
-    let late = "{ kind = 'isolate', at_ms = 25_000, duration_ms = 500 }";
-    let long = "{ kind = 'delay', at_ms = 0, duration_ms = 25_000, strength = 1 }";
-    for (more, bound, expected) in [
-        ("", "write_outage_ms_max", "was not measured"),
-        ("", "failed_max", "was not measured"),
-        (late, "failed_max", "`isolate` did not start"),
-        (long, "failed_max", "`delay` was still active"),
-        ("{ kind = 'isolate', per_minute = 1, duration_ms = 500 }", "failed_max", "the fault `isolate`"),
-    ] {
-        let file = scenario(&format!("{{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }}, {more}"))?;
-        std::fs::write(&file, std::fs::read_to_string(&file)? + &format!("\nexpect.{bound} = 600_000"))?;
-        let result = drive(&[&file.path().to_string_lossy(), "--ready-after-calls=10"], program).await?;
-        assert!(result["detail"].to_string().contains(expected), "{bound}: {result:#}");
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_bound_is_inconclusive_if_the_program_heals_its_fault_or_never_sees_a_recovery() -> Outcome {
-    for (duration, heals, expected) in [(", duration_ms = 5_000", true, "called `heal`"), ("", false, "recover from")] {
-        let file = scenario(&format!("{{ kind = 'sync-stall', at_ms = 10{duration} }}"))?;
-        std::fs::write(&file, std::fs::read_to_string(&file)? + "\nexpect.write_outage_ms_max = 600_000")?;
-        let program = async |mut client: Client, control: Control| {
-            while tokio::time::timeout(Duration::from_secs(1), client.put("k", "v", None)).await.is_ok() {}
-            if heals {
-                control.post("heal").await?;
-                client.put("k", "v", None).await?;
-            }
-            Ok(true)
-        };
-        let result = drive_with_control(&[&file.path().to_string_lossy()], program).await?;
-        assert!(result["detail"].to_string().contains(expected), "{result:#}");
-    }
     Ok(())
 }
