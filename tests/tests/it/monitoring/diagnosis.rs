@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::net::TcpListener;
 use std::process::Command;
 
-use etcd_client::{GetOptions, SortOrder, SortTarget};
+use etcd_client::{DeleteOptions, GetOptions, SortOrder, SortTarget, Txn, TxnOp};
 
 use super::*;
 
@@ -56,6 +56,49 @@ fn an_abandoned_request_names_what_it_waited_for_and_the_leader_its_slow_followe
         impatiently(&cluster, leader, "put", r#"{"key":"YWxvbmU="}"#)
     });
     assert!(!get(&cluster, leader, "/metrics").contains("detcd_server_follower_lag_entries{"));
+}
+
+#[test]
+fn a_stalled_leader_does_not_blame_its_followers() {
+    let cluster = start(3, "--election-timeout 5000");
+    wait_for("the members to meet", || cluster.has_met());
+    let is_leader = |member: &usize| metric(&cluster, *member, "etcd_server_is_leader", &[]) == 1.0;
+    wait_for("a stall that counts for no follower", || {
+        let Some(leader) = (0..3).find(is_leader) else { return false };
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        let waited_s = || metric(&cluster, leader, "detcd_server_follower_ack_duration_seconds_sum", &[]);
+        let before_s = waited_s();
+        followers.iter().for_each(|follower| cluster.pause(*follower));
+        impatiently(&cluster, leader, "put", r#"{"key":"YQ=="}"#);
+        cluster.pause(leader);
+        followers.iter().for_each(|follower| cluster.resume(*follower));
+        // It lasts for its timeout, because the followers still wait for their leader.
+        impatiently(&cluster, followers[0], "range", r#"{"key":"YQ=="}"#);
+        cluster.resume(leader);
+        let put = Request::http10("POST /v3/kv/put").body(r#"{"key":"Yg=="}"#);
+        put.send(cluster.members()[leader].client_port()).status == 200 && waited_s() - before_s < 0.5
+    });
+}
+
+#[test]
+fn an_entry_that_is_applied_in_slices_is_timed_as_a_whole() {
+    let cluster = start(1, "--max-txn-ops 1000");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let client = runtime.block_on(client(&cluster, 0));
+    let applied_s = || metric(&cluster, 0, "etcd_server_apply_duration_seconds_sum", &["DeleteRange"]);
+    wait_for("a deletion whose apply accounts for most of its latency", || {
+        let mut client = client.kv_client();
+        for batch in 0..20 {
+            let puts = Vec::from_iter((0..1_000).map(|number| TxnOp::put(format!("k{batch}/{number}"), "", None)));
+            runtime.block_on(client.txn(Txn::new().and_then(puts))).expect("a transaction");
+        }
+        let before_s = applied_s();
+        let began = std::time::Instant::now();
+        runtime.block_on(client.delete("k", Some(DeleteOptions::new().with_prefix()))).expect("a deletion");
+        let took_s = began.elapsed().as_secs_f64();
+        runtime.block_on(client.put("after", "", None)).expect("a put");
+        applied_s() - before_s > took_s / 2.0
+    });
 }
 
 #[test]
