@@ -98,6 +98,15 @@ fn a_sweep_measures_and_draws_each_variant_and_fails_with_one_that_exceeds_a_bou
 }
 
 #[test]
+fn the_chart_of_a_grid_joins_only_the_values_of_its_last_field() {
+    let (folder, _) = folder_with("x.toml", OUTAGE);
+    let line = "sweep x.toml --seeds 0..1 --svg x.svg --grid --vary faults.kind=pause,crash --vary nodes=1,3";
+    let output = detcd_sim(folder.path(), &words(line));
+    let svg = fs::read_to_string(folder.path().join("x.svg")).expect("it is there");
+    assert_eq!([svg.matches("<circle").count(), svg.matches("<polyline").count()], [36, 18], "{output:?}");
+}
+
+#[test]
 fn a_sweep_compares_scenarios_whatever_runs_at_once() {
     let (folder, _) = folder_with("x.toml", OUTAGE);
     fs::write(folder.path().join("y.toml"), OUTAGE.replace("outage", "five").replace("s = 3\n", "s = 5\n"))

@@ -55,7 +55,7 @@ pub fn sweep(args: &SweepArgs, mut to: impl Write) -> Result<u8, UsageError> {
     // Each scenario is a series over the values. Without several values, the scenarios are one series.
     let series: Vec<&[Variant]> = variants.chunks(if axis.steps > 1 { axis.steps } else { sources.len() }).collect();
     if let Some(path) = &args.svg {
-        fs::write(path, plot::svg(&axis.name(), &axis.settings(), &series)).map_err(unwritten)?;
+        fs::write(path, plot::svg(&axis, &series)).map_err(unwritten)?;
     }
     if let Some(path) = &args.html {
         let name = if let [only] = &sources[..] { &only.scenario.name } else { "Sweep" };

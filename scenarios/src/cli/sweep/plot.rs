@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::variant::Variant;
+use super::variant::{Axis, Variant};
 use crate::charts::figures::{FIGURES, rounded};
 use crate::charts::{escaped, round_up};
 use crate::output_file::check_replaceable;
@@ -21,36 +21,41 @@ pub(super) fn check_path(path: &Path) -> io::Result<()> {
     check_replaceable(path, BEGINNING, "plot")
 }
 
-/// Returns the plot of `series`, which all have the same values of the field `axis`. The values are evenly spaced.
-pub(super) fn svg(axis: &str, settings: &str, series: &[&[Variant]]) -> String {
-    let (first, steps) = (series[0], series[0].len());
+/// Returns the plot of `series`, which all have the same values on `axis`. The values are evenly spaced.
+pub(super) fn svg(axis: &Axis, series: &[&[Variant]]) -> String {
+    let first = series[0];
+    let steps = first.len();
     let step = first.iter().map(|variant| 7 * variant.label.len() + 8).fold(250 / steps, usize::max);
-    let (width, height) = (COLUMNS * (step * steps + GAP), 70 + FIGURES.len().div_ceil(COLUMNS) * (HEIGHT + GAP));
+    let width = COLUMNS * (step * steps + GAP);
+    let height = 70 + FIGURES.len().div_ceil(COLUMNS) * (HEIGHT + GAP);
     let mut svg = format!(
         "{BEGINNING}\n<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
          viewBox='0 0 {width} {height}' font-family='sans-serif' font-size='11' fill='#1c2330'>\n\
          <rect width='100%' height='100%' fill='#fff'/>\n<text x='16' y='26' font-size='16' font-weight='bold'>"
     );
-    for (variants, colour) in series.iter().zip(COLOURS.iter().cycle()).filter(|_| axis != "scenario") {
-        svg += &format!("<tspan fill='{colour}'>● {} </tspan>", variants[0].source.scenario.name);
+    if axis.steps > 1 {
+        for (variants, colour) in series.iter().zip(COLOURS.iter().cycle()) {
+            svg += &format!("<tspan fill='{colour}'>● {} </tspan>", variants[0].source.scenario.name);
+        }
     }
-    let axis = escaped(axis);
+    let title = escaped(&(axis.name() + &axis.settings()));
     let seeds = first[0].seeds;
-    svg += &format!("by {axis}{}</text>\n<text x='16' y='46'>Lower is better. ", escaped(settings));
+    svg += &format!("by {title}</text>\n<text x='16' y='46'>Lower is better. ");
     svg += &format!("Line: median of {seeds} seeds. Band: up to their 90th percentile.");
     if series.iter().copied().flatten().any(is_doubtful) {
         svg += " Hollow point: some runs failed or are not valid.";
     }
     svg += "</text>\n";
     for index in 0..FIGURES.len() {
-        let (x, y) = (56 + index % COLUMNS * (step * steps + GAP), 92 + index / COLUMNS * (HEIGHT + GAP));
-        svg += &format!("<g transform='translate({x} {y})'>\n{}</g>\n", panel(index, &axis, step, series));
+        let x = 56 + index % COLUMNS * (step * steps + GAP);
+        let y = 92 + index / COLUMNS * (HEIGHT + GAP);
+        svg += &format!("<g transform='translate({x} {y})'>\n{}</g>\n", panel(index, axis, step, series));
     }
     svg + "</svg>\n"
 }
 
 /// Draws the figure at `index`, with `step` pixels for each value.
-fn panel(index: usize, axis: &str, step: usize, series: &[&[Variant]]) -> String {
+fn panel(index: usize, axis: &Axis, step: usize, series: &[&[Variant]]) -> String {
     let highest = series.iter().copied().flatten().map(|variant| variant.runs.summary(index)[1]).fold(1.0, f64::max);
     let tick = round_up((highest / 5.0).ceil() as u64) as f64;
     let ticks = (highest / tick).ceil();
@@ -64,15 +69,17 @@ fn panel(index: usize, axis: &str, step: usize, series: &[&[Variant]]) -> String
         svg += &format!("<text x='-6' y='{}' text-anchor='end'>{value}</text>\n", y(value) + 4.0);
     }
     svg.extend(series[0].iter().enumerate().map(|(place, it)| centred(x(place), HEIGHT + 16, &escaped(&it.label))));
-    svg += &centred(width / 2, HEIGHT + 32, axis);
+    svg += &centred(width / 2, HEIGHT + 32, &escaped(&axis.name()));
     for (variants, colour) in series.iter().zip(COLOURS.iter().cycle()) {
         let point =
             |place: usize, rank: usize| format!("{},{} ", x(place), y(variants[place].runs.summary(index)[rank]));
-        let places = (0..variants.len()).filter(|place| variants[*place].runs.count() > 0);
-        let medians: String = places.clone().map(|place| point(place, 0)).collect();
-        let highs: String = places.clone().rev().map(|place| point(place, 1)).collect();
-        svg += &format!("<polygon fill='{colour}' opacity='.15'\npoints='{medians}\n{highs}'/>\n");
-        svg += &format!("<polyline fill='none' stroke='{colour}' stroke-width='2'\npoints='{medians}'/>\n");
+        let places = Vec::from_iter((0..variants.len()).filter(|place| variants[*place].runs.count() > 0));
+        for line in places.chunk_by(|one, next| one / axis.steps_per_line == next / axis.steps_per_line) {
+            let medians: String = line.iter().map(|place| point(*place, 0)).collect();
+            let highs: String = line.iter().rev().map(|place| point(*place, 1)).collect();
+            svg += &format!("<polygon fill='{colour}' opacity='.15'\npoints='{medians}\n{highs}'/>\n");
+            svg += &format!("<polyline fill='none' stroke='{colour}' stroke-width='2'\npoints='{medians}'/>\n");
+        }
         for place in places {
             let variant = &variants[place];
             let median = variant.runs.summary(index)[0];

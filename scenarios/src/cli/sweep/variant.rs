@@ -55,12 +55,14 @@ pub(super) fn unquoted(value: &Value) -> String {
 pub(super) struct Axis {
     fields: Vec<(String, Vec<Value>)>,
     pub steps: usize,
+    /// How many consecutive steps a line joins. In a grid, those differ only in the last varied field.
+    pub steps_per_line: usize,
 }
 
 impl Axis {
     /// Parses the arguments of `--vary`. A grid has a step for each combination, and the last field changes fastest.
     pub fn parse(arguments: &[String], is_grid: bool) -> Result<Axis, UsageError> {
-        let mut axis = Axis { fields: Vec::new(), steps: 1 };
+        let mut axis = Axis { fields: Vec::new(), steps: 1, steps_per_line: usize::MAX };
         for argument in arguments {
             let refuse = |why: &str| Err(UsageError(format!("--vary {argument}: {why}")));
             let (field, list) = argument.split_once('=').unwrap_or_default();
@@ -78,6 +80,7 @@ impl Axis {
                 for (_, earlier) in axis.fields.iter_mut().filter(|(_, all)| all.len() > 1) {
                     *earlier = earlier.iter().flat_map(|value| vec![value.clone(); values.len()]).collect();
                 }
+                axis.steps_per_line = values.len();
                 values = vec![values; axis.steps].concat();
             } else if axis.steps > 1 && ![1, axis.steps].contains(&values.len()) {
                 return refuse(&format!(
