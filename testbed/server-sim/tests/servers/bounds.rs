@@ -7,6 +7,8 @@ use etcd_client::Client;
 
 use crate::reruns::{Control, drive_with_control, scenario};
 
+const CRASH: &str = "{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }";
+
 /// Runs `program` under `faults`, with a `bound` that nothing exceeds. The run must be inconclusive for `reason`.
 async fn assert_unmeasured(
     faults: &str,
@@ -24,6 +26,15 @@ async fn assert_unmeasured(
     Ok(())
 }
 
+/// Lets the faults begin, and waits for a crash. It might fall between two calls, but cuts a watch for certain.
+async fn meet_crash(client: &mut Client, control: &Control) -> Outcome {
+    let mut watch = client.watch("unchanged", None).await?;
+    watch.message().await?;
+    control.post("begin").await?;
+    while watch.message().await.is_ok() {}
+    Ok(())
+}
+
 #[tokio::test]
 async fn an_outage_that_no_member_could_see_is_not_measured() -> Outcome {
     let program = async |mut client: Client, _| {
@@ -37,16 +48,16 @@ async fn an_outage_that_no_member_could_see_is_not_measured() -> Outcome {
     let late = "{ kind = 'isolate', at_ms = 25_000, duration_ms = 500 }";
     let long = "{ kind = 'delay', at_ms = 0, duration_ms = 25_000, strength = 1 }";
     let rare = "{ kind = 'isolate', per_minute = 1, duration_ms = 500 }";
-    for (kind, more, bound, reason) in [
-        ("power-loss", "", "write_outage_ms_max", "was not measured"),
-        ("power-loss", "", "failed_max", "was not measured"),
-        ("sync-error", "", "write_outage_ms_max", "`sync-error` kept from the members"),
-        ("write-error", "", "write_outage_ms_max", "`write-error` kept from the members"),
-        ("power-loss", late, "failed_max", "`isolate` did not start"),
-        ("power-loss", long, "failed_max", "`delay` was still active"),
-        ("power-loss", rare, "failed_max", "the fault `isolate`"),
+    for (fault, more, bound, reason) in [
+        (CRASH, "", "write_outage_ms_max", "was not measured"),
+        (CRASH, "", "failed_max", "was not measured"),
+        ("{ kind = 'sync-error', at_ms = 10 }", "", "write_outage_ms_max", "`sync-error` kept from the members"),
+        ("{ kind = 'write-error', at_ms = 10 }", "", "write_outage_ms_max", "`write-error` kept from the members"),
+        (CRASH, late, "failed_max", "`isolate` did not start"),
+        (CRASH, long, "failed_max", "`delay` was still active"),
+        (CRASH, rare, "failed_max", "the fault `isolate`"),
     ] {
-        let faults = format!("{{ kind = '{kind}', at_ms = 10, duration_ms = 500 }}, {more}");
+        let faults = format!("{fault}, {more}");
         assert_unmeasured(&faults, bound, &["--ready-after-calls=10"], reason, program).await?;
     }
     Ok(())
@@ -77,13 +88,11 @@ async fn an_outage_is_not_measured_if_the_program_heals_its_fault_or_never_sees_
 async fn a_read_does_not_show_that_writes_have_recovered() -> Outcome {
     let program = async |mut client: Client, control: Control| {
         client.put("k", "v", None).await?;
-        control.post("begin").await?;
-        while client.get("k", None).await.is_ok() {}
+        meet_crash(&mut client, &control).await?;
         while client.get("k", None).await.is_err() {}
         Ok(true)
     };
-    let fault = "{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }";
-    assert_unmeasured(fault, "write_outage_ms_max", &["--ready-on-begin"], "recover from", program).await
+    assert_unmeasured(CRASH, "write_outage_ms_max", &["--ready-on-begin"], "recover from", program).await
 }
 
 #[tokio::test]
@@ -93,13 +102,11 @@ async fn the_lag_of_a_watch_that_was_cut_is_not_measured() -> Outcome {
         watch.message().await?;
         client.put("k", "v", None).await?;
         watch.message().await?;
-        control.post("begin").await?;
-        while watch.message().await.is_ok() {}
+        meet_crash(&mut client, &control).await?;
         while client.get("k", None).await.is_err() {}
         Ok(true)
     };
-    let fault = "{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }";
-    assert_unmeasured(fault, "watch_lag_p99_ms_max", &["--ready-on-begin"], "to resume a watch", program).await
+    assert_unmeasured(CRASH, "watch_lag_p99_ms_max", &["--ready-on-begin"], "watch that was cut", program).await
 }
 
 #[tokio::test]
@@ -107,13 +114,11 @@ async fn lost_leases_are_not_measured_if_one_expires_beside_a_cut() -> Outcome {
     let program = async |mut client: Client, control: Control| {
         let lease = client.lease_grant(2, None).await?.id();
         client.lease_keep_alive(lease).await?;
-        control.post("begin").await?;
-        while client.get("k", None).await.is_ok() {}
+        meet_crash(&mut client, &control).await?;
         while !client.leases().await.is_ok_and(|list| list.leases().is_empty()) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(true)
     };
-    let fault = "{ kind = 'power-loss', at_ms = 10, duration_ms = 500 }";
-    assert_unmeasured(fault, "leases_lost_max", &["--ready-on-begin"], "a lease has expired", program).await
+    assert_unmeasured(CRASH, "leases_lost_max", &["--ready-on-begin"], "a lease has expired", program).await
 }
