@@ -392,7 +392,7 @@ impl Checker for Watches {
                 {
                     self.shown_compactions[machine] = Some(end.view.compacted());
                 }
-                let checked = self.streams.observe(machine, event);
+                let checked = self.streams.observe(machine, event, self.reference.head());
                 checked.map_err(|finding| finding.safety(NAME, seen.at))
             }
             Observation::Opened { machine } if self.reference.is_simulated => {

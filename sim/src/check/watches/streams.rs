@@ -50,7 +50,8 @@ impl Streams {
         Streams(PerMachine::new(machines, |_| None))
     }
 
-    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>) -> Result<(), Finding> {
+    /// `newest` is the highest revision that any member has reached.
+    pub(super) fn observe(&mut self, machine: MachineId, event: IoEvent<'_>, newest: Revision) -> Result<(), Finding> {
         let slot = &mut self.0[machine];
         match (event, slot.as_mut()) {
             (IoEvent::Recovered(config), _) => *slot = Some(Member::new(config)),
@@ -60,7 +61,7 @@ impl Streams {
                 member.finished(end).map_err(|what| what.by(machine))?;
             }
             (IoEvent::StepEnded(_), Some(_)) => *slot = None,
-            (IoEvent::StreamInput { stream, op }, Some(member)) => member.input(stream, op),
+            (IoEvent::StreamInput { stream, op }, Some(member)) => member.input(stream, op, newest),
             (IoEvent::Pushed { stream, batch, now }, Some(member)) => {
                 member
                     .pushed(stream, batch, now)
@@ -160,14 +161,15 @@ impl Member {
         }
     }
 
-    fn input(&mut self, id: StreamId, op: &StreamOp) {
+    fn input(&mut self, id: StreamId, op: &StreamOp, newest: Revision) {
         self.check_at = Instant::default();
         match (op, self.streams.get_mut(&id)) {
             (StreamOp::Open, _) => drop(self.streams.insert(id, Stream::default())),
             (StreamOp::Close, _) => drop(self.streams.remove(&id)),
             (StreamOp::Credit(bytes), Some(stream)) => {
                 if stream.credit <= 0 {
-                    stream.stalled_at = self.revision;
+                    // A member of the previous release shows no steps, so only a bound on its revision is known.
+                    stream.stalled_at = if self.revision == 0 { newest } else { self.revision };
                     stream.behind_since.get_or_insert(self.now);
                 }
                 stream.credit = stream.credit.saturating_add_unsigned(*bytes);
