@@ -72,6 +72,12 @@ pub const NOT_NEEDED: &[&str] = &[
     "peer after renaming to key.pem",
 ];
 
-/// The fsyncs of moving data aside, by a part of their names. Only some kills of a joining member lead to them. The
-/// states around them are checked then, but no activity leaves them out.
-pub const NOT_LEFT_OUT: &[&str] = &["lost-* after", "replacing"];
+/// The fsyncs that only some runs have, by a part of their names. The states around them are checked then, but no
+/// activity leaves them out.
+pub const NOT_LEFT_OUT: &[&str] = &[
+    // Some kills make a joining member move its data aside.
+    "lost-* after",
+    "replacing",
+    // The checkpoint at a rise of the cluster version has the large value if the put came first.
+    "*-*.ckpt.tmp after a large write",
+];
