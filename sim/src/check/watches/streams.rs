@@ -509,7 +509,7 @@ mod tests {
             let mut member = Member::new(&NodeConfig::with_etcd_defaults(ClusterId(1), NodeId(1), Vec::new(), 0));
             let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest::default()));
             for op in [StreamOp::Open, StreamOp::Credit(credit), StreamOp::Request(WatchRequest { request_union })] {
-                member.input(StreamId(1), &op);
+                member.input(StreamId(1), &op, 1);
             }
             let now = Instant::default();
             if answers {
