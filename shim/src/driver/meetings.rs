@@ -96,3 +96,29 @@ impl Meetings {
         found.ok().and_then(|state| state.halt.clone()).expect("the sender is alive")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use detcd_core::types::ClusterId;
+
+    use super::*;
+
+    fn of_other_cluster(from: u64, leader: u64) -> Report {
+        let cluster = ClusterId(2);
+        Report { cluster, from: NodeId(from), leader: NodeId(leader), has_writes: true, ..Report::default() }
+    }
+
+    #[test]
+    fn a_stale_member_stops_being_a_rival_when_it_loses_its_leader() {
+        let own = Report { cluster: ClusterId(1), ..Report::default() };
+        let now = Instant::from_nanos(0);
+        let meetings = Meetings::default();
+        meetings.record(now, &own, &of_other_cluster(7, 7));
+        assert!(meetings.has_rival(now));
+        meetings.record(now, &own, &of_other_cluster(8, 0));
+        assert!(meetings.has_rival(now), "another member says nothing about that leader");
+        meetings.record(now, &own, &of_other_cluster(7, 0));
+        assert!(!meetings.has_rival(now));
+        assert!(meetings.is_recent(now));
+    }
+}
