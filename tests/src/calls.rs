@@ -34,7 +34,7 @@ async fn answered<T>(call: impl Future<Output = T>) -> T {
 ///
 /// # Panics
 /// If that takes longer than [`WITHIN`].
-pub fn wait_for(what: &str, is_there: impl Fn() -> bool) {
+pub fn wait_for(what: &str, mut is_there: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_there() {
         assert!(start.elapsed() < WITHIN, "waited in vain for {what}");

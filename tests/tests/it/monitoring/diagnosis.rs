@@ -1,7 +1,7 @@
 //! Tests the answers to "why is it slow?" on real members (`docs/server/monitoring.md`).
 
 use std::io::Read as _;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
 use etcd_client::{DeleteOptions, GetOptions, SortOrder, SortTarget, Txn, TxnOp};
@@ -29,6 +29,14 @@ fn wait_for_stage(cluster: &Cluster, member: usize, key: &str, stage: &str, requ
 fn impatiently(cluster: &Cluster, member: usize, call: &str, body: &str) {
     let request = Request::http10(&format!("POST /v3/kv/{call}")).field("grpc-timeout", "500m");
     request.body(body).send(cluster.members()[member].client_port());
+}
+
+/// Writes the keys `k0/0` to `k19/999`. The member needs `--max-txn-ops 1000`.
+fn write_20_000_keys(runtime: &tokio::runtime::Runtime, client: &etcd_client::Client) {
+    for batch in 0..20 {
+        let puts = Vec::from_iter((0..1_000).map(|number| TxnOp::put(format!("k{batch}/{number}"), "", None)));
+        runtime.block_on(client.kv_client().txn(Txn::new().and_then(puts))).expect("a transaction");
+    }
 }
 
 #[test]
@@ -81,17 +89,51 @@ fn a_stalled_leader_does_not_blame_its_followers() {
 }
 
 #[test]
+fn a_new_leader_counts_the_lag_of_a_silent_follower_from_its_election() {
+    let mut cluster = start(3, "");
+    let leader_among = |cluster: &Cluster, members: &[usize]| {
+        members.iter().copied().find(|member| metric(cluster, *member, "etcd_server_is_leader", &[]) == 1.0)
+    };
+    for _ in 0..100 {
+        let put = || Request::http10("POST /v3/kv/put").body(r#"{"key":"YQ=="}"#);
+        wait_for("a put", || put().send(cluster.members()[0].client_port()).status == 200);
+    }
+    let killed = leader_among(&cluster, &[0, 1, 2]).unwrap_or(0);
+    cluster.kill(killed);
+    let mut lag = 0.0;
+    wait_for("the lag behind a new leader", || {
+        let Some(leader) = leader_among(&cluster, &[(killed + 1) % 3, (killed + 2) % 3]) else { return false };
+        lag = metric(&cluster, leader, "detcd_server_follower_lag_entries", &[]);
+        lag > 0.0
+    });
+    assert!(lag < 100.0, "{lag}");
+}
+
+#[test]
+fn the_keys_of_an_abandoned_scan_are_counted() {
+    let cluster = start(1, "--max-txn-ops 1000");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    write_20_000_keys(&runtime, &runtime.block_on(client(&cluster, 0)));
+    let scanned = || metric(&cluster, 0, "detcd_server_scanned_keys_total", &[]);
+    let newest = r#"{"key":"aw==","range_end":"bA==","limit":1,"sort_target":"MOD","sort_order":"DESCEND"}"#;
+    let mut timeouts_ms = (1..20).cycle();
+    wait_for("a read that times out during its scan", || {
+        let before = scanned();
+        let timeout = format!("{}m", timeouts_ms.next().expect("a cycle"));
+        let request = Request::http10("POST /v3/kv/range").field("grpc-timeout", &timeout);
+        request.body(newest).send(cluster.members()[0].client_port()).status != 200 && scanned() - before == 20_000.0
+    });
+}
+
+#[test]
 fn an_entry_that_is_applied_in_slices_is_timed_as_a_whole() {
     let cluster = start(1, "--max-txn-ops 1000");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let client = runtime.block_on(client(&cluster, 0));
     let applied_s = || metric(&cluster, 0, "etcd_server_apply_duration_seconds_sum", &["DeleteRange"]);
     wait_for("a deletion whose apply accounts for most of its latency", || {
+        write_20_000_keys(&runtime, &client);
         let mut client = client.kv_client();
-        for batch in 0..20 {
-            let puts = Vec::from_iter((0..1_000).map(|number| TxnOp::put(format!("k{batch}/{number}"), "", None)));
-            runtime.block_on(client.txn(Txn::new().and_then(puts))).expect("a transaction");
-        }
         let before_s = applied_s();
         let began = std::time::Instant::now();
         runtime.block_on(client.delete("k", Some(DeleteOptions::new().with_prefix()))).expect("a deletion");
@@ -146,12 +188,29 @@ fn top_names_scans_and_holders_on_a_member_without_the_console() {
     assert_eq!(report["reads"], serde_json::json!([]));
 }
 
+/// Starts a member that traces every request.
+fn start_tracing(collector: SocketAddr) -> Cluster {
+    let rate = "--distributed-tracing-sampling-rate 1000000";
+    start(1, &format!("--enable-distributed-tracing --distributed-tracing-address {collector} {rate}"))
+}
+
+#[test]
+fn a_huge_response_of_a_collector_is_not_buffered() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
+    let address = listener.local_addr().expect("an address");
+    // The first megabyte of a gRPC message of 4 GiB.
+    let collector = axum::Router::new().fallback(async || [vec![0u8], vec![0xff; 1 << 20]].concat());
+    runtime.spawn(axum::serve(listener, collector).into_future());
+    let cluster = start_tracing(address);
+    runtime.block_on(async { client(&cluster, 0).await.get("k", None).await }).expect("a get");
+    logged(&cluster, 0, "failed to export spans", "the response has more than 65536 bytes");
+}
+
 #[test]
 fn a_collector_that_never_answers_costs_no_request() {
     let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = collector.local_addr().expect("an address");
-    let rate = "--distributed-tracing-sampling-rate 1000000";
-    let cluster = start(1, &format!("--enable-distributed-tracing --distributed-tracing-address {address} {rate}"));
+    let cluster = start_tracing(collector.local_addr().expect("an address"));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let client = runtime.block_on(client(&cluster, 0));
     wait_for("dropped spans", || {
