@@ -73,10 +73,21 @@ func receive(ctx context.Context, address string) {
 	check(receiver.Start(ctx, componenttest.NewNopHost()))
 }
 
+// renew waits for the end of its stream. KeepAliveOnce closes and cancels it at once, so the server's status is a race.
+func renew(ctx context.Context, client *clientv3.Client, lease clientv3.LeaseID) {
+	stream := must(clientv3.RetryLeaseClient(client).LeaseKeepAlive(ctx))
+	check(stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(lease)}))
+	must(stream.Recv())
+	check(stream.CloseSend())
+	if _, err := stream.Recv(); err != io.EOF {
+		log.Fatalf("the keepalive stream ended with %v", err)
+	}
+}
+
 func makeRequests(ctx context.Context, client *clientv3.Client) {
 	grant := etcdserverpb.LeaseGrantRequest{ID: 7, TTL: 60}
 	lease := clientv3.LeaseID(must(clientv3.RetryLeaseClient(client).LeaseGrant(ctx, &grant)).ID)
-	must(client.KeepAliveOnce(ctx, lease))
+	renew(ctx, client, lease)
 	put := must(client.Put(ctx, "/a", "secret value"))
 	must(client.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithLimit(3)))
 	compare := clientv3.Compare(clientv3.Value("/a"), "=", "secret value")
