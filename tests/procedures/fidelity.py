@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 REAL_RUNS = 4
-SIMULATED_RUNS = 20
+SIMULATED_RUNS = 80
 
 # The regions are equally far apart, so that no figure depends on which member wins an election.
 TEMPLATE = """
