@@ -1,5 +1,7 @@
 //! Tests membership changes.
 
+use std::time::Duration;
+
 use detcd_core::api::{Request, Response, Status};
 use detcd_core::config::CLUSTER_VERSION;
 use detcd_core::proto::etcdserverpb as pb;
@@ -251,6 +253,21 @@ fn a_change_that_might_cost_the_quorum_is_refused_and_without_the_check_it_is_no
     mixed.run_ms(2_000);
     assert_eq!(add(&mut mixed, leader, false).map(|_| ()), Err(Status::Unhealthy));
     add(&mut mixed, lenient, false).unwrap();
+}
+
+/// The shim reports a link again when its own connection replaces the one that the peer has opened.
+#[test]
+fn a_second_connection_does_not_delay_a_change_but_an_interruption_does() {
+    for (reports, expected) in [([true, true], Ok(())), ([false, true], Err(Status::Unhealthy))] {
+        let (mut cluster, leader) = settled(3, |config| config.healthy_after = Duration::from_secs(5));
+        let peer = id((leader + 1) % 3);
+        cluster.input(leader, Input::Link { peer, up: true });
+        cluster.run_ms(5_100);
+        for up in reports {
+            cluster.input(leader, Input::Link { peer, up });
+        }
+        assert_eq!(add(&mut cluster, leader, false).map(|_| ()), expected, "after {reports:?}");
+    }
 }
 
 #[test]

@@ -23,8 +23,18 @@ pub(crate) struct TimeoutCauses {
     leads_since: Option<Instant>,
     /// The last known leader.
     leader: NodeId,
-    /// For each peer whose link has changed state: whether it is up, and since when. Other links are assumed to be up.
-    links: BTreeMap<NodeId, (bool, Instant)>,
+    /// The links that the driver has reported. Others are assumed to be up.
+    links: BTreeMap<NodeId, Link>,
+}
+
+/// The state of the link to one peer.
+struct Link {
+    is_up: bool,
+    /// When `is_up` last changed.
+    since: Instant,
+    /// When it was last reported. A link that stays up is reported again if it moves to another connection, which may
+    /// lose frames.
+    reported_at: Instant,
 }
 
 impl TimeoutCauses {
@@ -37,7 +47,11 @@ impl TimeoutCauses {
 
     /// Records that the link to `peer` went up or down.
     pub(crate) fn link(&mut self, peer: NodeId, up: bool, now: Instant) {
-        self.links.insert(peer, (up, now));
+        let since = match self.links.get(&peer) {
+            Some(link) if link.is_up == up => link.since,
+            _ => now,
+        };
+        self.links.insert(peer, Link { is_up: up, since, reported_at: now });
     }
 
     /// Records that this member has become the leader of a new term.
@@ -52,17 +66,17 @@ impl TimeoutCauses {
 
     /// Returns whether the link to `peer` is not known to be down.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        self.links.get(&peer).is_none_or(|(up, _)| *up)
+        self.links.get(&peer).is_none_or(|link| link.is_up)
     }
 
     /// Returns whether the link to `peer` has been up for at least `time`, as far as is known.
     pub(crate) fn is_connected_for(&self, peer: NodeId, time: Duration, now: Instant) -> bool {
-        self.links.get(&peer).is_none_or(|(up, at)| *up && now - *at >= time)
+        self.links.get(&peer).is_none_or(|link| link.is_up && now - link.since >= time)
     }
 
-    /// Returns whether the link to `peer` has been up since `since`, as far as is known.
+    /// Returns whether one connection to `peer` has been up since `since`, as far as is known.
     fn was_connected(&self, peer: NodeId, since: Instant) -> bool {
-        self.links.get(&peer).is_none_or(|(up, at)| *up && *at < since)
+        self.links.get(&peer).is_none_or(|link| link.is_up && link.reported_at < since)
     }
 }
 

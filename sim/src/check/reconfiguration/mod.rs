@@ -380,7 +380,7 @@ impl ReconfigurationCheck {
             }
             IoEvent::ReceivedOther { from } => peers.entry(from).or_default().record_frame(at, is_repairing(from)),
             IoEvent::LinkChanged { peer, is_up } if member.status.phase.takes_part() => {
-                peers.entry(peer).or_default().link = Some((is_up, at));
+                peers.entry(peer).or_default().record_link(at, is_up);
             }
             IoEvent::Called { call, caller, request } => {
                 let Some(mut change) = Change::of(request) else { return Ok(()) };

@@ -56,6 +56,12 @@ impl Peer {
             self.heard_as_voter_at = Some(now);
         }
     }
+
+    pub fn record_link(&mut self, now: Nanos, is_up: bool) {
+        if self.link.is_none_or(|(was_up, _)| was_up != is_up) {
+            self.link = Some((is_up, now));
+        }
+    }
 }
 
 /// Returns whether so many `members` are no quorum of `voters`.
