@@ -380,9 +380,16 @@ impl Cluster {
         self.wait_exit(index, Duration::from_secs(30))
     }
 
-    /// Pauses the member at `index` with SIGSTOP. Its connections stay open.
-    pub fn pause(&self, index: usize) {
+    /// Sends SIGSTOP to the member at `index`. Its threads run on until one of them handles the signal.
+    pub fn request_pause(&self, index: usize) {
         self.members[index].signal(Signal::STOP);
+    }
+
+    /// Pauses the member at `index` with SIGSTOP, and waits until all its threads have stopped. Its connections stay
+    /// open.
+    pub fn pause(&self, index: usize) {
+        self.request_pause(index);
+        launch::wait_until_stopped(self.members[index].child.as_ref().expect("it got the signal"));
     }
 
     /// Resumes the paused member at `index` with SIGCONT.

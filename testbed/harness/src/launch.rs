@@ -12,6 +12,9 @@ use std::process::{Child, Command};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Mutex, OnceLock};
 
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 /// The hidden `detcd-load` subcommand that calls [`exec`]. Its arguments are a program and that program's arguments.
 pub const EXEC: &str = "exec";
 
@@ -69,11 +72,20 @@ pub fn exec(program: &OsString, arguments: &[OsString]) -> io::Error {
             return error.into();
         }
         // If the parent has died before that request, init has adopted this process.
-        if getppid().is_none_or(rustix::process::Pid::is_init) {
+        if getppid().is_none_or(Pid::is_init) {
             return io::Error::other("the parent process has exited");
         }
     }
     Command::new(program).args(arguments).exec()
+}
+
+/// Waits until all threads of `child` have stopped after a SIGSTOP, or it has exited. The child is not reaped.
+///
+/// # Panics
+/// Panics if `child` has been reaped already.
+pub fn wait_until_stopped(child: &Child) {
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    retry_on_intr(|| waitid(WaitId::Pid(Pid::from_child(child)), options)).expect("our own child can be waited for");
 }
 
 /// Returns the path of `detcd-load`: the running executable, unless that is a test.

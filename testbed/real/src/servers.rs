@@ -168,7 +168,7 @@ impl Servers {
         }
         if member.is_paused != (member.pauses > 0) {
             member.is_paused = !member.is_paused;
-            if member.is_paused { cluster.pause(index) } else { cluster.resume(index) }
+            if member.is_paused { cluster.request_pause(index) } else { cluster.resume(index) }
         }
         Ok(None)
     }

@@ -85,6 +85,9 @@ impl Program {
 
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("it runs");
+        if signal == Signal::STOP {
+            launch::wait_until_stopped(&self.child);
+        }
     }
 
     /// Waits until it ends by itself.
