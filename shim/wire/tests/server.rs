@@ -644,6 +644,19 @@ async fn a_plain_request_over_http2_is_answered_while_its_body_is_open() {
     assert!(client.response_frame().await.0.has(flag::END_STREAM));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_reset_after_an_early_response_to_a_plain_request_comes_a_second_later() {
+    let served = Served::new();
+    let mut client = served.client().await;
+    client.request("HEAD", "/large", 0, &[]).await;
+    assert!(client.response_frame().await.0.has(flag::END_STREAM));
+    let answered = tokio::time::Instant::now();
+    assert_eq!(client.response_frame().await.0.kind, kind::WINDOW_UPDATE);
+    let (head, reason) = client.response_frame().await;
+    assert_eq!((head.kind, reason), (kind::RST_STREAM, vec![0; 4]));
+    assert_eq!(answered.elapsed().as_secs(), 1);
+}
+
 #[tokio::test]
 async fn a_response_to_head_has_a_length_and_no_body() {
     let served = Served::new();

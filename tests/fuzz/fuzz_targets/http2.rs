@@ -10,8 +10,14 @@ use detcd_wire::frame::PREFACE;
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut connection = Connection::default();
     for (second, mut words) in [&PREFACE[..]].into_iter().chain(data.chunks(100)).enumerate() {
+        let now = Duration::from_secs(second as u64);
         loop {
-            match connection.receive(Duration::from_secs(second as u64), &mut words) {
+            match connection.receive(now, &mut words) {
+                // Every other stream gets its whole response before its body.
+                Ok(Some(Event::Begun { stream, .. })) if stream % 4 == 3 => {
+                    connection.allow_lingering(stream);
+                    connection.head(stream, 404, &[], true);
+                }
                 Ok(Some(Event::Begun { stream, .. })) => {
                     connection.head(stream, 200, &[], false);
                     connection.body(stream, vec![0; 20_000].into());
@@ -28,6 +34,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             }
         }
         connection.send(|_| {});
+        assert!(connection.reset_lingering(now).is_none_or(|next| next > now));
         assert!(connection.held_bytes() < 1 << 30);
     }
 });

@@ -4,6 +4,7 @@
 //! It implements RFC 9113 except for what a gRPC server does not need: there is no server push, and stream priorities
 //! are ignored.
 
+mod lingering;
 mod receiving;
 mod sending;
 #[cfg(test)]
@@ -86,6 +87,8 @@ struct Stream {
     rest: AfterBody,
     /// Whether the stream is in the connection's send queue.
     is_queued: bool,
+    /// Whether it lingers if its response ends before its request.
+    may_linger: bool,
     opened_at: Duration,
 }
 
@@ -104,6 +107,8 @@ pub struct Connection {
     last: u32,
     /// Recently closed streams, each with whether the server closed it while the client could still be sending.
     ended: VecDeque<(u32, bool)>,
+    /// The lingering streams, each with the time of its reset. That is `None` right after the response or new input.
+    lingering: BTreeMap<u32, Option<Duration>>,
     receive_window: i64,
     taken: u32,
     send_window: i64,
@@ -172,6 +177,7 @@ impl Connection {
             streams: BTreeMap::new(),
             last: 0,
             ended: VecDeque::new(),
+            lingering: BTreeMap::new(),
             receive_window: CONNECTION_WINDOW_BYTES.into(),
             taken: 0,
             send_window: INITIAL_WINDOW_BYTES.into(),
@@ -285,6 +291,7 @@ impl Connection {
         if self.remove(stream).is_some() {
             self.remember_closed(stream, true);
         }
+        self.stop_lingering(stream);
         frame::write(self.out.buffer(), kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
@@ -307,12 +314,15 @@ impl Connection {
 
     /// Closes a stream whose response is complete.
     fn finish(&mut self, number: u32) {
-        if let Some(stream) = self.remove(number) {
-            self.remember_closed(number, !stream.is_request_complete);
-            if !stream.is_request_complete {
-                // Ask the client to stop sending the request (RFC 9113, section 8.1).
-                frame::write(self.out.buffer(), kind::RST_STREAM, 0, number, &(Reason::NoError as u32).to_be_bytes());
-            }
+        let Some(stream) = self.remove(number) else { return };
+        if stream.is_request_complete {
+            self.remember_closed(number, false);
+        } else if stream.may_linger && self.lingering.len() < CLOSED_STREAMS_MAX {
+            self.start_lingering(number);
+        } else {
+            self.remember_closed(number, true);
+            // Ask the client to stop sending the request (RFC 9113, section 8.1).
+            self.reset(number, Reason::NoError);
         }
     }
 

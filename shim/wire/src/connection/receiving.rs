@@ -176,9 +176,8 @@ impl Connection {
     /// For a stream that is not open, returns whether the server closed it early, so that frames in flight must be
     /// ignored. Returns `None` if the stream was never opened.
     fn is_late(&self, stream: u32) -> Option<bool> {
-        (1..=self.last)
-            .contains(&stream)
-            .then(|| self.ended.iter().any(|(other, is_early)| *other == stream && *is_early))
+        let is_late = || self.lingering.contains_key(&stream) || self.ended.contains(&(stream, true));
+        (1..=self.last).contains(&stream).then(is_late)
     }
 
     /// Resets a stream because of a stream error. Too many of these are a connection error.
@@ -218,6 +217,11 @@ impl Connection {
         let is_last = head.has(flag::END_STREAM);
         self.expected = Expected::Body { stream: number, left, padding: padding_bytes, is_last };
         let Some(stream) = self.streams.get_mut(&number) else {
+            if is_last {
+                self.stop_lingering(number);
+            } else if let Some(reset_at) = self.lingering.get_mut(&number) {
+                *reset_at = None;
+            }
             return match self.is_late(number) {
                 None => Err(protocol_error("DATA on an idle stream")),
                 Some(true) => Ok(None),
@@ -330,6 +334,7 @@ impl Connection {
         if stream > self.last {
             return Err(protocol_error("RST_STREAM on an idle stream"));
         }
+        self.stop_lingering(stream);
         let Some(Stream { opened_at, .. }) = self.remove(stream) else { return Ok(None) };
         self.remember_closed(stream, false);
         if now < opened_at + Duration::from_secs(1) && !self.resets.take(now) {
@@ -464,6 +469,8 @@ impl Connection {
             return Err(protocol_error("client stream IDs must be odd"));
         }
         if number <= self.last {
+            // Only trailers can follow on a lingering stream, and they end its request.
+            self.stop_lingering(number);
             return match self.ended.iter().find(|(other, _)| *other == number) {
                 Some((_, true)) => Ok(None),
                 Some((_, false)) => Err(Failure { reason: Reason::StreamClosed, why: "HEADERS on a closed stream" }),
@@ -504,6 +511,8 @@ impl Connection {
             waiting: VecDeque::new(),
             rest: AfterBody::Unknown,
             is_queued: false,
+            // Headers that were too large do not show whether this is a gRPC call.
+            may_linger: request.is_none(),
             opened_at: now,
         };
         let is_wrong = announced.is_none() || is_last && stream.announced.is_some_and(|left| left > 0);

@@ -216,6 +216,58 @@ fn late_frames_for_a_finished_call_are_ignored() {
     assert_eq!(client.kinds(), []);
 }
 
+/// Returns a client whose request on stream 1 has got its whole response before its end.
+fn lingering_client() -> ScriptedClient {
+    let mut client = ScriptedClient::new();
+    client.send(&request(1, 0)).expect("a request");
+    client.connection.allow_lingering(1);
+    client.connection.head(1, 404, &[], true);
+    assert_eq!(client.kinds(), [(kind::HEADERS, 1), (kind::WINDOW_UPDATE, 1)]);
+    client
+}
+
+#[test]
+fn a_lingering_stream_ignores_its_body_and_is_reset_after_a_second_of_silence() {
+    let mut client = lingering_client();
+    let second = Duration::from_secs(1);
+    assert_eq!(client.connection.reset_lingering(NOW), Some(NOW + second));
+    for stream in (3..1_000).step_by(2) {
+        client.send(&request(stream, flag::END_STREAM)).expect("another request");
+        client.connection.head(stream, 200, &[], true);
+    }
+    client.send(&frame(kind::DATA, 0, 1, b"more")).expect("it is ignored");
+    let due = NOW + 2 * second;
+    assert_eq!(client.connection.reset_lingering(NOW + second), Some(due));
+    assert_eq!(client.connection.reset_lingering(due - Duration::from_millis(1)), Some(due));
+    assert_eq!(client.resets(), []);
+    assert_eq!(client.connection.reset_lingering(due), None);
+    client.send(&frame(kind::DATA, 0, 1, b"in flight")).expect("it is ignored");
+    assert_eq!(client.resets(), [(1, 0)]);
+}
+
+#[test]
+fn a_lingering_stream_that_the_client_ends_is_not_reset() {
+    let trailers = frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &block(&[("a", "b")]));
+    for end in [frame(kind::DATA, flag::END_STREAM, 1, b"{}"), frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]), trailers] {
+        let mut client = lingering_client();
+        client.send(&end).expect("it ends the request");
+        assert_eq!(client.connection.reset_lingering(NOW), None);
+        assert_eq!(client.events(), ["1 begins /s/m"]);
+        assert_eq!(client.kinds(), []);
+    }
+}
+
+#[test]
+fn only_a_bounded_number_of_streams_linger() {
+    let mut client = ScriptedClient::new();
+    for stream in (1..).step_by(2).take(CLOSED_STREAMS_MAX + 10) {
+        client.send(&request(stream, 0)).expect("a request");
+        client.connection.allow_lingering(stream);
+        client.connection.head(stream, 404, &[], true);
+    }
+    assert_eq!(client.resets().len(), 10);
+}
+
 #[test]
 fn a_draining_connection_finishes_streams_opened_before_the_client_saw_goaway() {
     let mut client = ScriptedClient::new();

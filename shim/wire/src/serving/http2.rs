@@ -176,6 +176,9 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
                 break;
             }
         }
+        if let Some(next) = self.connection.reset_lingering(self.now) {
+            self.wake_within(next - self.now);
+        }
         if self.end.is_none() && self.connection.is_drained() {
             self.end = Some(Ok(()));
         }
@@ -320,6 +323,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
 
     fn begin_plain(&mut self, number: u32, request: &Request, is_last: bool) -> (Intake, Work) {
         self.has_plain_requests = true;
+        self.connection.allow_lingering(number);
         let refused =
             |status, text| (Intake::Nothing, Work::Plain(Box::pin(std::future::ready(plain::text(status, text)))));
         let (sender, body) = channel(Arc::clone(&self.waiting_bytes));
