@@ -64,6 +64,13 @@ impl Operator {
             self.start(machine, if restored.contains(&machine) { unit } else { unit.joining() });
             self.pause(SECOND / 2).await;
         }
+        if !is_on_all && self.makes(Mistake::InterruptedStep) {
+            // The empty members may know the cluster by now, and be a quorum. They must wait for its data.
+            self.pause(SECOND).await;
+            let unit = self.power_off(restored[0]);
+            sleep(5 * SECOND).await;
+            self.start(restored[0], unit);
+        }
         if mistaken.is_some() {
             self.learn_ids().await?;
             self.replace_marked().await?;
