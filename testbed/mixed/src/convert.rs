@@ -130,7 +130,8 @@ convert_variants!(previous -> today, DiskAction:
     Remove { file }, Sync { file }, SyncDir { dir });
 convert_variants!(previous -> today, HaltReason:
     Disk { what, error }, Damaged { file, offset, what }, Foreign { what }, Bootstrapped { by }, Displaced { by },
-    Unknown { index }, TooOld { what }, Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what });
+    Unknown { index }, TooOld { what }, Removed, Inconsistent { revision, is_outvoted }, LostAcknowledged { what },
+    Diverged { by });
 
 // Notes and status.
 convert_variants!(previous -> today, Note:
