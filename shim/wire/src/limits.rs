@@ -18,6 +18,8 @@ pub const FIELDS_FRAMES_MAX: u32 = 64;
 /// How long a client may stall: before sending the connection preface, in the middle of a header block or frame, or
 /// (when memory is short, or the service does not wait for slow readers) without reading its responses.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an unfinished plain HTTP/2 request may be silent after its response has ended, before its stream is reset.
+pub(crate) const LINGERING_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The size of a connection's write buffer. When it is full, the server stops reading from the client and pauses its
 /// calls.
 pub const UNSENT_BYTES_MAX: usize = 256 << 10;

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use super::Connection;
 use crate::frame::{self, Reason, kind};
+use crate::limits::LINGERING_SILENCE_MAX;
 
-/// How long a stream lingers without input.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The window that a lingering stream gets, so that its client can finish. curl 7.88 spins forever if the reset finds
 /// it blocked by flow control.
 const WINDOW_BYTES: u32 = 1 << 30;
@@ -29,7 +28,7 @@ impl Connection {
     pub fn reset_lingering(&mut self, now: Duration) -> Option<Duration> {
         let mut due = Vec::new();
         for (number, reset_at) in &mut self.lingering {
-            if *reset_at.get_or_insert(now + SILENCE_MAX) <= now {
+            if *reset_at.get_or_insert(now + LINGERING_SILENCE_MAX) <= now {
                 due.push(*number);
             }
         }
