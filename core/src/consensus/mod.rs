@@ -309,12 +309,8 @@ impl Consensus {
         Some((LogIndex(progress.matched), progress.recent_active))
     }
 
-    /// Returns the best target for a leadership transfer: the recently active other voter with the highest match index.
-    pub(crate) fn best_successor(&self) -> Option<NodeId> {
-        self.best_successor_among(|_| true)
-    }
-
-    /// Like [`Consensus::best_successor`], among the voters for which `is_eligible` holds.
+    /// Returns the best target for a leadership transfer: of the other voters that are eligible and recently active,
+    /// the one with the highest match index.
     pub(crate) fn best_successor_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let conf = &self.applied().conf_state;
         let peers = conf.voters.iter().filter(|id| **id != self.node && is_eligible(**id));

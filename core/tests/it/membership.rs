@@ -112,6 +112,39 @@ fn a_leader_whose_removal_only_one_peer_reports_lets_another_member_lead() {
 }
 
 #[test]
+fn members_that_have_heard_of_their_removal_pass_the_leadership_to_one_that_stays() {
+    let (mut cluster, leader) = settled(5, |_| {});
+    cluster.sync_ms = 1;
+    // Among equals, the lowest ID is the best successor.
+    let others: Vec<usize> = (0..5).filter(|at| *at != leader).collect();
+    let (leaving, staying) = others.split_at(2);
+    let before = cluster.node(leader).status().term.0;
+    for at in [leader, leaving[0], leaving[1]] {
+        cluster.input(at, Input::Removed { by: id(staying[1]) });
+    }
+    cluster.run_ms(900);
+    assert!(staying.iter().any(|at| cluster.node(*at).status().role == Role::Leader));
+    let terms = cluster.node(staying[0]).status().term.0 - before;
+    assert!(terms <= 7, "{terms} terms");
+}
+
+#[test]
+fn two_members_that_have_heard_of_their_removal_pause_between_leadership_transfers() {
+    let (mut cluster, leader) = settled(3, |_| {});
+    cluster.sync_ms = 1;
+    let follower = (leader + 1) % 3;
+    let reporter = (leader + 2) % 3;
+    cluster.kill(reporter);
+    let before = cluster.node(leader).status().term.0;
+    for at in [leader, follower] {
+        cluster.input(at, Input::Removed { by: id(reporter) });
+    }
+    cluster.run_ms(4_500);
+    let terms = cluster.node(leader).status().term.0 - before;
+    assert!((1..=8).contains(&terms), "{terms} terms");
+}
+
+#[test]
 fn a_member_that_was_removed_while_it_was_down_learns_of_it_and_stays_removed() {
     let (mut cluster, leader) = settled(3, |_| {});
     let gone = (leader + 1) % 3;

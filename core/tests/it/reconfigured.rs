@@ -380,6 +380,16 @@ fn a_leadership_transfer_to_a_dead_member_blocks_writes_for_one_election_timeout
 }
 
 #[test]
+fn a_leader_whose_transfers_fail_takes_writes_while_its_removal_is_pending() {
+    let (mut cluster, leader) = healthy(3);
+    cluster.filter(|kind| usize::from(kind != "timeout-now"));
+    let removing = cluster.call(leader, removal(leader));
+    cluster.run_ms(100);
+    put(&mut cluster, leader, "between two transfers");
+    assert!(!cluster.answers.contains_key(&removing));
+}
+
+#[test]
 fn a_forwarded_removal_of_the_leader_stops_blocking_writes_once_it_has_timed_out() {
     let (mut cluster, leader) = healthy(3);
     cluster.filter(|kind| usize::from(kind != "timeout-now"));

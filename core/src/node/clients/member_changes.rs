@@ -62,9 +62,7 @@ impl Clients {
         let is_alone = log.consensus.applied().conf_state.is_alone();
         if change.action == MemberAction::Remove && change.node_id == ctx.config.node_id && !is_alone {
             // The successor removes this member, because it can still tell the others that the removal is committed.
-            if let Some(successor) = log.best_successor() {
-                log.consensus.transfer_leadership(successor);
-            }
+            log.transfer_to_next_successor(ctx);
             return Err(ProposeError::Later);
         }
         log.try_change(data)

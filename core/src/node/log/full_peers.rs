@@ -71,13 +71,13 @@ impl Log {
         self.count_full_voters(ctx, peers);
     }
 
-    /// Returns the target for a leadership transfer: preferably a voter that has all committed entries and has not
-    /// reported a full disk. A full one would transfer leadership again, possibly back to this member.
-    pub(crate) fn best_successor(&self) -> Option<NodeId> {
+    /// Returns the target for a leadership transfer: preferably an eligible voter that has all committed entries and
+    /// has not reported a full disk. A full one would transfer leadership again, possibly back to this member.
+    pub(super) fn best_successor_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let commit = self.consensus.commit();
         let is_current = |id: NodeId| self.consensus.matched(id).is_some_and(|(matched, _)| matched >= commit);
-        let is_preferred = |id| is_current(id) && !self.full_peers.reported_at.contains_key(&id);
-        self.consensus.best_successor_among(is_preferred).or_else(|| self.consensus.best_successor())
+        let is_preferred = |id| is_eligible(id) && is_current(id) && !self.full_peers.reported_at.contains_key(&id);
+        self.consensus.best_successor_among(is_preferred).or_else(|| self.consensus.best_successor_among(&is_eligible))
     }
 
     /// Returns whether the other voters that have not reported a full disk are a quorum.

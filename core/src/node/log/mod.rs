@@ -5,6 +5,7 @@
 pub(crate) mod admission;
 pub(crate) mod disk_space;
 pub(crate) mod full_peers;
+mod successors;
 pub(crate) mod writes;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::admission::{Delay, InFlight};
 use crate::node::log::full_peers::FullPeers;
+use crate::node::log::successors::Successors;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
 use crate::state_machine::{Command, StoreView};
@@ -79,6 +81,7 @@ pub(crate) struct Log {
     lacked_space: bool,
     /// When this member last started a leadership transfer because its disk was stalled or full.
     transferred_at: Option<Instant>,
+    successors: Successors,
     pub(crate) in_flight: InFlight,
     pub(crate) full_peers: FullPeers,
 }
@@ -102,6 +105,7 @@ impl Log {
             snapshot_refused_at: None,
             lacked_space: false,
             transferred_at: None,
+            successors: Successors::default(),
             in_flight: InFlight::default(),
             full_peers: FullPeers::default(),
         }
@@ -288,7 +292,7 @@ impl Log {
         let tried_lately = self.transferred_at.is_some_and(|at| ctx.now - at < 2 * timeout);
         if (stalled && !tried_lately || self.should_transfer_for_disk_space(ctx))
             && self.consensus.is_leader()
-            && let Some(successor) = self.best_successor()
+            && let Some(successor) = self.best_successor_among(|_| true)
         {
             self.consensus.transfer_leadership(successor);
             self.transferred_at = Some(ctx.now);

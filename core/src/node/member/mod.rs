@@ -207,7 +207,7 @@ impl Member {
                 self.store.plan_repacking(&self.ctx, memory, self.maintenance.memory.is_scarce);
             }
             Input::ActiveKey(key) => self.change_key(key, out),
-            Input::HandOn => self.transfer_to_successor(),
+            Input::HandOn => self.log.transfer_to_best_successor(&self.ctx),
             Input::Stop => self.begin_stop(out),
         }
         if let Some(exit) = self.exit.take() {

@@ -85,8 +85,8 @@ impl Member {
     /// If this member leads although a peer has reported its removal, transfers leadership. It accepts no proposals, so
     /// its followers would wait forever if they have not applied that removal, as after a disk rollback.
     pub(super) fn transfer_if_leaving(&mut self) {
-        if self.leaving.is_some() && !self.log.consensus.is_transferring_leadership() {
-            self.transfer_to_successor();
+        if self.leaving.is_some() {
+            self.log.transfer_to_next_successor(&self.ctx);
         }
     }
 

@@ -22,13 +22,6 @@ pub(super) struct Stopping {
 }
 
 impl Member {
-    /// If this member is the leader, transfers leadership to its best successor.
-    pub(super) fn transfer_to_successor(&mut self) {
-        if let Some(successor) = self.log.best_successor().filter(|_| self.log.consensus.is_leader()) {
-            self.log.consensus.transfer_leadership(successor);
-        }
-    }
-
     /// Starts a graceful shutdown: rejects new calls, ends watches, and transfers leadership.
     pub(super) fn begin_stop(&mut self, out: &mut Outputs) {
         if self.stopping.is_some() {
@@ -37,7 +30,7 @@ impl Member {
         out.notes.push(Note::Phase(Phase::Stopping));
         self.store.watches.stop(out);
         self.snapshots.checkpoint_abandon(&mut self.log, out);
-        self.transfer_to_successor();
+        self.log.transfer_to_best_successor(&self.ctx);
         let successor_until = self.ctx.now + self.ctx.config.election_timeout;
         let answers_until = successor_until + self.ctx.config.election_timeout;
         let logged = self.log.consensus.last();
@@ -49,8 +42,8 @@ impl Member {
     /// successor: raft-rs marks all peers as inactive at each quorum check, until their next response.
     pub(super) fn retry_shutdown_transfer(&mut self) {
         let has_time = self.stopping.as_ref().is_some_and(|stopping| self.ctx.now < stopping.successor_until);
-        if has_time && !self.log.consensus.is_transferring_leadership() {
-            self.transfer_to_successor();
+        if has_time {
+            self.log.transfer_to_next_successor(&self.ctx);
         }
     }
 
