@@ -81,7 +81,9 @@ impl Store {
         if batch.cost_bytes > ctx.config.apply_step_bytes && batch.last.is_some() || ctx.budget.is_spent(Scan::Apply) {
             return false;
         }
-        let changes_voters = entry.kind == EntryKind::ConfChange || command.binds_directories();
+        // A sole member that binds itself commits that again after any restart, so reads need not wait for an fsync.
+        let binds_peers = command.binds_directories() && self.state.as_view().members().count() > 1;
+        let changes_voters = entry.kind == EntryKind::ConfChange || binds_peers;
         if changes_voters && !log.ensure_commit_durable(ctx, entry.index) {
             return false;
         }

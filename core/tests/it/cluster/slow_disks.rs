@@ -67,6 +67,17 @@ fn reads_and_renewals_do_not_wait_for_what_is_being_written() {
 }
 
 #[test]
+fn reads_do_not_wait_while_a_new_sole_member_raises_its_cluster_version() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.run_ms(1);
+    assert!(!cluster.node(0).view().binds());
+    cluster.sync_ms = SYNC_MS;
+    let slowest_ms = slowest_ms(&mut cluster, 80, 100, |_| get("k"));
+    assert!(cluster.node(0).view().binds());
+    assert!(slowest_ms < 10, "{slowest_ms}");
+}
+
+#[test]
 fn members_that_begin_on_slow_disks_elect_a_leader_in_time() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(3, |config| config.seed = seed);
