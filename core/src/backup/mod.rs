@@ -43,6 +43,8 @@ pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, resto
 pub use self::source::{Source, is_unused_database, members_of_backup, term_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member, write_member_after};
+#[doc(hidden)]
+pub use crate::state_machine::fork::{DifferingKey, Fork, KeyState};
 
 /// All buckets except `key`: each one's name, and its keys and values in key order.
 type Small = Vec<(&'static str, Vec<(Vec<u8>, Vec<u8>)>)>;

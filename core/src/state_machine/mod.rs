@@ -9,6 +9,7 @@ mod command;
 pub(crate) mod compression;
 mod events;
 pub(crate) mod footprint;
+pub(crate) mod fork;
 pub(crate) mod hash;
 pub(crate) mod history;
 mod index;

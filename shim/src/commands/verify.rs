@@ -2,6 +2,7 @@
 //! is damaged. `archive` does the same for an archive.
 
 mod archive;
+mod comparison;
 mod report;
 
 use std::path::{Path, PathBuf};
@@ -38,7 +39,11 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     if args.save.is_none() && args.point != PointInTime::default() {
         return Err("--revision, --time, --bump-revision and --mark-compacted require --save".into());
     }
-    if let Some(location) = Location::of_source(&args.dir)? {
+    let archive = Location::of_source(&args.dir)?;
+    if args.compare.is_some() && (archive.is_some() || !args.other_dirs.is_empty()) {
+        return Err("--compare: applies to one data directory".into());
+    }
+    if let Some(location) = archive {
         return archive::verify(args, &location, &args.keys.keyring()?);
     } else if args.lists_only {
         return Err(format!("--list: there is no archive at {}", args.dir.display()));
@@ -67,6 +72,8 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     }
     selection.check_history()?;
     let (Selected { dir, source, contents: (at, examined) }, incomplete) = selection.finish();
+    let view = examined.found.newest.as_ref().map(|newest| &newest.view);
+    let fork = args.compare.as_ref().map(|other| comparison::compare(view, other, &keyring)).transpose()?;
     let (saved, warnings) = match (&args.save, &examined.found.newest) {
         (Some(file), Some(newest)) => {
             let (revision, warnings) = save_state(file, &examined.found, newest, args.point)?;
@@ -76,7 +83,8 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
     };
     let incomplete = incomplete.filter(|_| revision.is_none() && (saved.is_some() || !is_alone));
     let warning = incomplete.into_iter().chain(warnings).reduce(|all, next| format!("{all}; {next}"));
-    reports[at] = format(Report { saved, is_newest: true, warning: warning.clone(), ..Report::new(&dir, &examined) });
+    let report = Report::new(&dir, &examined);
+    reports[at] = format(Report { saved, is_newest: true, warning: warning.clone(), fork, ..report });
     if !args.as_json {
         let newest = format!("{}, whose last entry has {}", dir.display(), position(source.last));
         reports.extend((!is_alone).then(|| line("newest", newest)));

@@ -82,6 +82,8 @@ pub struct Verify {
     pub wal_dir: Option<PathBuf>,
     /// The file in which to save a backup of the newest recoverable state.
     pub save: Option<PathBuf>,
+    /// The backup or data directory whose keys and history to compare with those of `dir`.
+    pub compare: Option<PathBuf>,
     /// Which state to save.
     pub point: PointInTime,
     /// Whether to list an archive without reading its objects.

@@ -82,6 +82,8 @@ pub(super) const SUBCOMMANDS: [Subcommand; 9] = [
     Write a backup of the newest recoverable state to this file, even if the data directory is damaged.
   --revision '', --time '', --bump-revision '0', --mark-compacted 'false'
     Which state to save, and with which revision. They work as for detcd restore.
+  --compare ''
+    Print the revision at which the history parts from that of this backup or data directory, and the keys that differ.
   --list 'false'
     Only list the revisions of an archive, without reading its objects.
   --wal-dir ''

@@ -182,6 +182,7 @@ fn verify(arguments: impl Iterator<Item = String>) -> Result<Command, FlagsError
         match given.name {
             "save" => args.save = Some(given.text("save", "Path of the backup file to write")?.into()),
             "wal-dir" => args.wal_dir = Some(given.text("wal-dir", "Path to the member's WAL directory")?.into()),
+            "compare" => args.compare = Some(given.text("compare", "Path to a backup or a data directory")?.into()),
             "list" => args.lists_only = given.switch("list")?,
             "write-out" | "w" => args.as_json = given.is_json()?,
             _ => return Ok(given.keys(&mut args.keys)? || given.point(&mut args.point)?),

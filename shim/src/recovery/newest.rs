@@ -65,8 +65,8 @@ impl<T> Selection<T> {
         match self.all.iter().find(|(_, other)| newest.source.lacks_history_of(other)) {
             None => Ok(()),
             Some((other, _)) => Err(format!(
-                "{} and {} have different histories, so neither is the newest; run `detcd verify` on each alone, \
-                 and use only the one whose data you want to keep",
+                "{0} and {1} have different histories, so neither is the newest; see what differs with \
+                 `detcd verify {0} --compare {1}`, and use only the one whose data you want to keep",
                 newest.dir.display(),
                 other.display()
             )),

@@ -4,6 +4,7 @@ mod alarms;
 mod commands;
 mod compaction;
 mod costs;
+mod forks;
 mod kv;
 mod leases;
 mod members;

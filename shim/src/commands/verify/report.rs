@@ -5,11 +5,12 @@ use std::path::Path;
 
 use detcd_core::StoreView;
 use detcd_core::api::{ReadRequest, Response, read};
-use detcd_core::backup::{Inspected, Newest};
+use detcd_core::backup::{Fork, Inspected, Newest};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::types::{NodeId, Revision};
 use serde_json::{Value, json};
 
+use super::comparison;
 use crate::recovery::examined::{Examined, Problem};
 
 /// The findings of `detcd verify`.
@@ -29,6 +30,8 @@ pub struct Report<'a> {
     pub is_newest: bool,
     /// Why it may still lack acknowledged writes.
     pub warning: Option<String>,
+    /// The result of `--compare`.
+    pub fork: Option<Fork>,
 }
 
 /// Formats a line of the text report.
@@ -60,7 +63,16 @@ fn listed(things: impl IntoIterator<Item = String>) -> String {
 impl<'a> Report<'a> {
     /// Creates the report on a directory of which no backup was saved.
     pub(crate) fn new(dir: &'a Path, Examined { found, problem, doubt }: &'a Examined) -> Report<'a> {
-        Report { dir, found, problem: problem.clone(), doubt: *doubt, saved: None, is_newest: false, warning: None }
+        Report {
+            dir,
+            found,
+            problem: problem.clone(),
+            doubt: *doubt,
+            saved: None,
+            is_newest: false,
+            warning: None,
+            fork: None,
+        }
     }
 
     /// Returns the ID of the directory's member, if it is known, and its entry in the member list.
@@ -125,6 +137,7 @@ impl<'a> Report<'a> {
             line("hash", format!("{hash} (HashKV) at revision {revision}"));
         }
         self.verdict(&mut line);
+        text.extend(self.fork.as_ref().map(comparison::lines));
         text
     }
 
@@ -213,6 +226,7 @@ impl<'a> Report<'a> {
             "log": log.collect::<Vec<_>>(), "checkpoints": checkpoints.collect::<Vec<_>>(), "state": state,
             "saved": self.saved.map(|(file, _)| file), "directory": self.dir.display().to_string(),
             "newest": self.is_newest, "warning": self.warning, "incomplete": self.doubt,
+            "comparison": self.fork.as_ref().map(comparison::json),
         })
     }
 }
