@@ -161,6 +161,9 @@ pub struct NodeStatus {
     pub encryption: EncryptionStatus,
     /// Whether the member counts towards the quorum.
     pub standing: Standing,
+    /// A member whose history a quorum has contradicted, and that has not been removed or replaced since. It may have
+    /// the only copy of acknowledged writes.
+    pub diverged_peer: Option<NodeId>,
 }
 
 impl NodeStatus {
@@ -184,6 +187,7 @@ impl NodeStatus {
             is_disk_full: false,
             encryption: EncryptionStatus::default(),
             standing: Standing::default(),
+            diverged_peer: None,
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::node::clients::deferred::ReadBarrier;
 use crate::node::directory_id::DirectoryId;
 use crate::node::directory_owner;
 use crate::node::member::MemberStart;
+use crate::node::member::diverged_peers::DivergedPeers;
 use crate::node::member::older_versions::AbstentionMarker;
 use crate::node::member::rekeying::{Rekeying, check_hold};
 use crate::node::read_ahead::ReadAhead;
@@ -260,6 +261,7 @@ impl Opening {
             checkpointed: opening.checkpointed,
             directory: opening.directory_id.number(),
             abstention_marker: AbstentionMarker::find(&self.reading.listing),
+            diverged_peers: DivergedPeers::find(&self.reading.listing),
             is_directory_published: opening.directory_id.is_known(),
             read_barrier: opening.read_barrier,
             is_founding: opening.is_founding,

@@ -119,6 +119,22 @@ pub struct Hello {
     /// Sent only to peers whose frames have a history.
     #[prost(message, optional, tag = "9")]
     pub conflict: Option<Conflict>,
+    /// A hint, which older versions ignore.
+    #[prost(message, optional, tag = "14")]
+    pub diverged_peer: Option<DivergedPeer>,
+}
+
+/// A quorum has contradicted the history of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct DivergedPeer {
+    #[prost(fixed64, tag = "1")]
+    pub member: u64,
+    /// An index at which its history was not the cluster's.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// This is the reply to such a report: the member has since been removed, or has the cluster's history.
+    #[prost(bool, tag = "3")]
+    pub is_over: bool,
 }
 
 /// Requests a member's `HashKV` hash up to a revision. Since cluster version 3.

@@ -178,6 +178,86 @@ fn a_conflict_ends_when_the_member_gets_a_disk_without_it() {
     cluster.open(2);
     cluster.run_ms(5_000);
     assert!(has(&mut cluster, 2, "later 0"));
+    expect_no_report(&cluster, &[0, 1, 2]);
+}
+
+/// Returns a cluster whose member 2 has halted with another history.
+fn with_a_diverged_member() -> Cluster {
+    let mut cluster = with_a_newer_disk(|_| {}, 0);
+    write(&mut cluster, "later", 1);
+    expect_no_report(&cluster, &[0, 1]);
+    cluster.track_durability();
+    cluster.open(2);
+    cluster.run_ms(1_000);
+    assert!(has_diverged(&cluster, 2));
+    cluster.kill(2);
+    cluster
+}
+
+fn is_report(file: &str) -> bool {
+    file.starts_with("member/wal/diverged-peer-")
+}
+
+fn expect_report(cluster: &Cluster, members: &[usize]) {
+    for at in members {
+        assert_eq!(cluster.node(*at).status().diverged_peer, Some(id(2)), "member {at}");
+    }
+}
+
+fn expect_no_report(cluster: &Cluster, members: &[usize]) {
+    for at in members {
+        assert_eq!(cluster.node(*at).status().diverged_peer, None, "member {at}");
+        assert!(!cluster.disks[*at].keys().any(|file| is_report(file)), "member {at}");
+    }
+}
+
+/// docs/reference/recovery.md, "Members whose data differs".
+#[test]
+fn the_survivors_report_a_diverged_member_across_power_losses_until_it_is_removed() {
+    let mut cluster = with_a_diverged_member();
+    expect_report(&cluster, &[0, 1]);
+    for at in [0, 1] {
+        cluster.lose_power(at, |_| false);
+    }
+    for at in [0, 1] {
+        cluster.open(at);
+        cluster.run_ms(3_000);
+        expect_report(&cluster, &[at]);
+    }
+    write(&mut cluster, "on", 3);
+    cluster.run_ms(60_000);
+    expect_report(&cluster, &[0, 1]);
+    crate::membership::remove(&mut cluster, 0, 2).expect("two members remain");
+    cluster.run_ms(2_000);
+    expect_no_report(&cluster, &[0, 1]);
+}
+
+#[test]
+fn a_report_on_one_disk_reaches_the_other_survivor_whichever_leads() {
+    for forgetful in [0, 1] {
+        let mut cluster = with_a_diverged_member();
+        (0..2).for_each(|at| cluster.kill(at));
+        cluster.disks[forgetful].retain(|file, _| !is_report(file));
+        cluster.track_durability();
+        (0..2).for_each(|at| cluster.open(at));
+        cluster.leader();
+        cluster.run_ms(2_000);
+        expect_report(&cluster, &[0, 1]);
+    }
+}
+
+#[test]
+fn a_survivor_with_a_full_disk_reports_at_once_and_saves_that_later() {
+    let mut cluster = with_a_newer_disk(|_| {}, 0);
+    write(&mut cluster, "later", 1);
+    let follower = 1 - cluster.leader();
+    cluster.full[follower] = true;
+    cluster.open(2);
+    cluster.run_ms(3_000);
+    expect_report(&cluster, &[0, 1]);
+    cluster.full[follower] = false;
+    cluster.run_ms(2_000);
+    assert!(cluster.disks[follower].keys().any(|file| is_report(file)));
 }
 
 #[test]

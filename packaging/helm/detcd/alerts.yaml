@@ -62,7 +62,7 @@ groups:
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: A peer of {{ $labels.instance }} has a different history. Stop the members on the wrong side.
+      summary: A peer of {{ $labels.instance }} has a different history. Keep all data directories, and read the log.
   - alert: detcdComparisonIncomplete
     expr: >-
       sum by (namespace, job, check) (increase(detcd_server_comparisons_total{result="incomplete"}[1h])) > 0

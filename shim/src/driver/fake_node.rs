@@ -38,6 +38,7 @@ fn status(leader: u64) -> NodeStatus {
         readiness: Readiness::Ready,
         is_disk_full: false,
         standing: Default::default(),
+        diverged_peer: None,
         encryption: Default::default(),
     }
 }

@@ -43,6 +43,7 @@ pub use self::traces::TraceMetrics;
 
 use crate::config::Config;
 use crate::driver::calls::Calls;
+use crate::driver::member_status::split_brain;
 use crate::os::fs::fs;
 use crate::version;
 
@@ -279,6 +280,7 @@ impl Metrics {
         let (size, _) = view.logical_bytes();
         let gauges = &self.gauges;
         let has_met = calls.published().meetings.is_recent(calls.host().now());
+        let has_two_histories = has_met || status.diverged_peer.is_some() || split_brain(&status, &view).is_some();
         for (gauge, value) in [
             (&gauges.has_leader, i64::from(leader != NodeId(0))),
             (&gauges.is_leader, i64::from(role == Role::Leader)),
@@ -300,10 +302,7 @@ impl Metrics {
             (&gauges.keys, number(view.key_count())),
             (&gauges.leases, number(view.lease_count())),
             (&gauges.is_disk_full, i64::from(status.is_disk_full)),
-            (
-                &gauges.has_two_histories,
-                i64::from(has_met || crate::driver::member_status::split_brain(&status, &view).is_some()),
-            ),
+            (&gauges.has_two_histories, i64::from(has_two_histories)),
             (&gauges.files_used, fs().read_dir(DESCRIPTORS_DIR.as_ref()).map_or(0, |files| number(files.len() as u64))),
             (&gauges.files_max, number(calls.host().files_max() as u64)),
         ] {

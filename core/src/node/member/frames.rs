@@ -41,6 +41,7 @@ impl Member {
                 self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
             }
             Body::Hello(pb::Hello { cluster_version: version @ 1.., .. }) => self.halt_if_too_old(version),
+            Body::Hello(pb::Hello { diverged_peer: Some(it), .. }) => self.on_diverged_peer_reported(from, it, out),
             Body::Hello(hello) => {
                 if hello.differs {
                     self.maintenance.comparison.wanted_by = Some(from);

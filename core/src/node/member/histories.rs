@@ -16,7 +16,8 @@
 //! leader completeness (Raft thesis, section 3.6.1) the peer's entry belongs to another history. A stale leader steps
 //! down as usual, at its quorum check or when it hears from its successor.
 //!
-//! Conflicts are not persisted, because the next frames prove them again. The driver persists a halt.
+//! Conflicts are not persisted, because the next frames prove them again. The driver persists a halt, and the
+//! quorum remembers whom it has contradicted (`diverged_peers.rs`).
 
 use std::collections::BTreeMap;
 
@@ -73,6 +74,11 @@ struct Challenge {
 impl Histories {
     pub(super) fn conflicts_with(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|known| known.conflict.is_some())
+    }
+
+    /// Returns whether `peer` has had this member's state at `index` or later.
+    pub(super) fn has_agreed(&self, peer: NodeId, index: LogIndex) -> bool {
+        self.peers.get(&peer).is_some_and(|known| known.agreed >= index && known.conflict.is_none())
     }
 
     /// Drops what is known of a peer that has turned out to be another incarnation's, or to have no history.
@@ -227,6 +233,9 @@ impl Member {
         for peer in open {
             let confirmed_by = if leads { self.challenge(peer, out) } else { Vec::new() };
             if let Some(point) = self.histories.of(peer).conflict {
+                if !confirmed_by.is_empty() {
+                    self.record_diverged_peer(peer, self.store.applied(), out);
+                }
                 let is_in_minority = self.histories.is_in_minority;
                 self.send_conflict(peer, pb::Conflict { point, confirmed_by, is_in_minority, is_denied: false }, out);
             }

@@ -4,6 +4,7 @@ mod admit;
 mod apply;
 mod authorization;
 mod dispatch;
+pub(super) mod diverged_peers;
 mod frames;
 mod hashes;
 mod histories;
@@ -34,6 +35,7 @@ use crate::node::clients::deferred::{DeferredQueue, ReadBarrier};
 use crate::node::context::{NodeContext, initial_sequence};
 use crate::node::log::Log;
 use crate::node::maintenance::Maintenance;
+use crate::node::member::diverged_peers::DivergedPeers;
 use crate::node::member::histories::Histories;
 use crate::node::member::leadership_transfer::LeadershipTransfer;
 use crate::node::member::older_versions::AbstentionMarker;
@@ -64,6 +66,7 @@ pub(super) struct MemberStart {
     /// The ID of the data directory.
     pub(super) directory: u64,
     pub(super) abstention_marker: AbstentionMarker,
+    pub(super) diverged_peers: DivergedPeers,
     /// Whether the directory ID was found in the member's own log or state.
     pub(super) is_directory_published: bool,
     /// How far the member must apply the log before it serves reads.
@@ -95,6 +98,7 @@ pub(super) struct Member {
     pub(super) maintenance: Maintenance,
     peers: Peers,
     histories: Histories,
+    diverged_peers: DivergedPeers,
     transfers: Vec<LeadershipTransfer>,
     /// The pending requests to finalize an upgrade, with their timeouts.
     finalizing: Vec<(CallId, Instant)>,
@@ -146,6 +150,7 @@ impl Member {
             },
             peers: Peers::default(),
             histories: Histories::default(),
+            diverged_peers: start.diverged_peers,
             transfers: Vec::new(),
             finalizing: Vec::new(),
             rekeying: start.rekeying,
@@ -315,6 +320,7 @@ impl Member {
                     self.rekeying.succeeded(op);
                 }
                 if !self.abstention_disk_done(op, result)
+                    && !self.diverged_peer_disk_done(op, result)
                     && let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out)
                 {
                     self.halt(reason);

@@ -34,6 +34,7 @@ impl Member {
             is_disk_full: self.log.is_disk_full(),
             encryption: self.rekeying.status(),
             standing: self.standing(),
+            diverged_peer: self.diverged_peers.first(),
         }
     }
 

@@ -197,6 +197,7 @@ impl Member {
         if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
             self.store.send_state_digest(&self.ctx, &self.log, None, out);
             self.count_digest_comparison(out);
+            self.advance_diverged_peers(out);
         }
         self.resolve_conflicts(out);
         self.resume_after_cluster_version(out);

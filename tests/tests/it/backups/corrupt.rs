@@ -1,13 +1,17 @@
 //! Tests a member whose data differs from its peers' because it was restored from a different backup.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::{block_on, launch};
 use etcd_client::{AlarmAction, AlarmType, Client};
+use serde_json::{Value, json};
 
 use super::{restore, sole};
+use crate::monitoring::metric;
+use crate::security::wait_for;
 
 /// How long the cluster may take to detect the corruption.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,6 +68,19 @@ fn a_member_with_another_backup_exits_and_the_others_take_writes() {
         let mut client = Client::connect(&cluster.endpoints()[..1], None).await.expect("it serves");
         client.put("key", "value", None).await.expect("it writes");
     });
+    for place in 0..2 {
+        wait_for("the report", || metric(&cluster, place, "detcd_server_has_two_histories", &[]) == 1.0);
+    }
+
+    cluster.terminate(0).expect("it stops");
+    for (other, revision) in [(cluster.folder().join("right"), 2), (cluster.members()[0].data_dir(), 3)] {
+        let mut verify = Command::new(launch::detcd());
+        verify.args(["verify", "-w", "json", "--compare"]).arg(other).arg(cluster.members()[2].data_dir());
+        let report: Value = serde_json::from_slice(&verify.output().expect("it runs").stdout).expect("JSON");
+        let put = |revision: i64| json!({ "revision": revision, "deleted": false });
+        let keys = [json!({ "key": "a2V5", "here": put(2), "there": put(revision) })];
+        assert_eq!(report["comparison"], json!({ "commonRevision": 1, "conflictRevision": 2, "keys": keys }));
+    }
 }
 
 #[test]
