@@ -312,7 +312,7 @@ impl fmt::Display for HaltReason {
                 let advice = if *is_outvoted {
                     "remove this member and add it again"
                 } else {
-                    "no quorum agrees on the data; run `detcd verify` on each member and compare the results"
+                    "no quorum agrees on the data; stop all members, and restore one directory or backup on all"
                 };
                 write!(f, "found data inconsistency with peers up to revision {revision}: {advice}")
             }

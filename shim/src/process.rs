@@ -7,6 +7,7 @@ use crate::bootstrap::join::JoinError;
 use crate::config::flags::FlagValues;
 use crate::config::{Config, config_file};
 use crate::driver::End;
+use crate::logging::advice::{FORCE_ADVICE, Impasse};
 use crate::member::Member;
 use crate::os::host::Host;
 use crate::os::systemd;
@@ -120,7 +121,7 @@ pub async fn run(
         return Ok(received);
     }
     // If it exited, a supervisor that is about to stop it for good could restart it first.
-    tracing::warn!("waiting for a signal; the next start adds this member again, because of --auto-join");
+    tracing::warn!("waiting for a signal; {}", Impasse::AwaitsSignal.advice());
     tokio::select! {
         biased;
         signal = next_signal() => Ok(Some(signal)),
@@ -170,7 +171,13 @@ fn exit_result(end: Result<std::convert::Infallible, End>, config: &Config) -> R
         Err(End::Halted(reason @ HaltReason::Damaged { .. })) => format!("{reason}. {}", advice_for_damage(config)),
         Err(End::Halted(HaltReason::Diverged { .. })) => JoinError::Diverged(config.data_dir.clone()).to_string(),
         Err(End::Halted(reason @ HaltReason::LostAcknowledged { .. })) => {
-            format!("{reason}. If no quorum is left, force a new cluster from the member that `detcd verify` names")
+            format!("{reason}. If no quorum is left, {FORCE_ADVICE}")
+        }
+        Err(End::Halted(reason @ HaltReason::Disk { .. })) => {
+            format!("{reason}. Start the member again once its disk works, or replace it")
+        }
+        Err(End::Halted(reason @ HaltReason::Foreign { .. })) => {
+            format!("{reason}. Check --name and --data-dir, and that this member's volume is mounted")
         }
         Err(End::Halted(reason)) => reason.to_string(),
         Err(End::NotStarted(error)) => return Err((START_FAILED, error)),

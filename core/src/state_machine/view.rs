@@ -90,7 +90,8 @@ impl StoreView {
     }
 
     /// Returns whether the cluster has one member, and has never removed one.
-    pub(crate) fn has_never_had_peers(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_never_had_peers(&self) -> bool {
         self.members().count() == 1 && self.store.members.removed().next().is_none()
     }
 

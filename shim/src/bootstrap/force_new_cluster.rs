@@ -55,6 +55,12 @@ pub enum ForceError {
         nothing was written. Start without --hold-cluster-version to accept that"
     )]
     BreaksHold,
+    /// The member's data is damaged, so it may lack acknowledged writes.
+    #[error(
+        "--force-new-cluster: {0}. Force a member that is intact, or save what is left with \
+        `detcd verify DIR... --save FILE` and restore that"
+    )]
+    Damaged(HaltReason),
     /// The member's data cannot be recovered or rewritten.
     #[error("--force-new-cluster: {0}")]
     Halted(HaltReason),
@@ -158,7 +164,10 @@ fn find_survivor(node: &NodeConfig, keys: Option<&Encryption>, dir: &Arc<DataDir
         }
     };
     let keyring = keys.map(|it| it.keyring.clone()).unwrap_or_default();
-    Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(ForceError::Halted)
+    Survivor::find(node, &keyring, &dir.listing()?, &read).map_err(|reason| match reason {
+        HaltReason::Damaged { .. } => ForceError::Damaged(reason),
+        reason => ForceError::Halted(reason),
+    })
 }
 
 /// Checks that `other` is at none of its peer URLs. A silent listener may be that member loading its data.

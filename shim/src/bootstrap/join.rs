@@ -10,12 +10,9 @@ use prost::Message;
 
 use crate::config::Config;
 use crate::disk::{DataDir, DataDirError, Marker};
+use crate::logging::advice::FORCE_ADVICE;
 use crate::os::urls::Url;
 use crate::peers::{MemberList, peer_urls};
-
-/// What an operator does after the loss of a quorum.
-pub(super) const FORCE_ADVICE: &str =
-    "stop all members, and start the one that `detcd verify DIR...` names with --force-new-cluster";
 
 /// The reason why a member cannot join or bootstrap, as one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +25,7 @@ pub enum JoinError {
     )]
     NobodyToAsk,
     /// No listed member answered.
-    #[error("--initial-cluster: cannot reach any member of the cluster to join: {0}")]
+    #[error("--initial-cluster: cannot reach any member of the cluster to join: {0}. Start one, or list one that runs")]
     NoAnswer(String),
     /// The cluster has no member with this member's peer URLs.
     #[error("--initial-advertise-peer-urls: no member has peer URLs {0}; add it first, with `etcdctl member add`")]
@@ -72,9 +69,10 @@ pub enum JoinError {
     /// A quorum has another history than the member. The value is its data directory.
     #[error(
         "this member's history differs from that of a quorum, and may have writes that the cluster lacks. Save it with \
-        `detcd verify {} --save FILE`. Then remove the member and add it again with an empty directory; or, to keep \
-        this history instead, stop the other members and start this one with --force-new-cluster",
-        .0.display()
+        `detcd verify {path} --save FILE`; --compare with a backup of the cluster shows what differs. Then remove the \
+        member and add it again with an empty directory; or, to keep this history instead, stop the other members and \
+        start this one with --force-new-cluster",
+        path = .0.display()
     )]
     Diverged(PathBuf),
     /// The member may replace itself, but its cluster cannot do that.
@@ -102,7 +100,10 @@ pub enum JoinError {
         why: String,
     },
     /// The saved member list is corrupt.
-    #[error("--data-dir: cannot read the member list saved in member/introduction: {0}")]
+    #[error(
+        "--data-dir: cannot read the member list saved in member/introduction: {0}; remove the member, and add it \
+        again with an empty directory"
+    )]
     Damaged(String),
     /// The data directory cannot be read.
     #[error(transparent)]

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::error::StartError;
 use super::initial_cluster::list;
-use super::join::{FORCE_ADVICE, JoinError, Joining};
+use super::join::{JoinError, Joining};
 use super::survey::Survey;
 use super::{directory, etcdutl, force_new_cluster, restore};
 use crate::config::{Config, ids};
@@ -18,6 +18,7 @@ use crate::disk::{DataDir, Marker, database_copy, wal_dir};
 use crate::driver::Published;
 use crate::encryption::Keys;
 use crate::logging::Repeated;
+use crate::logging::advice::FORCE_ADVICE;
 use crate::net::kubernetes::StatefulSet;
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Starting, request_addition};
@@ -143,6 +144,9 @@ impl Start {
             let error = addition.0.as_deref().filter(|_| rule == Rule::AddsItself);
             if logged.due(Some(format!("{rule:?} {peers:?} {error:?}")), host.now()).is_some() {
                 log(rule, peers.as_deref(), error);
+                if rule == Rule::OtherCluster {
+                    survey.log_other_clusters(flags.cluster);
+                }
             }
             match rule.action() {
                 Action::Resume | Action::Found => return Ok((rule, saved)),
@@ -298,19 +302,31 @@ fn log(rule: Rule, peers: Option<&str>, error: Option<&str>) {
         }
         _ => (true, "decided how to start"),
     };
-    let hint = match rule {
-        Rule::OtherCluster | Rule::ClusterExists => Some(format!(
+    let hint = hint(rule);
+    match is_usual {
+        true => tracing::info!(action, rule = rule.name(), reason, peers, hint, "{message}"),
+        false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),
+    }
+}
+
+/// Returns what ends the wait of `rule`.
+fn hint(rule: Rule) -> Option<String> {
+    Some(match rule {
+        Rule::TooFew => "start the other initial members, and check that this host reaches their peer URLs".into(),
+        Rule::PodsMissing => "start all pods of the StatefulSet, and check that they reach each other".into(),
+        Rule::NotWanted => "let this pod read its StatefulSet, and check the number of replicas".into(),
+        Rule::OtherCluster | Rule::ClusterExists => format!(
             "start or add the members of that cluster, or update their peer URLs; if no quorum has data, \
              {FORCE_ADVICE}; to found a new cluster instead, stop all members, and empty their data directories, \
              including member/unusable"
-        )),
-        Rule::NoLeader => Some(format!(
-            "if no quorum is left, {FORCE_ADVICE}; if the cluster was forced or restored, move this data away"
-        )),
-        _ => None,
-    };
-    match is_usual {
-        true => tracing::info!(action, rule = rule.name(), reason, peers, "{message}"),
-        false => tracing::warn!(action, rule = rule.name(), reason, peers, error, hint, "{message}"),
-    }
+        ),
+        Rule::AddsItself => "give all members --auto-join, and start or remove those that are down".into(),
+        Rule::NotListed => "add this member with `etcdctl member add`".into(),
+        Rule::NoList => "start the other members, or list one that runs in --initial-cluster".into(),
+        Rule::NoLeader => format!(
+            "start the other members; if no quorum is left, {FORCE_ADVICE}; if the cluster was forced or restored, \
+             move this data away"
+        ),
+        _ => return None,
+    })
 }

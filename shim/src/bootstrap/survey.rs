@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use detcd_core::scaling::Size;
 use detcd_core::start::Answer;
+use detcd_core::types::{ClusterId, NodeId};
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::initial_cluster::same_urls;
 use super::start::Start;
 use crate::os::urls::Url;
-use crate::peers::{MemberList, Starting, ask_for_members, peer_urls};
+use crate::peers::{MemberList, Starting, ask_for_members, log_cluster_mismatch, peer_urls};
 
 /// The pause between two requests to one URL.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -102,16 +103,8 @@ impl<'a> Survey<'a> {
         };
         (self.answers[peer], self.lists[peer]) = match reply {
             Ok((answer, Some(list))) => (answer, Ok(list)),
-            Ok((answer @ Answer::Empty { founds, .. }, None)) => {
-                let config = self.start.config.with_wanted_founders(&self.wanted);
-                let differs = !config.joins && founds.is_some_and(|it| it != config.members().0);
-                if differs && answer != self.answers[peer] {
-                    tracing::error!(
-                        url = %self.urls[peer],
-                        "next-step" = "give all initial members the same --initial-cluster, token and --restore-from",
-                        "request sent was ignored by remote peer due to cluster ID mismatch"
-                    );
-                }
+            Ok((answer @ Answer::Empty { member, founds }, None)) => {
+                let differs = founds.is_some_and(|theirs| self.check_cluster(peer, member, theirs, &answer));
                 let text = if differs { "is empty, but has other flags (cluster ID mismatch)" } else { "is empty" };
                 (answer, Err(text.into()))
             }
@@ -122,6 +115,27 @@ impl<'a> Survey<'a> {
             Err(error) => (self.answers[peer].after_silence(), Err(error.to_string())),
         };
         self.ask(peer, PAUSE);
+    }
+
+    /// Returns whether the empty `member` would found another cluster than this founder, and logs that if its `answer`
+    /// is new.
+    fn check_cluster(&self, peer: usize, member: NodeId, theirs: ClusterId, answer: &Answer) -> bool {
+        let config = self.start.config.with_wanted_founders(&self.wanted);
+        let (own, _) = config.members();
+        let differs = !config.joins && theirs != own;
+        if differs && *answer != self.answers[peer] {
+            log_cluster_mismatch(own, member, theirs, &self.urls[peer]);
+        }
+        differs
+    }
+
+    /// Logs each peer that has the data of a cluster other than `own`.
+    pub fn log_other_clusters(&self, own: ClusterId) {
+        for (url, answer) in self.urls.iter().zip(&self.answers) {
+            if let Some(report) = answer.report().filter(|report| report.cluster != own) {
+                log_cluster_mismatch(own, report.from, report.cluster, url);
+            }
+        }
     }
 
     /// Returns what each peer has answered, for the operator.

@@ -25,6 +25,7 @@ use crate::driver::fair_queue::QueueLimits;
 use crate::driver::inbox::Inbox;
 use crate::driver::{BEFORE_START, Driver, End, Published, hashing};
 use crate::encryption::Keys;
+use crate::logging::advice::Impasse;
 use crate::metrics::Metrics;
 use crate::observe::node::NodeObserver;
 use crate::os::environment::Limit;
@@ -32,9 +33,8 @@ use crate::os::host::Task;
 use crate::peers::Outboxes;
 
 const MOVED: &str = "no longer leads to this member's directory: it was moved or deleted, or a volume was mounted over \
-                     it. Mount the volumes before the member starts";
-const OUTDATED_JOIN: &str =
-    "the cluster that this member was joining has been forced, restored or replaced; start the member again";
+                     it";
+const OUTDATED_JOIN: &str = "the cluster that this member was joining has been forced, restored or replaced";
 
 /// What the node needs.
 pub(super) struct Launch {
@@ -130,12 +130,16 @@ impl Launch {
         let guard = host.spawn(after_loading(published.status(), async move {
             handles.end_with(tokio::select! {
                 biased;
-                path = directories.moved(&start.dialer.host) => End::Failed(format!("{} {MOVED}", path.display())),
+                path = directories.moved(&start.dialer.host) => {
+                    End::Failed(format!("{} {MOVED}. {}", path.display(), Impasse::MovedDirectory.advice()))
+                }
                 reason = published.meetings.halt_reason() => {
                     record_halt(&start.config, &reason, &published.view());
                     End::Halted(reason)
                 }
-                () = start.join_outdated(&published) => End::Failed(OUTDATED_JOIN.into()),
+                () = start.join_outdated(&published) => {
+                    End::Failed(format!("{OUTDATED_JOIN}; {}", Impasse::OutdatedJoin.advice()))
+                }
             });
             handles.inbox.enqueue(Input::Stop.into());
         }));

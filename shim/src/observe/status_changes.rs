@@ -10,6 +10,7 @@ use detcd_core::{NodeStatus, PeerRejection, Phase};
 use crate::driver::Published;
 use crate::driver::calls::Calls;
 use crate::encryption;
+use crate::logging::advice::Impasse;
 use crate::logging::{limited, name_of};
 use crate::metrics::Metrics;
 
@@ -58,10 +59,13 @@ pub async fn log_changes(calls: Arc<Calls>, metrics: Metrics, holds_version: boo
 pub(crate) async fn warn_if_alone(calls: Arc<Calls>) {
     let is_ready = |status: &NodeStatus| status.readiness == detcd_core::Readiness::Ready;
     let has_started = calls.published().status().wait_for(is_ready).await.is_ok();
-    if has_started && calls.view().members().count() == 1 {
+    let view = calls.view();
+    if has_started && view.members().count() == 1 {
+        // Any other sole member has all that is left of a cluster.
+        let may_be_unwanted = view.is_from_flags() && view.has_never_had_peers();
+        let impasse = if may_be_unwanted { Impasse::FoundedAlone } else { Impasse::LeftAlone };
         tracing::warn!(
-            "next-step" = "to keep this data, add the others with `etcdctl member add`, or correct the flag; to \
-                           discard it, stop all members and empty their data directories",
+            "next-step" = impasse.advice(),
             "this member is a cluster of its own, although --initial-cluster lists others"
         );
     }

@@ -56,6 +56,22 @@ pub struct Identity {
     pub urls: watch::Receiver<Vec<Url>>,
 }
 
+/// Logs that `peer`, at `url`, belongs to the cluster `theirs`. etcd has one line for its streams and one for its
+/// single messages, and programs wait for either, by level and text.
+pub(crate) fn log_cluster_mismatch(own: ClusterId, peer: NodeId, theirs: ClusterId, url: &Url) {
+    tracing::warn!(
+        "remote-peer-id" = %peer, "remote-peer-cluster-id" = %theirs, "local-member-cluster-id" = %own, %url,
+        error = "cluster ID mismatch",
+        "request sent was ignored by remote peer due to cluster ID mismatch"
+    );
+    tracing::error!(
+        "remote-peer-id" = %peer, "remote-peer-cluster-id" = %theirs, "local-member-cluster-id" = %own, %url,
+        "next-step" = "give all initial members the same --initial-cluster, token and --restore-from; if the peer has \
+                       another cluster's data, stop it or correct the URL",
+        "request sent was ignored due to cluster ID mismatch"
+    );
+}
+
 /// The send queues, one for each peer.
 #[derive(Clone)]
 #[cfg_attr(test, derive(Default))]

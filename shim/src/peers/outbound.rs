@@ -19,7 +19,7 @@ use super::receive::{HEARTBEAT_INTERVAL, Receiver};
 use super::redial::Redial;
 use super::return_path::ReturnPath;
 use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_frame, read_welcome, write_hello};
-use super::{Identity, introduction};
+use super::{Identity, introduction, log_cluster_mismatch};
 use crate::driver::inbox::Inbox;
 use crate::metrics::{PeerCounters, PeerMetrics};
 use crate::os::host::{Host, Stream};
@@ -298,11 +298,7 @@ pub async fn dial(
             let name = outbox.name();
             other_cluster.inspect(|_| outbox.probe_now.notify_one());
             match other_cluster {
-                Some(cluster) => tracing::error!(
-                    "remote-peer-id" = %peer, "remote-peer-name" = name, %url, error,
-                    "remote-peer-cluster-id" = %cluster, "local-member-cluster-id" = %identity.cluster,
-                    "request sent was ignored by remote peer due to cluster ID mismatch"
-                ),
+                Some(cluster) => log_cluster_mismatch(identity.cluster, peer, cluster, &url),
                 None => tracing::warn!(
                     "remote-peer-id" = %peer, "remote-peer-name" = name, %url, error,
                     hint = "check that the member runs, and that this URL reaches it",

@@ -110,7 +110,8 @@ impl ClusterObserver {
                 error,
                 "member-id" = %member,
                 "member-name" = name_of(view, *member),
-                "next-step" = "compare the output of `detcd verify` on each member, and replace the one that differs",
+                "next-step" = "stop that member, and compare it with a backup of the leader, with `detcd verify DIR \
+                               --compare BACKUP`; replace the one that differs from the others",
                 "a member's state differs from the leader's at the same index"
             ),
             Note::Mark(mark) if *mark == Mark::MembersAgree.text() => {

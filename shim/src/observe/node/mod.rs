@@ -19,7 +19,8 @@ use self::snapshots::SnapshotObserver;
 use self::store::StoreObserver;
 use crate::config::Config;
 use crate::disk::DataDir;
-use crate::logging::{limited, name_of};
+use crate::logging::advice::Impasse;
+use crate::logging::{Repeated, limited, name_of};
 use crate::metrics::NodeMetrics;
 use crate::os::environment::Step;
 use crate::os::host::Host;
@@ -29,6 +30,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A missing leader or a stalled WAL is logged after this time, and then once per [`REMINDER_INTERVAL`].
 const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_DISK: &str = "check the disk, unless this directory is a copy that was made while its member was running";
 
 /// The observer of a node's steps.
 pub struct NodeObserver {
@@ -45,6 +47,7 @@ pub struct NodeObserver {
     durable: LogIndex,
     wal_stall: Stall,
     leaderless: Stall,
+    diverged_peer: Repeated,
     is_repairing: bool,
     /// The commit index at recovery, and whether the member has applied that far. Entries up to it are not logged
     /// again.
@@ -86,6 +89,7 @@ impl NodeObserver {
             durable: LogIndex(0),
             wal_stall: Stall::default(),
             leaderless: Stall::default(),
+            diverged_peer: Repeated::default(),
             is_repairing: false,
             recovered: None,
             has_replayed: false,
@@ -154,7 +158,7 @@ impl NodeObserver {
             Event::WalTruncated { file, offset, is_corrupt: true } => tracing::error!(
                 file,
                 offset,
-                "next-step" = "check the disk",
+                "next-step" = CHECK_DISK,
                 "truncated the damaged end of the WAL; fetching the lost entries from the leader"
             ),
             other => self.snapshots.on_event(other, step),
@@ -170,7 +174,7 @@ impl NodeObserver {
             Note::Judged { entry, refusal: None, .. } => auth::log_change(entry),
             Note::Damaged(why) => tracing::error!(
                 error = %why,
-                "next-step" = "check the disk",
+                "next-step" = CHECK_DISK,
                 "found damaged data; rebuilding this member from its peers"
             ),
             Note::Mark(mark) if *mark == Mark::WatchCompacted.text() => limited!(
@@ -218,8 +222,21 @@ impl NodeObserver {
         }
     }
 
+    fn log_diverged_peer(&mut self, step: &Step<'_>) {
+        let peer = step.status.diverged_peer;
+        if let Some(id) = self.diverged_peer.due(peer.map(|peer| peer.to_string()), step.began) {
+            tracing::error!(
+                "member-id" = id,
+                "member-name" = peer.and_then(|peer| name_of(step.view, peer)),
+                "next-step" = Impasse::DivergedPeer.advice(),
+                "a member has another history, and may have the only copy of acknowledged writes"
+            );
+        }
+    }
+
     fn sample(&mut self, step: &Step<'_>) {
         self.followers.sample(step);
+        self.log_diverged_peer(step);
         self.metrics.memory.log.set(step.node.log_in_memory().1.cast_signed());
         self.metrics.slow_watchers.set(step.node.slow_watcher_count().try_into().unwrap_or(i64::MAX));
         let NodeStatus { phase, leader, term, last, durable, .. } = *step.status;
@@ -237,10 +254,11 @@ impl NodeObserver {
         let has_had_leader = self.cluster.has_seen_leader() || term.0 > 1;
         let has_lost_leader = leader == NodeId(0) && has_had_leader && phase.takes_part();
         if let Some(took) = self.leaderless.check(has_lost_leader, step.began) {
+            let impasse = if phase == Phase::Repairing { Impasse::Unrepaired } else { Impasse::NoLeader };
             tracing::warn!(
                 ?took,
                 term = term.0,
-                "next-step" = "check that a majority of the members are running and can reach each other",
+                "next-step" = impasse.advice(),
                 "no leader; writes and linearizable reads fail"
             );
         }

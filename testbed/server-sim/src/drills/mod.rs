@@ -161,7 +161,7 @@ pub(crate) async fn run(clients: &Rc<Clients>) {
         run_each(clients, "drills", &[limits::DRILLS, DRILLS].concat(), world.settings.spec.drills_permille).await;
     }
     if world.plan.has_drills {
-        run_each(clients, settings::CHECKER, settings::DRILLS, 1_000).await;
+        run_each(clients, settings::CHECKER, &[settings::DRILLS, settings::ADVICE_DRILLS].concat(), 1_000).await;
     }
 }
 
@@ -184,7 +184,7 @@ async fn run_each(clients: &Rc<Clients>, checker: &'static str, drills: &[(&'sta
 
 /// Runs only the drill with this name.
 pub(crate) async fn run_named(clients: &Rc<Clients>, name: &str, machine: MachineId, draw: u64) {
-    let mut drills = [limits::DRILLS, DRILLS, settings::DRILLS].into_iter().flatten();
+    let mut drills = [limits::DRILLS, DRILLS, settings::DRILLS, settings::ADVICE_DRILLS].into_iter().flatten();
     let drill = drills.find(|(mark, _)| mark.strip_prefix("drill: ") == Some(name)).expect("the name of a drill");
     if let Err((kind, detail)) = run_attempts(clients, *drill, 0, machine, draw).await {
         clients.world().fail(kind, "drills", detail);

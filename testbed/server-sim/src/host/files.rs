@@ -118,8 +118,9 @@ impl FileSystem for Process {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let from = self.resolve(from, false)?;
-        let to = self.resolve(to, false)?;
+        let suffix = if self.is_symlink(from) { LINK } else { "" };
+        let from = self.resolve(from, false)? + suffix;
+        let to = self.resolve(to, false)? + suffix;
         if self.on_volume(|volume| Ok(volume.kind(&from)))? == Some(FileKind::Dir) {
             return self.on_volume(|volume| volume.rename_dir(&from, &to));
         }

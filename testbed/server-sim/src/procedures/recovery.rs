@@ -117,6 +117,8 @@ impl Operator {
 
     /// Forces a new cluster on one survivor, and grows it. It has all writes that the survivor had served. The flag
     /// takes effect only once.
+    ///
+    /// Follows the advice of `Impasse::OutdatedJoin`.
     pub(super) async fn force(self: &Rc<Self>) -> Kept {
         self.grow_to(if self.chance(750) { 3 } else { 2 }).await?;
         let (survivor, former) = (self.pick_member(), self.cluster.get());

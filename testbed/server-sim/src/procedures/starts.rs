@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use detcd_core::StoreView;
+use detcd_core::types::NodeId;
 use detcd_sim::machine::MachineId;
 use detcd_sim::scenario::Mistake;
 
@@ -33,9 +35,12 @@ impl Operator {
 
     /// Two of the three founders of five members lose their volumes in a full restart, and start first. They wait if
     /// they require all founders. Otherwise they found a cluster, and exit once they meet the other three.
+    ///
+    /// Follows the advice of `HaltReason::Displaced`, `Rule::Displaced`, `JoinError::Displaced`.
     async fn lose_founders(self: &Rc<Self>) -> Kept {
         self.grow_to(5).await?;
         let members = self.world.members();
+        let former = self.world.lock().machines[members[2]].view.clone();
         let intact = self.power_off_all(&members).split_off(2);
         let lost = &members[..2];
         let waiting = Unit { requires_all: true, ..self.unit(&members[..3]).replacing() };
@@ -55,6 +60,7 @@ impl Operator {
         for machine in lost {
             self.wait_for(*machine).await?;
         }
+        self.wait_for_incarnation_id(lost, &former).await?;
         self.start_in_any_order(intact).await;
         for machine in lost {
             self.wait_for_exits(*machine, BOOTSTRAPPED, 2).await?;
@@ -64,8 +70,22 @@ impl Operator {
         self.settle_replacements().await
     }
 
+    /// A founder without an incarnation ID believes a `former` cluster that has removed its member ID, and exits as
+    /// removed (docs/reference/start-rules.md). So the founders then get the time to agree on one.
+    async fn wait_for_incarnation_id(&self, founders: &[MachineId], former: &StoreView) -> Kept {
+        let view = |machine: &MachineId| self.world.lock().machines[*machine].view.clone();
+        let lacks_id = || founders.iter().any(|machine| view(machine).founding() == 0);
+        if !lacks_id() || !view(&founders[0]).members().any(|member| former.has_removed(NodeId(member.id))) {
+            return Ok(());
+        }
+        self.world.mark("operator: founders with removed IDs got their incarnation ID first");
+        self.retry(async || if lacks_id() { Err("the founders have no incarnation ID".into()) } else { Ok(()) }).await
+    }
+
     /// Reboots one machine after the other, whose member replaces itself before its volume is mounted. A full restart
     /// then finds all writes.
+    ///
+    /// Follows the advice of `Impasse::MovedDirectory`.
     pub(super) async fn mount_late(self: &Rc<Self>) -> Kept {
         let members = self.shuffled(self.world.members());
         for machine in members.iter().copied().take(3) {

@@ -59,7 +59,7 @@ fn a_cluster_survives_every_kind_of_fault_of_this_level_and_passes_the_drills() 
 fn the_scenario_of_the_fault_free_drills_runs_them_all() {
     let text = include_str!("../../../../scenarios/catalogue/server-drills.toml");
     let report = passing(&Scenario::parse("server-drills.toml", text).expect("a valid scenario"), 0);
-    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 31, "{:?}", report.marks);
+    assert!(report.marks.keys().filter(|mark| mark.starts_with("drill: ")).count() >= 54, "{:?}", report.marks);
 }
 
 #[test]

@@ -133,6 +133,7 @@ fn expect_refusal(cluster: &mut Cluster, why: &str) {
     assert!(before == image(&dir).expect("it can be read"), "the directory changed: {log}");
 }
 
+/// Follows the advice of `DataDirError::Etcds`.
 #[test]
 fn a_restored_directory_is_refused_if_it_is_in_use_or_unfinished_or_if_etcd_has_run_on_it() {
     let untested = "refused directories of etcdutl";
@@ -168,4 +169,10 @@ fn a_restored_directory_is_refused_if_it_is_in_use_or_unfinished_or_if_etcd_has_
     shorten();
     cluster.set_program(launch::detcd());
     expect_refusal(&mut cluster, "is an etcd data directory; nothing was written");
+    let etcds = cluster.folder().join("etcd's");
+    fs::rename(&dir, &etcds).expect("it can be moved");
+    let (is_done, said) = restore(&cluster, 0, &etcds, &[]);
+    assert!(is_done, "{said}");
+    cluster.restart(0).expect("it starts on the import");
+    assert_eq!(put(&cluster, "after the import"), 3);
 }

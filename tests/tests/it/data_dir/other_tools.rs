@@ -111,6 +111,7 @@ fn a_sole_member_starts_on_a_copy_in_name_order_also_if_that_is_written_over_its
     }
 }
 
+/// Follows the advice of `HaltReason::Damaged`.
 #[test]
 fn a_copy_in_another_order_is_refused_with_a_command_that_recovers_it() {
     let mut cluster = sole_member(&[]);
@@ -130,6 +131,7 @@ fn a_copy_in_another_order_is_refused_with_a_command_that_recovers_it() {
     assert!(has(&cluster, "before"));
 }
 
+/// Follows the advice of `DataDirError::ForeignDatabase`.
 #[test]
 fn a_member_starts_after_etcd_was_started_on_its_directory_unless_that_database_has_data() {
     let Some(server) = etcd::peer("etcd on detcd's directory") else { return };
@@ -153,6 +155,12 @@ fn a_member_starts_after_etcd_was_started_on_its_directory_unless_that_database_
         assert!(detcd(["verify".as_ref(), dir.as_os_str(), "--save".as_ref(), backup.as_os_str()]).0);
         fs::rename(backup, &database).expect("it is moved");
         assert_refused(&mut cluster, "member/snap/db is an etcd database in a detcd data directory");
-        assert!(database.exists());
+        let restored = cluster.folder().join("restored");
+        let [from, to] = [&database, &restored].map(|path| path.display().to_string());
+        let (is_done, said) = detcd(["restore", &from, "--skip-hash-check", "--data-dir", &to]);
+        assert!(is_done, "{said}");
+        fs::remove_file(&database).expect("the member has left it there");
+        cluster.restart(0).expect("it starts without that file");
+        assert!(has(&cluster, "before"));
     }
 }

@@ -35,6 +35,7 @@ fn the_peer_port_answers_as_etcds_does() {
     assert_eq!(["POST /members", "POST /version", "GET /health"].map(|line| send(line).status), [405, 405, 404]);
 }
 
+/// Follows the advice of `Impasse::AwaitsSignal`.
 #[test]
 fn a_member_adds_itself_only_if_the_others_allow_it_and_again_after_its_removal() {
     let mut cluster = members(1);

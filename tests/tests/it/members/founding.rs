@@ -179,6 +179,14 @@ fn members_that_have_started_alone_warn_of_a_longer_list_and_empty_ones_of_unequ
     add_flags(&mut cluster, 1, &["--initial-cluster-token", "another"]);
     (1..3).for_each(|place| cluster.launch(place).expect("it starts"));
     wait_for_log(&cluster, 2, "request sent was ignored by remote peer due to cluster ID mismatch");
+    for place in 1..3 {
+        // Programs that run etcd as a child process wait for exactly this level and message.
+        let is_etcds = |line: serde_json::Value| {
+            line["level"] == "error" && line["msg"] == "request sent was ignored due to cluster ID mismatch"
+        };
+        let has_line = || cluster.members()[place].log().lines().flat_map(serde_json::from_str).any(is_etcds);
+        wait_for("etcd's line", has_line);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Each rule is a function that returns the violations in a source tree, and a test that expects none. A second test
 //! runs the rule on a small synthetic tree with violations, to show that it still detects them.
 
+mod advice;
 mod builds;
 mod contract;
 mod imports;

@@ -155,9 +155,14 @@ impl Members {
         self.spawn_with(machine, self.flags(machine, others));
     }
 
+    /// Returns how the latest process on `machine` has ended, if it has.
+    pub fn exit(&self, machine: MachineId) -> Option<Exit> {
+        self.exits.borrow()[&machine].borrow().clone()
+    }
+
     /// Waits until the member on `machine` is ready, or has exited. Returns its exit in that case.
     async fn outcome(&self, machine: MachineId) -> DrillResult<Option<Exit>> {
-        let exit = || self.exits.borrow()[&machine].borrow().clone();
+        let exit = || self.exit(machine);
         let is_decided = || exit().is_some() || self.world.lock().machines[machine].is_ready;
         self.wait(&format!("{machine} neither gets ready nor exits"), is_decided).await?;
         Ok(observed(&self.command_lines.borrow()[&machine], exit()))

@@ -30,6 +30,8 @@ impl Members {
 }
 
 /// The key that a command prints encrypts the files, and can be rotated. Without it, the member does not start.
+///
+/// Follows the advice of `HaltReason::Encryption`.
 pub(super) async fn key_command(drill: &Drill) -> DrillResult {
     let (members, [machine]) = (Members::new(drill), machines());
     let mut flags = members.flags(machine, "--encryption-key-command-interval=200ms");

@@ -1,6 +1,7 @@
 //! The scenario `server-drills`: flags, certificates, credentials and the lock services, on members of their own.
 
 mod accounts;
+mod advice;
 mod bootstrap;
 mod certificates;
 mod cluster;
@@ -11,6 +12,7 @@ mod maintenance;
 mod rescue;
 mod signing;
 
+pub(super) use self::advice::DRILLS as ADVICE_DRILLS;
 use super::Body;
 
 pub(super) const CHECKER: &str = "server-drills";

@@ -12,14 +12,14 @@ use crate::settings::ORIGINAL;
 
 impl Members {
     /// Runs a command on a machine without a member. It must fail with `error`, or else succeed.
-    async fn run(&self, machine: MachineId, line: &str, error: Option<&str>) -> DrillResult {
+    pub(super) async fn run(&self, machine: MachineId, line: &str, error: Option<&str>) -> DrillResult {
         let exit = run_process(&self.world, machine, words(line)).await;
         let fails_with = |text| matches!(&exit, Exit::Failure(actual) if actual.contains(text));
         ensure!(error.map_or(exit == Exit::Success, fails_with), "`{line}` ends with {exit:?}");
         Ok(())
     }
 
-    async fn check_value(&self, machine: MachineId, key: &str, expected: &str) -> DrillResult {
+    pub(super) async fn check_value(&self, machine: MachineId, key: &str, expected: &str) -> DrillResult {
         let found = self.client(machine).await?.get(key, None).await?;
         check_equal(key, found.kvs().first().and_then(|kv| kv.value_str().ok()), Some(expected))
     }

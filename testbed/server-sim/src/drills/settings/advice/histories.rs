@@ -1,0 +1,145 @@
+//! The advice to members whose history is older than their cluster's, or another one.
+
+use detcd_sim::machine::MachineId;
+use http::StatusCode;
+
+use super::operator::{FORCE, FORCE_ADVICE, KEY, Operator, in_data_dir, own_machine};
+use crate::clients::probes::{get, metric, scrape};
+use crate::drills::settings::cluster::{check_equal, machines};
+use crate::drills::{Drill, DrillResult, or_retry};
+use crate::host::world::{SECOND, sleep};
+
+const ROLLED_BACK: &str = "lost data that it had acknowledged";
+const DIVERGED: &str = "differs from that of a quorum";
+const REPORT: &str = "ERROR a member has another history, and may have the only copy of acknowledged writes";
+
+/// Follows the advice of `HaltReason::LostAcknowledged`, `Rule::RolledBack`, `JoinError::RolledBack`,
+/// `Rule::NoLeader`.
+pub(super) async fn rolled_back_disk(drill: &Drill) -> DrillResult {
+    for advice in ["--auto-replace", "remove it and add it again", FORCE_ADVICE, "put its current data back"] {
+        let operator = Operator::new(drill);
+        let all @ [leader, follower, machine] = operator.found_three().await?;
+        let older = operator.image(machine);
+        operator.put(machine, "new").await?;
+        sleep(SECOND).await;
+        operator.kill(machine);
+        let current = operator.image(machine);
+        operator.mount(machine, older);
+        operator.spawn(machine, &operator.founding());
+        operator.read_exit(machine, &[ROLLED_BACK, "remove it and add it again", FORCE_ADVICE]).await?;
+        operator.spawn(machine, &operator.founding());
+        operator.read_exit(machine, &[ROLLED_BACK, advice]).await?;
+        match advice {
+            "--auto-replace" => {
+                operator.kill(follower);
+                operator.spawn(machine, &format!("{} --auto-replace", operator.founding()));
+                operator.read_log(&["no-leader", "start the other members"]).await?;
+                operator.spawn(follower, &operator.founding());
+                operator.ready(machine).await?;
+            }
+            FORCE_ADVICE => operator.force_newest([machine, leader], "new").await?,
+            "put its current data back" => {
+                operator.mount(machine, current);
+                // This is the marker that is left after the one in the advice is deleted.
+                operator.provision(machine, &in_data_dir("member/rolled-back"), "");
+                operator.spawn(machine, &operator.founding());
+            }
+            _ => operator.replace(leader, machine).await?,
+        }
+        operator.check_serving(&all, "new").await?;
+    }
+    Ok(())
+}
+
+/// Checks what the metric of each member says about two histories, and that they pass their probes.
+async fn check_reporting(operator: &Operator, members: &[MachineId], expected: f64) -> DrillResult {
+    for machine in members.iter().copied() {
+        let metrics = or_retry(scrape(&operator.clients, machine).await, "a scrape")?;
+        let name = "detcd_server_has_two_histories";
+        check_equal(&format!("{name} of {machine}"), metric(&metrics, name), Some(expected))?;
+        for path in ["/livez", "/readyz", "/health"] {
+            let (status, text) = or_retry(get(&operator.clients, machine, path).await, path)?;
+            ensure!(status == StatusCode::OK, "{machine} fails {path}: {text}");
+        }
+    }
+    Ok(())
+}
+
+/// Two members return from disk snapshots, and the third has the only copy of a write. The two report that, also after
+/// their restart, until it is replaced.
+///
+/// Follows the advice of `HaltReason::Diverged`, `Rule::Diverged`, `JoinError::Diverged`, `Impasse::DivergedPeer`.
+pub(super) async fn diverged_member(drill: &Drill) -> DrillResult {
+    for keeps_cluster in [true, false] {
+        let operator = Operator::new(drill);
+        let all @ [first, second, diverged] = operator.found_three().await?;
+        let survivors = [first, second];
+        let images = survivors.map(|machine| (machine, operator.image(machine)));
+        operator.put(diverged, "new").await?;
+        sleep(SECOND).await;
+        operator.stop_all();
+        for (machine, image) in images {
+            operator.mount(machine, image);
+            operator.spawn(machine, &operator.founding());
+        }
+        operator.ready(first).await?;
+        operator.client(first).await?.put("other", "", None).await?;
+        // It halts first, and then refuses to start.
+        for _ in 0..2 {
+            operator.spawn(diverged, &operator.founding());
+            operator.read_exit(diverged, &[DIVERGED, "--save FILE", "--compare", "add it again", FORCE]).await?;
+        }
+        operator.stop_all();
+        operator.probes().log.clear();
+        survivors.iter().for_each(|machine| operator.spawn(*machine, &operator.founding()));
+        for machine in survivors {
+            operator.ready(machine).await?;
+            operator.read_log(&[REPORT, "`detcd verify DIR --compare BACKUP`"]).await?;
+        }
+        sleep(2 * SECOND).await;
+        check_reporting(&operator, &survivors, 1.0).await?;
+
+        operator.provision(own_machine(), "backup", operator.back_up(first).await?);
+        let dir = operator.gather(&[diverged]);
+        let report = operator.output(&format!("verify {dir} --save=/saved --compare=/backup")).await?;
+        let expected = format!(
+            "saved       all data up to revision 3; restore it with `detcd restore /saved`\n\
+             fork        at revision 3; the histories are equal up to revision 2\n\
+             differing   2 keys\n\
+             key         {KEY}: here put at revision 3, there put at revision 2\n\
+             key         other: here absent, there put at revision 3\n"
+        );
+        ensure!(report.contains(&expected), "verify prints {report}");
+        if keeps_cluster {
+            operator.replace(first, diverged).await?;
+            operator.check_serving(&all, "old").await?;
+        } else {
+            operator.force(diverged, "new").await?;
+        }
+        sleep(2 * SECOND).await;
+        check_reporting(&operator, &all, 0.0).await?;
+    }
+    Ok(())
+}
+
+/// Each member is restored from another backup.
+///
+/// Follows the advice of `HaltReason::Inconsistent`.
+pub(super) async fn no_agreement(drill: &Drill) -> DrillResult {
+    const ADVICE: &str = "stop all members, and restore one directory or backup on all";
+    let operator = Operator::new(drill);
+    let all = machines::<3>();
+    let mut backup = Vec::new();
+    for machine in all {
+        operator.start(machine, "").await?;
+        operator.put(machine, &machine.to_string()).await?;
+        backup = operator.back_up(machine).await?;
+        operator.restore(machine, &backup, "mixed").await?;
+    }
+    all.iter().for_each(|machine| operator.spawn(*machine, &operator.founding()));
+    operator.read_log(&["found hash mismatch", ADVICE]).await?;
+    sleep(2 * SECOND).await;
+    operator.spawn(all[0], &format!("{} --initial-corrupt-check", operator.founding()));
+    operator.read_exit(all[0], &["found data inconsistency", ADVICE]).await?;
+    operator.restore_all(&backup, &all[2].to_string()).await
+}
