@@ -23,6 +23,7 @@ pub(crate) const COLUMNS: [&str; 10] =
 
 /// What is known about a member.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "nearly every state has the large variant")]
 pub(crate) enum MemberState {
     Down,
     /// The member's status, its current and compacted revisions, and its list of voters.
