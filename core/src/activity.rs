@@ -109,6 +109,23 @@ pub enum Event {
     },
     /// The follower gave up the snapshot that it was fetching.
     SnapshotFetchAbandoned,
+    /// The follower has dropped its store, to load a snapshot that does not fit beside it.
+    StoreUnloaded {
+        /// The approximate memory that the store took.
+        bytes: u64,
+    },
+    /// This learner has begun or ceased to be short of memory.
+    ShortOfMemory {
+        /// Whether it is.
+        is_short: bool,
+    },
+    /// The leader replicates nothing to a learner that is short of memory. This is repeated on every report.
+    LearnerWithheld {
+        /// The learner.
+        learner: NodeId,
+        /// The stored size of a store that it could hold.
+        capacity_bytes: u64,
+    },
     /// Recovery has applied the entries that did not fit into the in-memory log.
     WalReplayed {
         /// The index of the checkpoint or bootstrap state to which it applied them.

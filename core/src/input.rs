@@ -98,7 +98,7 @@ pub enum Input {
 }
 
 /// A measurement of a member's memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
     /// The memory that the kernel cannot reclaim, including what the allocator keeps for reuse.
     pub used_bytes: u64,
@@ -109,6 +109,8 @@ pub struct MemoryUse {
 impl MemoryUse {
     /// The share of the limit at which a member raises the NOMEMORY alarm.
     pub const ALARM_PERCENT: u64 = 90;
+    /// The share of the limit below which it clears the alarm.
+    pub(crate) const RECOVERED_PERCENT: u64 = 85;
     /// The share of the limit at which a member warns, and frees what it can.
     pub const WARNING_PERCENT: u64 = 80;
 
@@ -124,7 +126,12 @@ impl MemoryUse {
     pub fn with_reserve(self, deletion_bytes: u64) -> MemoryUse {
         let room_bytes = self.share_bytes((100 - MemoryUse::ALARM_PERCENT) / 2);
         let reserve_bytes = deletion_bytes.saturating_sub(room_bytes).min(self.limit_bytes);
-        MemoryUse { used_bytes: self.used_bytes.saturating_add(reserve_bytes), ..self }
+        self.plus(reserve_bytes)
+    }
+
+    /// Returns the use with `bytes` more.
+    pub(crate) fn plus(self, bytes: u64) -> MemoryUse {
+        MemoryUse { used_bytes: self.used_bytes.saturating_add(bytes), ..self }
     }
 
     /// Returns whether there is a limit, and at least `percent` of it is used.

@@ -109,6 +109,12 @@ marks! {
         SnapshotInstalled = "snapshot: installed",
         /// A follower installed a snapshot over a log that extended beyond it.
         SnapshotOverLongerLog = "snapshot: installed over a longer log",
+        /// A snapshot did not fit into memory beside the follower's store, and was only written to disk.
+        SnapshotSpilled = "snapshot: written to disk only",
+        /// A follower dropped its store, to load a snapshot from disk.
+        StoreUnloaded = "snapshot: the old store was dropped for it",
+        /// A learner gave up a snapshot that did not fit into its memory.
+        SnapshotTooLarge = "snapshot: too large for a learner",
         /// A cold value was compressed without a base.
         CompressedAlone = "compression: a value alone",
         /// A cold value was compressed against a similar value of another key.
@@ -123,6 +129,10 @@ marks! {
         QuotaReached = "quota: a write was refused",
         /// A member came close to its memory limit, and proposed an alarm.
         MemoryAlarmProposed = "memory: an alarm was proposed",
+        /// A learner asked the leader to stop replicating to it, instead of raising the alarm.
+        LearnerShortOfMemory = "memory: a learner reported a shortage",
+        /// The store had shrunk enough for such a learner, and the leader announced a snapshot to it.
+        ShortLearnerOfferedSnapshot = "memory: a short learner was offered a snapshot",
         /// The leader proposed an automatic compaction, in periodic or revision mode.
         AutoCompactionProposed = "compaction: proposed without being asked",
         /// A physical compaction was answered only after its records had been removed.

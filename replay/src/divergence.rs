@@ -85,7 +85,8 @@ impl Checker for Divergence {
 
     fn observe(&mut self, seen: &Observed<'_>) -> Result<(), Violation> {
         let Observation::Stepped { machine, notes, view, .. } = seen.what else { return Ok(()) };
-        if !notes.all().iter().any(|note| matches!(note, Note::Applied { .. } | Note::Installed { .. })) {
+        let is_change = |note: &Note| matches!(note, Note::Applied { .. } | Note::Installed { .. });
+        if !notes.all().iter().any(is_change) || view.is_unloaded() {
             return Ok(());
         }
         let checked = self.check_entries(notes.all(), view).and_then(|()| check_store(view));

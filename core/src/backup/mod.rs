@@ -75,6 +75,7 @@ impl BackupWriter {
     /// Creates a writer for `view`, recording `term` as the current term. This scans every version of every key, so it
     /// can be slow.
     pub fn new(view: StoreView, term: Term) -> BackupWriter {
+        assert!(!view.is_unloaded(), "a backup has all keys");
         let mut first = Vec::new();
         let mut named = Vec::new();
         let mut page = NAMES_PAGE + 1;

@@ -478,6 +478,21 @@ impl Consensus {
         }
     }
 
+    /// Announces a snapshot to `peer`, even if the log has the entries that it lacks. Returns whether it did.
+    pub(crate) fn offer_snapshot(&mut self, peer: NodeId) -> bool {
+        if self.installing.is_some() || !self.is_leader() || self.wants_snapshot(peer) {
+            return false;
+        }
+        let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.0) else { return false };
+        progress.become_probe();
+        progress.recent_active = true;
+        // Any snapshot satisfies this request. raft-rs would repeat it after an acknowledgement.
+        progress.pending_request_snapshot = 1;
+        self.raw.raft.send_append(peer.0);
+        self.raw.raft.mut_prs().get_mut(peer.0).expect("it is a member").pending_request_snapshot = 0;
+        self.wants_snapshot(peer)
+    }
+
     /// Reports a snapshot transfer to `peer` that ended without an acknowledgement. If `all_sent` is set, Raft
     /// continues with the entries after the snapshot. Every such transfer must be reported, or the follower waits
     /// forever.

@@ -183,12 +183,20 @@ impl Node {
     /// another compaction waits for it, or memory is scarce. Its view keeps the compacted records allocated.
     pub fn is_hash_urgent(&self) -> bool {
         let Lifecycle::Serving(member) = &self.lifecycle else { return false };
-        member.store.hashes.is_urgent(member.maintenance.memory.is_scarce)
+        member.store.hashes.is_urgent(member.maintenance.memory.is_scarce) || member.store.is_unloaded()
     }
 
     /// Returns whether the last measurement of the memory reached the warning level.
     pub fn is_memory_scarce(&self) -> bool {
         matches!(&self.lifecycle, Lifecycle::Serving(member) if member.maintenance.memory.is_scarce)
+    }
+
+    /// Returns the approximate memory that the state of an incoming snapshot takes beside [`Node::view`], in bytes.
+    pub fn snapshot_memory_bytes(&self) -> u64 {
+        match &self.lifecycle {
+            Lifecycle::Serving(member) => member.snapshots.receiving.memory_bytes(),
+            Lifecycle::Opening(_) | Lifecycle::Terminated => 0,
+        }
     }
 
     /// Returns whether writes wait for the NOSPACE alarm, or for a sweep that may free enough of the quota.

@@ -122,6 +122,10 @@ pub struct Hello {
     /// A hint, which older versions ignore.
     #[prost(message, optional, tag = "14")]
     pub diverged_peer: Option<DivergedPeer>,
+    /// The sender is a learner that is short of memory, and could hold a snapshot of this stored size. This is a hint,
+    /// which 0.5.0 ignores.
+    #[prost(uint64, optional, tag = "15")]
+    pub capacity_bytes: Option<u64>,
 }
 
 /// A quorum has contradicted the history of a member.
@@ -326,6 +330,9 @@ pub struct SnapshotFetch {
     /// processing what it has.
     #[prost(uint32, tag = "4")]
     pub room: u32,
+    /// How much of the snapshot's file it has read back, to verify or load it. This is a hint, which 0.5.0 ignores.
+    #[prost(uint64, tag = "5")]
+    pub read_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Message)]

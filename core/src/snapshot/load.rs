@@ -10,6 +10,7 @@ use prost::Message;
 use super::codec::Decoder;
 use super::prepare::{KnownBases, prepare, prepare_form};
 use super::records::{Form, decode_position, decode_record};
+use super::skim::Skim;
 use super::{
     CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
     PAYLOAD_BYTES_MAX, SnapshotError, auth,
@@ -76,6 +77,17 @@ pub struct SnapshotLoader {
     ahead: VecDeque<RecordsAhead>,
     ahead_bytes: usize,
     ahead_bytes_max: usize,
+    mode: Mode,
+}
+
+/// What a loader does with the leases and records.
+#[derive(Clone, Debug, Default)]
+enum Mode {
+    #[default]
+    Load,
+    /// It verifies only the checksums of their chunks.
+    Skip,
+    Skim(Box<Skim>),
 }
 
 /// A chunk of records that a job prepares.
@@ -118,6 +130,40 @@ impl SnapshotLoader {
     pub(crate) fn for_recovery(config: &NodeConfig) -> SnapshotLoader {
         let reads = if config.background_threads > 0 { READS_AHEAD } else { 0 };
         SnapshotLoader { ahead_bytes_max: reads * config.checkpoint_read_bytes, ..SnapshotLoader::for_member(config) }
+    }
+
+    /// Creates a loader that keeps no leases and records, and compares the records with the member's state `own`.
+    pub(crate) fn skimming(config: &NodeConfig, own: StoreView) -> SnapshotLoader {
+        let skim = Skim::new(own, !config.compresses_values);
+        SnapshotLoader { mode: Mode::Skim(Box::new(skim)), ..SnapshotLoader::default() }
+    }
+
+    /// Returns what a [`SnapshotLoader::skimming`] loader has found.
+    pub(crate) fn skim(&self) -> Option<&Skim> {
+        if let Mode::Skim(skim) = &self.mode { Some(skim) } else { None }
+    }
+
+    /// Returns whether the loader builds the whole state.
+    pub(crate) fn keeps_state(&self) -> bool {
+        matches!(self.mode, Mode::Load)
+    }
+
+    /// Stops building the state, and returns what there was of it.
+    pub(crate) fn drop_state(&mut self) -> Option<StoreView> {
+        let loaded = self.partial();
+        self.mode = Mode::Skip;
+        self.ahead.clear();
+        self.ahead_bytes = 0;
+        if let Some(progress) = &mut self.progress {
+            progress.store = progress.store.unloaded();
+            progress.unused_bases.clear();
+        }
+        loaded
+    }
+
+    /// Returns the approximate memory that the state takes so far, like [`StoreView::memory_bytes`].
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.progress.as_ref().map_or(0, |progress| progress.store.memory_bytes()) + self.ahead_bytes as u64
     }
 
     /// Returns the header, once the first chunk has been fed.
@@ -213,6 +259,14 @@ impl SnapshotLoader {
             return Err(self.damaged("unexpected section type"));
         };
         progress.section = section;
+        match &mut self.mode {
+            Mode::Skip if section != ChunkKind::Auth => return Ok(()),
+            Mode::Skim(skim) if section != ChunkKind::Auth => {
+                let compress_next = progress.has_forms().then_some(progress.store.mvcc.history.compress_next);
+                return skim.chunk(section, decoder, compress_next).ok_or(error);
+            }
+            Mode::Load | Mode::Skip | Mode::Skim(_) => {}
+        }
         let bytes_max = if section == ChunkKind::Records { self.ahead_bytes_max } else { 0 };
         while self.ahead_bytes >= bytes_max
             && let Some(RecordsAhead { records, prepared, error }) = self.ahead.pop_front()
@@ -244,15 +298,28 @@ impl SnapshotLoader {
 
     /// Finishes loading, and returns the snapshot's metadata and its state, whose digest has been verified.
     pub fn finish(self) -> Result<(SnapshotMeta, StateMachine), SnapshotError> {
-        if let Some(error) = self.failed {
-            return Err(error);
+        let Progress { header, store, .. } = self.complete()?;
+        Ok((header.meta.clone(), StateMachine::from_store(store.clone())))
+    }
+
+    /// Like [`SnapshotLoader::finish`], for the snapshot that `meta` identifies. Unless the loader keeps the state,
+    /// that has neither leases nor records.
+    pub(crate) fn state_at(&self, meta: &SnapshotMeta) -> Result<StateMachine, SnapshotError> {
+        let Progress { header, store, .. } = self.complete()?;
+        if header.meta != *meta {
+            return Err(SnapshotError::Inconsistent { what: "it is not the one that was announced" });
         }
-        match self.progress {
-            Some(progress) if progress.section == ChunkKind::Trailer => {
+        Ok(StateMachine::from_store(store.clone()))
+    }
+
+    fn complete(&self) -> Result<&Progress, SnapshotError> {
+        match (&self.failed, &self.progress) {
+            (Some(error), _) => Err(error.clone()),
+            (None, Some(progress)) if progress.section == ChunkKind::Trailer => {
                 assert!(self.pending.is_empty(), "nothing is kept after the trailer");
-                Ok((progress.header.meta, StateMachine::from_store(progress.store)))
+                Ok(progress)
             }
-            _ => Err(SnapshotError::Incomplete),
+            (None, _) => Err(SnapshotError::Incomplete),
         }
     }
 }

@@ -19,6 +19,7 @@ mod load;
 mod prepare;
 mod records;
 mod sealed;
+mod skim;
 mod write;
 
 use std::fmt;
@@ -46,6 +47,9 @@ const CHUNK_HEAD_BYTES: usize = 12;
 
 /// The checksum after the payload.
 const CHUNK_TAIL_BYTES: usize = 4;
+
+/// The encoded size of a lease: its ID, TTL, remaining TTL and the index of its grant.
+const LEASE_BYTES: usize = 32;
 
 /// The magic bytes at the start of the header, which name the format and its version.
 const MAGIC: &[u8; 8] = b"detcdck4";

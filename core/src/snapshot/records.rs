@@ -63,6 +63,37 @@ pub(super) fn encode_form(chunk: &mut Encoder, record: &Record, is_retained: boo
     }
 }
 
+/// The fields that follow a record in `detcdck6`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StoredForm {
+    pub is_retained: bool,
+    /// The length of the value, if it is compressed.
+    pub len: Option<usize>,
+    pub base: Option<Position>,
+}
+
+impl StoredForm {
+    /// Reads what [`encode_form`] wrote.
+    pub fn decode(decoder: &mut Decoder<'_>) -> Option<StoredForm> {
+        let flags =
+            decoder.u8().filter(|flags| [0, COMPRESSED, COMPRESSED | HAS_BASE].contains(&(flags & !RETAINED)))?;
+        let len = if flags & COMPRESSED != 0 { Some(decoder.u32()? as usize) } else { None };
+        let base = if flags & HAS_BASE != 0 { Some(decode_position(decoder)?) } else { None };
+        Some(StoredForm { is_retained: flags & RETAINED != 0, len, base })
+    }
+
+    /// Returns whether the record is neither compressed nor retained.
+    pub fn is_plain(self) -> bool {
+        self.len.is_none() && !self.is_retained
+    }
+
+    /// Adds the record at the position of the base. Returns `None` if the value needs one, and `base` is not suitable.
+    pub fn with_base(self, base: Option<Record>) -> Option<Form> {
+        let base = base.filter(|base| base.frames() < FRAMES_MAX);
+        (base.is_some() == self.base.is_some()).then_some(Form { is_retained: self.is_retained, len: self.len, base })
+    }
+}
+
 /// How a record's value is stored.
 pub(super) struct Form {
     pub is_retained: bool,
@@ -74,14 +105,8 @@ pub(super) struct Form {
 impl Form {
     /// Reads what [`encode_form`] wrote, and looks the base up with `find`.
     pub fn decode(decoder: &mut Decoder<'_>, find: impl FnOnce(Position) -> Option<Record>) -> Option<Form> {
-        let flags =
-            decoder.u8().filter(|flags| [0, COMPRESSED, COMPRESSED | HAS_BASE].contains(&(flags & !RETAINED)))?;
-        let len = if flags & COMPRESSED != 0 { Some(decoder.u32()? as usize) } else { None };
-        let base = match flags & HAS_BASE {
-            0 => None,
-            _ => Some(find(decode_position(decoder)?).filter(|base| base.frames() < FRAMES_MAX)?),
-        };
-        Some(Form { is_retained: flags & RETAINED != 0, len, base })
+        let stored = StoredForm::decode(decoder)?;
+        stored.with_base(stored.base.and_then(find))
     }
 
     pub fn is_compressed(&self) -> bool {

@@ -27,11 +27,6 @@ impl CheckpointSealer {
         CheckpointSealer { key, number: 0, end: Position::default() }
     }
 
-    /// Returns the file's master key.
-    pub(crate) fn key(&self) -> Option<KeyId> {
-        self.key.as_ref().map(|key| key.master.id())
-    }
-
     /// Returns what to append to the file for the next bytes of the snapshot.
     pub(crate) fn seal(&mut self, plain: Bytes) -> Bytes {
         let CheckpointSealer { key: Some(key), number, end } = self else { return plain };
@@ -114,6 +109,16 @@ impl CheckpointLoader {
         }
         self.pending.drain(..used);
         Ok(())
+    }
+
+    /// Returns the loader of the plaintext.
+    pub(crate) fn snapshot(&self) -> &SnapshotLoader {
+        &self.loader
+    }
+
+    /// See [`SnapshotLoader::state_at`].
+    pub(crate) fn state_at(&self, meta: &SnapshotMeta) -> Result<StateMachine, SnapshotError> {
+        if self.pending.is_empty() { self.loader.state_at(meta) } else { Err(SnapshotError::Incomplete) }
     }
 
     /// Finishes loading, like [`SnapshotLoader::finish`].

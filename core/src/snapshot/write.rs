@@ -9,8 +9,8 @@ use super::auth::Written;
 use super::codec::Encoder;
 use super::records::{encode_form, encode_position, encode_record};
 use super::{
-    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1, MAGIC_WITH_USERS,
-    PAYLOAD_BYTES_MAX,
+    CHUNK_HEAD_BYTES, CHUNK_TAIL_BYTES, ChunkKind, LEASE_BYTES, MAGIC, MAGIC_COMPRESSED, MAGIC_OF_VERSION_1,
+    MAGIC_WITH_USERS, PAYLOAD_BYTES_MAX,
 };
 use crate::log::SnapshotMeta;
 use crate::state_machine::StoreView;
@@ -19,9 +19,6 @@ use crate::types::{ClusterId, LeaseId, NodeId};
 
 /// An upper estimate for the size of most records, with key and value.
 const RECORD_BYTES_USUAL: usize = 4 << 10;
-
-/// The encoded size of a lease: its ID, TTL, remaining TTL and the index of its grant.
-const LEASE_BYTES: usize = 32;
 
 /// The loader decompresses a chunk in one step, so its values may be at most this many times larger than it.
 const EXPANSION_MAX: usize = 8;
@@ -56,6 +53,7 @@ impl SnapshotWriter {
     /// Creates a writer for `view`, which must be the state of cluster `cluster_id` at exactly `meta.index`.
     pub fn new(view: StoreView, meta: SnapshotMeta, cluster_id: ClusterId) -> SnapshotWriter {
         assert_eq!(view.applied(), meta.index, "a snapshot is of one state");
+        assert!(!view.is_unloaded(), "a snapshot has all keys");
         assert_eq!(view.cluster_id(), cluster_id, "a snapshot is of one cluster");
         SnapshotWriter {
             view,

@@ -41,6 +41,12 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Returns a history without records, with the digest and the sizes of this one.
+    pub(super) fn unloaded(&self) -> History {
+        let History { digest, logical_bytes, saved_bytes, compress_next, .. } = *self;
+        History { digest, logical_bytes, saved_bytes, compress_next, ..History::default() }
+    }
+
     /// Appends a record. `previous` is the preceding version of the same key.
     pub(crate) fn append(
         &mut self,

@@ -46,6 +46,11 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
+    /// Returns no leases, with the digest of these.
+    pub(crate) fn unloaded(&self) -> Leases {
+        Leases { leases: OrdMap::new(), contents: self.contents }
+    }
+
     pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: i64, granted: LogIndex) -> Result<(), Status> {
         if id == LeaseId(0) {
             return Err(Status::LeaseNotFound);

@@ -48,6 +48,7 @@ pub use put::Put;
 pub use record::{Contents, Position, Record};
 #[doc(hidden)]
 pub use sliced::Slice;
+pub(crate) use succession::Succession;
 pub use view::StoreView;
 
 pub use crate::key_range::KeyRange;
@@ -149,6 +150,13 @@ impl StateMachine {
 
     pub(crate) fn from_store(store: Store) -> StateMachine {
         StateMachine { digest: store.digest(), view: StoreView { store: Arc::new(store) }, sliced: None }
+    }
+
+    /// Drops the keys and leases, and returns a view that still has them. See [`StoreView::is_unloaded`].
+    pub(crate) fn unload(&mut self) -> StoreView {
+        assert!(!self.is_applying(), "the entry's private copy would keep them");
+        let store = Arc::new(self.view.store.unloaded());
+        std::mem::replace(&mut self.view, StoreView { store })
     }
 
     /// Applies the entry at `index`. Panics unless `index` directly follows the applied index.

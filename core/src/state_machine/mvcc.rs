@@ -77,6 +77,8 @@ pub(crate) struct Mvcc {
     pub(super) swept_records: u64,
     /// The stored bytes that their removal freed. It depends on compression, and only paces this member's steps.
     pub(super) swept_bytes: u64,
+    /// Whether the records were dropped, and only the numbers above are left.
+    is_unloaded: bool,
 }
 
 impl Default for Mvcc {
@@ -96,6 +98,7 @@ impl Default for Mvcc {
             live_key_bytes: 0,
             swept_records: 0,
             swept_bytes: 0,
+            is_unloaded: false,
         }
     }
 }
@@ -489,6 +492,16 @@ impl Mvcc {
     pub(crate) fn with_scalars(revision: Revision, compacted: Revision, sweep_next: Position) -> Mvcc {
         let dead_until = Position::last_of(compacted.max(0));
         Mvcc { revision, compacted, sweep_next, dead_until, ..Mvcc::default() }
+    }
+
+    /// Returns this store without its records.
+    pub(super) fn unloaded(&self) -> Mvcc {
+        let history = self.history.unloaded();
+        Mvcc { index: Index::default(), history, live_key_bytes: 0, is_unloaded: true, ..*self }
+    }
+
+    pub(super) fn is_unloaded(&self) -> bool {
+        self.is_unloaded
     }
 
     /// Sets the revisions and the sweep position of a restored store.

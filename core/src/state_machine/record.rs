@@ -135,7 +135,7 @@ pub(crate) struct Frame<'a> {
 }
 
 /// The fixed overhead in a record's logical size, on top of its key and value.
-const FLAT_BYTES: usize = 64;
+pub(crate) const FLAT_BYTES: usize = 64;
 
 /// The size of a record's header: its revision (8 bytes), the offset of its value (4) and the offset of its key (1).
 const HEAD_BYTES: usize = 8 + 4 + 1;

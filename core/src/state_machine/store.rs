@@ -57,6 +57,7 @@ impl Store {
     /// Applies the entry at `index`, which follows the last one.
     pub(crate) fn apply(&mut self, index: LogIndex, command: &Command<'_>, asker: Asker) -> Applied {
         assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
+        assert!(!self.mvcc.is_unloaded(), "an unloaded store is only ever replaced");
         let mut leases = Vec::new();
         let mut scanned_keys = 0;
         let result = match command {
@@ -139,6 +140,18 @@ impl Store {
             }
             Ok(self.member_list())
         }
+    }
+
+    /// Returns this state without its records and leases. It has the same digests and logical sizes.
+    pub(crate) fn unloaded(&self) -> Store {
+        Store { mvcc: self.mvcc.unloaded(), leases: self.leases.unloaded(), ..self.clone() }
+    }
+
+    /// See [`super::StoreView::memory_bytes`].
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        /// A key's share of the index.
+        const KEY_BYTES: u64 = 48;
+        if self.mvcc.is_unloaded() { 0 } else { self.mvcc.history.stored_bytes() + self.mvcc.live_keys() * KEY_BYTES }
     }
 
     /// Returns whether only bound directories count ([`crate::voters`]).

@@ -271,9 +271,13 @@ impl StoreView {
 
     /// Returns the approximate memory that the keys and their history take on this member, in bytes. O(1).
     pub fn memory_bytes(&self) -> u64 {
-        /// A key's share of the index.
-        const KEY_BYTES: u64 = 48;
-        self.stored_bytes() + self.key_count() * KEY_BYTES
+        self.store.memory_bytes()
+    }
+
+    /// Returns whether the keys and leases were dropped, to free their memory for a snapshot that is being loaded.
+    /// They must not be read from this view. Its revisions, digests, members, users and alarms are still valid.
+    pub fn is_unloaded(&self) -> bool {
+        self.store.mvcc.is_unloaded()
     }
 
     /// Returns the approximate memory that deleting all keys would add until the next compaction, in bytes. O(1).

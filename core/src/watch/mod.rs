@@ -131,6 +131,8 @@ pub struct WatchHub {
     retained: Retained,
     /// Whether the last slice has left work.
     is_behind: bool,
+    /// Whether the store is unloaded, so that no event can be read.
+    is_paused: bool,
     /// When a client that reads promptly has returned the credit that its stream used up last.
     credit_due_at: Instant,
 }
@@ -164,6 +166,7 @@ impl WatchHub {
             abandoned: Vec::new(),
             retained: Retained::default(),
             is_behind: false,
+            is_paused: false,
             credit_due_at: Instant::default(),
         }
     }
@@ -297,7 +300,14 @@ impl WatchHub {
     /// If a compaction removes events before the hub has seen them, the affected watchers are canceled, unless
     /// `prepare_compaction` was called before it.
     pub fn applied(&mut self, view: &StoreView, header: &ResponseHeader, now: Instant, out: &mut Outputs) -> bool {
+        self.is_paused = false;
         self.pump(view, header, now, out)
+    }
+
+    /// Stops delivering until [`WatchHub::applied`] is called, and keeps no view meanwhile.
+    pub(crate) fn pause(&mut self, out: &mut Outputs) {
+        self.is_paused = true;
+        self.retained.release(out);
     }
 
     /// Does one slice of work: advances the cursor, schedules due progress notifications, and sends responses on
@@ -384,7 +394,7 @@ impl WatchHub {
 
     /// Returns whether [`WatchHub::pump`] has work to do now.
     pub fn has_work(&self) -> bool {
-        !self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()
+        (!self.has_arrived() || !self.ready.is_empty() || !self.abandoned.is_empty()) && !self.is_paused
     }
 
     /// Returns whether the cursor has reached the store's revision, and all matching watchers are marked as lagging.
@@ -397,7 +407,7 @@ impl WatchHub {
 
     /// Returns when [`WatchHub::wake`] should next be called for progress notifications.
     pub fn next_wakeup(&self) -> Option<Instant> {
-        self.ticks.first().map(|(at, _)| *at)
+        if self.is_paused { None } else { self.ticks.first().map(|(at, _)| *at) }
     }
 
     /// Handles the timer from [`WatchHub::next_wakeup`]: sends progress notifications to the watchers that requested

@@ -146,6 +146,7 @@ impl Recorder {
         self.count_step();
         out.effects.iter().for_each(|effect| self.watchers.does(effect));
         let has_state = status.phase.takes_part() && view.applied().0 > 0;
+        let can_checkpoint = has_state && !view.is_unloaded();
         let was_loading =
             self.last_status.is_some_and(|last_status| matches!(last_status.phase, Phase::Loading { .. }));
         let end = out.effects.iter().find(|effect| matches!(effect, Effect::Halt(_) | Effect::Stopped));
@@ -159,7 +160,7 @@ impl Recorder {
             return self.ends(Some((end, status)));
         }
         if self.is_behind {
-            if has_state && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
+            if can_checkpoint && self.waiting_bytes.load(Ordering::Relaxed) == 0 {
                 self.next_segment(view, status.term);
             }
             return;
@@ -169,7 +170,7 @@ impl Recorder {
         }
         record::put_outcome(&mut self.block, |to| outcome::put(to, out, status, &mut self.last_status));
         let is_replaced = out.notes.iter().any(|note| matches!(note, Note::Installed { .. }));
-        if has_state && (is_replaced || self.is_segment_full()) {
+        if can_checkpoint && (is_replaced || self.is_segment_full()) {
             self.next_segment(view, status.term);
         } else if self.block.len() >= BLOCK_BYTES || self.now >= self.block_due {
             self.send_block(Work::Block);

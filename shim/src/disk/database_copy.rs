@@ -62,8 +62,9 @@ impl Copier {
             let (mut copied, mut due_at) = (LogIndex(0), own.now());
             while stops.has_changed().is_ok() {
                 let (is_last, term) = (*stops.borrow(), published.status().borrow().term);
+                let is_due = is_last || own.now() >= due_at;
                 let view =
-                    Some(published.view()).filter(|view| view.applied() > copied && (is_last || own.now() >= due_at));
+                    Some(published.view()).filter(|view| is_due && view.applied() > copied && !view.is_unloaded());
                 if let Some(view) = view {
                     let applied = view.applied();
                     match write(&dir, view, term) {

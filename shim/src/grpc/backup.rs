@@ -12,7 +12,7 @@ use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use super::producer::{Produced, must_release};
+use super::producer::{Produced, is_loading_beside_readers, must_release};
 use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
@@ -39,6 +39,9 @@ impl Services {
             self.catch_up(&caller).await;
         }
         let view = self.calls.view();
+        if view.is_unloaded() {
+            return Err(status::to_grpc(api::Status::Timeout));
+        }
         let permitted =
             view.permits_backup(&caller).inspect_err(|why| self.audit_refusal(metadata, call, String::new, *why));
         permitted.map_err(status::to_grpc)?;
@@ -99,6 +102,9 @@ impl Services {
     }
 
     async fn send_blob(&self, blobs: &Blobs, revision: Revision, blob: pb::SnapshotResponse) -> Result<(), Status> {
+        if is_loading_beside_readers(&self.calls) {
+            return Err(status::to_grpc(api::Status::Compacted));
+        }
         self.stalled_backups
             .reserve(blobs, |stalled_for| must_release(&self.calls, revision, stalled_for))
             .await?

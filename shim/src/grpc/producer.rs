@@ -36,6 +36,12 @@ const EVICTION_PAUSE: Duration = Duration::from_millis(100);
 pub fn must_release(calls: &Calls, revision: Revision, stalled_for: Duration) -> bool {
     let is_scarce = calls.published().is_memory_scarce();
     stalled_for >= if is_scarce { SCARCE_STALL_TIMEOUT } else { STALL_TIMEOUT } && calls.view().compacted() > revision
+        || is_loading_beside_readers(calls)
+}
+
+/// Returns whether the member has dropped its store to load a snapshot, and needs the memory that readers still hold.
+pub fn is_loading_beside_readers(calls: &Calls) -> bool {
+    calls.published().is_memory_scarce() && calls.view().is_unloaded()
 }
 
 /// The messages that a task sends, followed by the task's result. Dropping the stream aborts the task.

@@ -13,6 +13,8 @@ pub struct MemoryMetrics {
     pub used: IntGauge,
     /// The headroom for deleting all keys, which the alarm adds to `used`.
     pub reserved: IntGauge,
+    /// 1 while this learner is short of memory, and does not replicate.
+    pub is_learner_short: IntGauge,
     /// The store with its history.
     pub store: IntGauge,
     /// The data of the in-memory Raft log.
@@ -34,6 +36,11 @@ impl MemoryMetrics {
             limit: gauge(registry, "detcd_memory_limit_bytes", "The memory limit, or 0 if there is none."),
             used: gauge(registry, "detcd_memory_used_bytes", "Memory that counts against the limit."),
             reserved: gauge(registry, "detcd_memory_reserved_bytes", "Memory that is reserved for deleting all keys."),
+            is_learner_short: gauge(
+                registry,
+                "detcd_memory_learner_short",
+                "Whether this learner has stopped replicating because it is short of memory.",
+            ),
             store: parts.with_label_values(&["store"]),
             log: parts.with_label_values(&["log"]),
             watchers: parts.with_label_values(&["watchers"]),

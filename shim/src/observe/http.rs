@@ -88,7 +88,7 @@ async fn check(calls: &Calls, serializable: bool, excluded: &[&str]) -> Result<(
     }
     let status = calls.status();
     // Older manifests use this as their liveness probe, which must not kill a member that is loading its data.
-    if serializable && matches!(status.phase, Phase::Loading { .. }) {
+    if serializable && (matches!(status.phase, Phase::Loading { .. }) || calls.view().is_unloaded()) {
         return Ok(());
     }
     if !serializable && calls.awaits_auth() {

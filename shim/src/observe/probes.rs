@@ -105,6 +105,7 @@ async fn run(calls: &Calls, metrics: &Metrics, path: &str, checks: &[Check], que
     let not_yet = match status.phase {
         Phase::Loading { total_bytes: 0, .. } => Some("the member has no data yet; its log says what it waits for"),
         Phase::Loading { .. } => Some("the member is still loading its data"),
+        _ if is_behind && calls.view().is_unloaded() => Some("the member is loading a snapshot"),
         _ if is_behind && status.leader == NodeId(0) => Some("the member has not found a leader yet"),
         _ if is_behind => Some("the member is catching up to the state it served before its restart"),
         _ if calls.awaits_auth() => Some("authentication is not enabled yet"),

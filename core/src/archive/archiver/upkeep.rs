@@ -175,7 +175,9 @@ impl Archiver {
     pub fn expire(&mut self, member: &MemberState<'_>) {
         // While memory is scarce, a base gets less time. It is not refused: the archive may need it.
         let stall = self.config.lag_max * if member.is_memory_scarce { 1 } else { STALL_FACTOR };
-        if self.upkeep.upload.take_if(|upload| member.now.since(upload.progressed_at) > stall).is_some() {
+        let is_in_vain =
+            |upload: &mut BaseUpload| member.now.since(upload.progressed_at) > stall || member.view.is_unloaded();
+        if self.upkeep.upload.take_if(is_in_vain).is_some() {
             self.events.push(Event::BaseAbandoned);
         }
     }
@@ -327,7 +329,7 @@ impl Archiver {
                 self.demand > Some(base.index) || is_old && !self.is_flushing && newest.at.index < member.view.applied()
             }
         };
-        is_due && upkeep.upload.is_none() && self.writes_log(member)
+        is_due && upkeep.upload.is_none() && self.writes_log(member) && !member.view.is_unloaded()
     }
 
     pub(super) fn part_stored(&mut self, now: Instant) {

@@ -144,7 +144,11 @@ impl ChangeCheck<'_> {
         reject_if(reachable < quorum(voters.len() + 1), Status::Unhealthy)
     }
 
+    /// Returns whether `member` lacks too much of the log, or has stopped replicating for lack of memory.
     fn is_behind(&self, member: NodeId) -> bool {
+        if self.log.is_short_learner(self.ctx, member) {
+            return true;
+        }
         let (matched, _) = self.log.consensus.matched(member).unwrap_or_default();
         u128::from(matched.0) * 100 < u128::from(self.log.consensus.last().0) * LEARNER_READY_PERCENT
     }

@@ -19,7 +19,7 @@ impl Clients {
     /// index has been applied.
     pub(crate) fn advance_reads(&mut self, ctx: &mut NodeContext, log: &mut Log, store: &mut Store, out: &mut Outputs) {
         self.reads.unpark_if_wanted();
-        if self.reads.is_empty() {
+        if self.reads.is_empty() || store.is_unloaded() {
             return;
         }
         if self.reads.wants_round() && !log.consensus.is_installing() && log.consensus.leads_with_commit() {

@@ -5,6 +5,7 @@
 pub(crate) mod admission;
 pub(crate) mod disk_space;
 pub(crate) mod full_peers;
+mod short_learners;
 mod successors;
 pub(crate) mod writes;
 
@@ -21,6 +22,7 @@ use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::admission::{Delay, InFlight};
 use crate::node::log::full_peers::FullPeers;
+use crate::node::log::short_learners::ShortLearners;
 use crate::node::log::successors::Successors;
 use crate::node::log::writes::WritesInFlight;
 use crate::node_status::Role;
@@ -84,6 +86,7 @@ pub(crate) struct Log {
     successors: Successors,
     pub(crate) in_flight: InFlight,
     pub(crate) full_peers: FullPeers,
+    short_learners: ShortLearners,
 }
 
 impl Log {
@@ -108,6 +111,7 @@ impl Log {
             successors: Successors::default(),
             in_flight: InFlight::default(),
             full_peers: FullPeers::default(),
+            short_learners: ShortLearners::default(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Every member stores every write, so rejecting only its own clients' writes would not save a member. It raises an
 //! alarm through the log, and clears it again when its use has fallen. Before cluster version 5 it raises NOSPACE
-//! instead, which only an operator clears.
+//! instead, which only an operator clears. Only a voter does so (`member/memory.rs`).
 //!
 //! Deletion is the way out, but its tombstones take memory until they are compacted. The alarm reserves that memory.
 //! `store/repacking.rs` makes the process shrink with the store.
@@ -22,8 +22,6 @@ use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{self as etcd, AlarmType};
 use crate::types::NodeId;
 
-/// The alarm ends below this share of the limit.
-const RECOVERED_PERCENT: u64 = 85;
 /// The leader clears the alarm of a member that has been silent for this many election timeouts.
 const SILENT_ELECTION_TIMEOUTS: u32 = 5;
 
@@ -43,25 +41,28 @@ impl MemoryAlarm {
         self.is_low
     }
 
-    /// Takes a measurement, and proposes to raise or clear this member's alarm if it does not match.
-    pub(crate) fn on_measurement(
+    /// Takes a measurement, with the reserve for deletions.
+    pub(crate) fn on_measurement(&mut self, memory: MemoryUse) {
+        self.is_low = memory.reaches(if self.is_low { MemoryUse::RECOVERED_PERCENT } else { MemoryUse::ALARM_PERCENT });
+        self.is_scarce = memory.reaches(MemoryUse::WARNING_PERCENT);
+    }
+
+    /// Proposes to raise or clear this member's alarm if it does not match the last measurement.
+    pub(crate) fn update_alarm(
         &mut self,
         ctx: &NodeContext,
         clients: &mut Clients,
         store: &Store,
-        memory: MemoryUse,
+        may_raise: bool,
         out: &mut Outputs,
     ) {
         let (view, own, readiness) = (store.state.as_view(), ctx.config.node_id, clients.deferred.readiness());
-        let memory = memory.with_reserve(view.deletion_bytes());
-        self.is_low = memory.reaches(if self.is_low { RECOVERED_PERCENT } else { MemoryUse::ALARM_PERCENT });
-        self.is_scarce = memory.reaches(MemoryUse::WARNING_PERCENT);
         if self.is_low() {
             let has_version = view.version() >= MEMORY_ALARM_SINCE;
             let alarm = if has_version { AlarmType::Nomemory } else { AlarmType::Nospace };
             // NOSPACE stays, so it is not raised by a member that may not know the current version yet.
             let is_known = has_version || readiness == Readiness::Ready && (view.version() > 1 || !ctx.is_founding);
-            if is_known && !view.has_alarm(alarm, own) && view.store.members.has(own) {
+            if may_raise && is_known && !view.has_alarm(alarm, own) && view.store.members.has(own) {
                 self.propose_alarm(ctx, clients, store, (AlarmAction::Activate, alarm, own), out);
             }
         } else if readiness > Readiness::CatchingUp && view.has_alarm(AlarmType::Nomemory, own) {
@@ -69,8 +70,8 @@ impl MemoryAlarm {
         }
     }
 
-    /// On the leader, proposes to clear the alarm of a member that was removed or is down. Otherwise the loss of one
-    /// member would stop all writes.
+    /// On the leader, proposes to clear the alarm of a member that was removed, is down, has no vote, or is about to
+    /// replace its store. Otherwise the trouble of one member would stop all writes.
     pub(crate) fn clear_abandoned(
         &mut self,
         ctx: &NodeContext,
@@ -88,7 +89,9 @@ impl MemoryAlarm {
         let has_waited = clients.timeout_causes.leads_since().is_some_and(|elected| ctx.now - elected >= lately);
         let is_silent = |member| member != ctx.config.node_id && peers.version_of(member, ctx.now, lately).is_none();
         let owners = state.alarms.list(AlarmType::Nomemory.into()).into_iter().map(|alarm| NodeId(alarm.member_id));
-        let gone = owners.filter(|owner| !state.members.has(*owner) || has_waited && is_silent(*owner)).min();
+        let is_voter = |member| log.consensus.applied().conf_state.voters.contains(&member);
+        let is_away = |member| has_waited && is_silent(member) || log.consensus.wants_snapshot(member);
+        let gone = owners.filter(|owner| !is_voter(*owner) || is_away(*owner)).min();
         if let Some(member) = gone {
             self.propose_alarm(ctx, clients, store, (AlarmAction::Deactivate, AlarmType::Nomemory, member), out);
         }

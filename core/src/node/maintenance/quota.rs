@@ -64,7 +64,9 @@ impl Quota {
             self.queue_alarm(ctx, clients, with_leases(store, cost_bytes), out);
         }
         // The check stays due while no alarm can be proposed, because no further write may come to trigger it.
-        let is_due = self.has_grown && self.may_propose_alarm(ctx, clients, store);
+        // A learner's quota counts once it is promoted.
+        let is_voter = || !store.state.as_view().is_learner(ctx.config.node_id);
+        let is_due = self.has_grown && self.may_propose_alarm(ctx, clients, store) && is_voter();
         self.has_grown &= !is_due;
         if is_due && reaches_quota(ctx, store, 0) {
             self.propose_alarm(ctx, clients, store, 0, out);

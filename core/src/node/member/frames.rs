@@ -40,6 +40,9 @@ impl Member {
             Body::Hello(pb::Hello { is_disk_full: Some(is_full), .. }) => {
                 self.log.on_disk_space_report(&self.ctx, &self.peers, from, is_full)
             }
+            Body::Hello(pb::Hello { capacity_bytes: Some(bytes), .. }) => {
+                self.log.on_shortage_report(&self.ctx, self.store.state.as_view(), &speaker, bytes, out)
+            }
             Body::Hello(pb::Hello { cluster_version: version @ 1.., .. }) => self.halt_if_too_old(version),
             Body::Hello(pb::Hello { diverged_peer: Some(it), .. }) => self.on_diverged_peer_reported(from, it, out),
             Body::Hello(hello) => {
@@ -56,6 +59,9 @@ impl Member {
     fn on_raft_message(&mut self, from: NodeId, bytes: bytes::Bytes, out: &mut Outputs) {
         if self.snapshots.receiving.is_loaded() {
             // A loaded snapshot is installed once no WAL write is outstanding, so no new write may start.
+            return;
+        }
+        if self.log.consensus.is_leader() && self.log.is_short_learner(&self.ctx, from) {
             return;
         }
         if self.is_dropped_before_version_6(from, &bytes, out) {

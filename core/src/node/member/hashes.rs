@@ -13,7 +13,7 @@ impl Member {
     /// Answers the requests whose hash is ready, and starts the next computation.
     pub(super) fn advance_hashes(&mut self, out: &mut Outputs) {
         let Member { ctx, clients, log, store, maintenance, .. } = self;
-        if !store.hashes.has_work() {
+        if !store.hashes.has_work() || store.is_unloaded() {
             return;
         }
         for (requester, known) in store.hashes.take_answerable(store.state.as_view()) {

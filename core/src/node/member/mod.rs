@@ -10,6 +10,7 @@ mod hashes;
 mod histories;
 mod identity;
 mod leadership_transfer;
+mod memory;
 pub(super) mod older_versions;
 mod reconfiguration;
 pub(super) mod rekeying;
@@ -109,6 +110,8 @@ pub(super) struct Member {
     next_tick: Instant,
     /// Whether the last step has admitted a call, and left its timers and `settle` to the next one.
     is_batching: bool,
+    /// Whether this learner's last report said that it is short of memory.
+    is_short_of_memory: bool,
     stopping: Option<Stopping>,
     leaving: Option<Leaving>,
     exit: Option<Exit>,
@@ -135,6 +138,7 @@ impl Member {
             soft_state: SoftState { role: Role::Follower, term: Term(0), leader: NodeId(0) },
             next_tick: now + config.heartbeat_interval,
             is_batching: false,
+            is_short_of_memory: false,
             stopping: None,
             leaving: None,
             exit: None,
@@ -207,10 +211,7 @@ impl Member {
             Input::DiskDone { op, result } => self.disk_done(op, &result, out),
             Input::Hashed { id, hash } => self.store.hashes.hashed(id, hash),
             Input::JobDone { id } => self.snapshots.job_done(id, &mut self.log.disk),
-            Input::Memory(memory) => {
-                self.maintenance.memory.on_measurement(&self.ctx, &mut self.clients, &self.store, memory, out);
-                self.store.plan_repacking(&self.ctx, memory, self.maintenance.memory.is_scarce);
-            }
+            Input::Memory(memory) => self.on_memory_measured(memory, out),
             Input::ActiveKey(key) => self.change_key(key, out),
             Input::HandOn => self.log.transfer_to_best_successor(&self.ctx),
             Input::Stop => self.begin_stop(out),
@@ -321,7 +322,8 @@ impl Member {
                 }
                 if !self.abstention_disk_done(op, result)
                     && !self.diverged_peer_disk_done(op, result)
-                    && let Err(reason) = self.snapshots.file_done(&self.ctx, &mut self.log, op, result, out)
+                    && let Err(reason) =
+                        self.snapshots.file_done(&self.ctx, &mut self.log, &self.store, op, result, out)
                 {
                     self.halt(reason);
                 }

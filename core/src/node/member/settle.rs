@@ -119,8 +119,8 @@ impl Member {
     }
 
     fn drain_consensus(&mut self, out: &mut Outputs) {
-        if let Some((from, offered)) = self.snapshots.receiving.loaded()
-            && (self.histories.conflicts_with(from) || !self.store.state.as_view().may_lead_to(offered.as_view()))
+        if let Some((from, continues_history)) = self.snapshots.receiving.offer(self.store.state.as_view())
+            && (self.histories.conflicts_with(from) || !continues_history)
         {
             self.on_conflicting_snapshot(from, out);
             self.snapshots.receiving_abandon(&mut self.log, out);
@@ -143,6 +143,9 @@ impl Member {
             if let Some(meta) = ready.snapshot.clone() {
                 self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);
                 self.clients.proposals.set_snapshot_barrier();
+                if self.store.is_unloaded() {
+                    self.clients.deferred.restore_barrier();
+                }
                 return true;
             }
             self.log.write(&self.ctx, &mut ready, out);

@@ -71,6 +71,9 @@ impl Member {
         if status.is_disk_full {
             errors.push(Status::DiskFull.message().to_string());
         }
+        if self.is_short_of_memory {
+            errors.push("the learner is short of memory, and has stopped replicating".to_string());
+        }
         errors.extend(self.store.state.as_view().alarms().iter().map(alarm_text));
         // etcdctl divides by the size, so it must not be 0. The store has no free pages, so all of it is in use.
         let size = self.store.state.as_view().logical_bytes().0.max(1);

@@ -101,7 +101,7 @@ const TIMERS: [Timer; 13] = [
     Timer {
         why: "snapshot to fetch",
         due_at: |member| member.snapshots.receiving.next_wakeup(),
-        run: Some(|Member { ctx, log, snapshots, .. }, out| snapshots.receiving_wakeup(ctx, log, out)),
+        run: Some(|Member { ctx, log, store, snapshots, .. }, out| snapshots.receiving_wakeup(ctx, log, store, out)),
     },
 ];
 
@@ -194,6 +194,7 @@ impl Member {
             maintenance.attributes.republish(ctx, clients, log, store, out);
         }
         self.poll_removal_status(out);
+        self.report_shortage(out);
         if self.log.ticks.is_multiple_of(STATE_INTERVAL_TICKS) {
             self.store.send_state_digest(&self.ctx, &self.log, None, out);
             self.count_digest_comparison(out);

@@ -246,6 +246,7 @@ impl Snapshots {
         &mut self,
         ctx: &NodeContext,
         log: &mut Log,
+        store: &Store,
         op: DiskOp,
         result: &Result<DiskReply, DiskError>,
         out: &mut Outputs,
@@ -285,7 +286,7 @@ impl Snapshots {
                 }
             }
         }
-        self.received_file_done(ctx, log, op, result, out)
+        self.received_file_done(ctx, log, store, op, result, out)
     }
 
     /// Abandons the checkpoint that is being written, if any, and removes its file.

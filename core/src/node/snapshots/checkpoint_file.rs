@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, FileName, HaltReason};
-use crate::encryption::{KeyId, WriteKey};
+use crate::encryption::{KeyId, Keyring, MasterKey, WriteKey};
 use crate::input::{DiskError, DiskReply};
 use crate::job::{JobQueue, Pending};
 use crate::log::SnapshotMeta;
@@ -18,7 +18,7 @@ pub(crate) struct CheckpointFile {
     name: FileName,
     offset: u64,
     stage: Stage,
-    key: Option<KeyId>,
+    key: Option<MasterKey>,
     /// `None` while a job has it.
     encoder: Option<Encoder>,
 }
@@ -64,15 +64,25 @@ impl CheckpointFile {
     pub(crate) fn new(meta: &SnapshotMeta, key: Option<WriteKey>, writer: Option<SnapshotWriter>) -> CheckpointFile {
         let name = checkpoint_name(meta.term, meta.index);
         let tmp = FileName::from(format!("{name}.tmp"));
+        let master = key.as_ref().map(|key| key.master.clone());
         let sealer = CheckpointSealer::new(key);
-        let key = sealer.key();
         let encoder = Some(Encoder { sealer, writer });
-        CheckpointFile { tmp, name: name.into(), offset: 0, stage: Stage::Idle, key, encoder }
+        CheckpointFile { tmp, name: name.into(), offset: 0, stage: Stage::Idle, key: master, encoder }
     }
 
     /// Returns the file's master key, or `None` if it is plaintext.
     pub(crate) fn key(&self) -> Option<KeyId> {
-        self.key
+        self.key.as_ref().map(MasterKey::id)
+    }
+
+    /// Returns a keyring that opens the file, even if the member's key has changed since.
+    pub(crate) fn keyring(&self) -> Keyring {
+        Keyring { active: self.key.clone(), previous: Vec::new(), rejects_plaintext: self.key.is_some() }
+    }
+
+    /// Returns the final name.
+    pub(crate) fn name(&self) -> FileName {
+        self.name.clone()
     }
 
     /// Returns the number of bytes written so far.

@@ -2,6 +2,9 @@
 
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_file;
+mod headroom;
+mod install;
+mod read_back;
 pub(crate) mod receive;
 pub(crate) mod reserve;
 pub(crate) mod send;

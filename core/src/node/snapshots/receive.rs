@@ -1,5 +1,8 @@
 //! Receives a snapshot: pulls it in chunks, verifies it as it arrives, makes it durable as a checkpoint, and only then
-//! passes the snapshot message to raft-rs. Nothing else uses consensus during the installation.
+//! passes the snapshot message to raft-rs. `install.rs` continues from there.
+//!
+//! The snapshot's state is built beside the member's own for as long as both fit into memory (`headroom.rs`). Otherwise
+//! it is only written, and then verified on disk. A learner gives up a snapshot that does not fit by itself.
 //!
 //! Chunks are fetched while earlier ones are being written. The receiver keeps contacting the sender until the snapshot
 //! is installed, so that a slow disk is not mistaken for a dead follower.
@@ -11,28 +14,28 @@ use bytes::Bytes;
 
 use super::send;
 use crate::activity::Event;
-use crate::consensus::RaftReady;
 use crate::disk_queue::DiskQueue;
-use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Note, Outputs};
+use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::encryption::KeyId;
-use crate::input::{DiskError, DiskReply};
+use crate::input::{DiskError, DiskReply, MemoryUse};
 use crate::job::Job;
-use crate::log::{HardState, SnapshotMeta};
+use crate::log::SnapshotMeta;
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
 use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::checkpoint_file::{CheckpointFile, FileProgress};
+use crate::node::snapshots::headroom::Headroom;
+use crate::node::snapshots::install::Installing;
+use crate::node::snapshots::read_back::ReadBack;
 use crate::node::snapshots::window::chunks_in_flight_max;
 use crate::node::store::Store;
-use crate::node::store::compression::Compression;
-use crate::node::store::recent_digests::RecentDigests;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::{SEALED_MAGIC, SnapshotError, SnapshotLoader, checkpoint_name};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{StateMachine, StoreView};
 use crate::time::Instant;
-use crate::types::{DiskOp, NodeId, Term, WriteId};
+use crate::types::{DiskOp, NodeId, Term};
 
 /// A transfer is abandoned after this many election timeouts without a chunk. That is longer than the sender's own
 /// timeout, because continuing is cheaper than restarting while the sender still has the snapshot.
@@ -45,7 +48,8 @@ const CHUNKS_PER_WRITE_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct Receiving {
     fetch: Option<Fetch>,
-    installing: Option<Installing>,
+    pub(super) installing: Option<Installing>,
+    pub(crate) headroom: Headroom,
     /// A newer snapshot that the same leader announced after the current one had fully arrived. It is fetched
     /// afterwards.
     announced: Option<Announced>,
@@ -53,16 +57,6 @@ pub(crate) struct Receiving {
     next_fetch_at: Instant,
     /// The number of recent retries. They back off, because a slow link also has to carry every resent chunk.
     retries: u32,
-}
-
-/// A snapshot whose WAL snapshot record is not durable yet. Until it is, clients see the previous state: a power loss
-/// would return the member to that state, and reads would go back in time.
-struct Installing {
-    write: WriteId,
-    hard_state: Option<HardState>,
-    from: NodeId,
-    meta: SnapshotMeta,
-    state: Box<StateMachine>,
 }
 
 /// A snapshot that a leader has announced in a Raft message.
@@ -82,6 +76,7 @@ struct Fetch {
     next: u64,
     /// Whether the last chunk has arrived.
     is_whole: bool,
+    received_bytes: u64,
     stage: Stage,
     give_up_at: Instant,
 }
@@ -89,10 +84,21 @@ struct Fetch {
 enum Stage {
     /// Chunks are arriving and being written.
     Fetching(Arriving),
-    /// All chunks are written, and the file is being made durable.
-    Finishing(Box<StateMachine>),
-    /// The file is durable. Installation waits for the outstanding WAL writes.
-    Loaded(Box<StateMachine>),
+    /// All chunks are written, and the file is being made durable. There is no state if it did not fit into memory.
+    Finishing(Option<Box<StateMachine>>),
+    /// The file is durable, and is read back because its state did not fit.
+    Verifying(Box<ReadBack>),
+    /// The file is durable and verified. Installation waits for the outstanding WAL writes.
+    Loaded(Received),
+}
+
+/// A complete snapshot.
+pub(super) enum Received {
+    InMemory(Box<StateMachine>),
+    OnDisk {
+        /// Whether it may be a later state of this member's history.
+        continues_history: bool,
+    },
 }
 
 #[derive(Default)]
@@ -111,7 +117,8 @@ struct Arriving {
 impl Receiving {
     /// Returns the master key of the incoming snapshot's file, if there is such a file.
     pub(super) fn key(&self) -> Option<Option<KeyId>> {
-        self.fetch.as_ref().map(|fetch| fetch.file.key())
+        let installed = self.installing.as_ref().map(|installing| installing.accepted.key);
+        self.fetch.as_ref().map(|fetch| fetch.file.key()).or(installed)
     }
 
     /// Returns the incoming snapshot's file.
@@ -119,9 +126,18 @@ impl Receiving {
         self.fetch.as_mut().map(|fetch| &mut fetch.file)
     }
 
-    /// Returns the metadata of the snapshot that is being fetched.
+    /// Returns the metadata of the snapshot that is being fetched or installed.
     pub(super) fn fetched(&self) -> Option<&SnapshotMeta> {
-        self.fetch.as_ref().map(|fetch| &fetch.announced.meta)
+        let installed = self.installing.as_ref().map(|installing| &installing.accepted.meta);
+        self.fetch.as_ref().map(|fetch| &fetch.announced.meta).or(installed)
+    }
+
+    /// Takes the complete snapshot, to install it.
+    pub(super) fn take_received(&mut self) -> (Announced, CheckpointFile, Received) {
+        let Some(Fetch { announced, file, stage: Stage::Loaded(received), .. }) = self.fetch.take() else {
+            unreachable!("only complete snapshots are passed to raft-rs");
+        };
+        (announced, file, received)
     }
 }
 
@@ -152,9 +168,19 @@ impl Stage {
     fn discard(self, out: &mut Outputs) {
         let loaded = match &self {
             Stage::Fetching(arriving) => arriving.loader.partial(),
-            Stage::Finishing(state) | Stage::Loaded(state) => Some(state.view()),
+            Stage::Finishing(Some(state)) | Stage::Loaded(Received::InMemory(state)) => Some(state.view()),
+            Stage::Finishing(None) | Stage::Verifying(_) | Stage::Loaded(Received::OnDisk { .. }) => None,
         };
         out.effects.extend(loaded.map(|loaded| Effect::Discard(Garbage(loaded))));
+    }
+
+    /// Returns the memory that the snapshot's state takes so far.
+    fn memory_bytes(&self) -> u64 {
+        match self {
+            Stage::Fetching(arriving) => arriving.loader.memory_bytes(),
+            Stage::Finishing(Some(state)) | Stage::Loaded(Received::InMemory(state)) => state.as_view().memory_bytes(),
+            Stage::Finishing(None) | Stage::Verifying(_) | Stage::Loaded(Received::OnDisk { .. }) => 0,
+        }
     }
 }
 
@@ -163,7 +189,7 @@ impl Fetch {
     fn capacity(&self) -> usize {
         match &self.stage {
             Stage::Fetching(arriving) if !self.is_whole => arriving.capacity(),
-            Stage::Fetching(_) | Stage::Finishing(_) | Stage::Loaded(_) => 0,
+            Stage::Fetching(_) | Stage::Finishing(_) | Stage::Verifying(_) | Stage::Loaded(_) => 0,
         }
     }
 
@@ -183,6 +209,7 @@ impl Fetch {
             && let Some(chunk) = arriving.out_of_order.remove(&self.next)
         {
             arriving.loader.feed_shared(chunk.data.clone(), jobs)?;
+            self.received_bytes += chunk.data.len() as u64;
             arriving.unverified.push(chunk.data);
             if arriving.loader.has_verified_all() {
                 arriving.waiting.push_back(std::mem::take(&mut arriving.unverified));
@@ -194,6 +221,34 @@ impl Fetch {
             taken += 1;
         }
         Ok(taken)
+    }
+
+    /// Stops building the snapshot's state if it does not fit beside the store `own`.
+    fn spill_if_tight(&mut self, headroom: &Headroom, own: &StoreView, out: &mut Outputs) {
+        if let Stage::Fetching(Arriving { loader, .. }) = &mut self.stage
+            && loader.keeps_state()
+            && headroom.excludes_two_stores(own.memory_bytes(), loader.memory_bytes())
+        {
+            out.mark(Mark::SnapshotSpilled);
+            out.effects.extend(loader.drop_state().map(|loaded| Effect::Discard(Garbage(loaded))));
+        }
+    }
+
+    /// If this member is a learner and the snapshot has turned out not to fit, returns by how much it would grow.
+    fn excess_bytes(&self, ctx: &NodeContext, headroom: &Headroom, own: &StoreView) -> Option<u64> {
+        if !self.announced.meta.conf_state.learners.contains(&ctx.config.node_id) {
+            return None;
+        }
+        let stored_bytes = match &self.stage {
+            Stage::Fetching(Arriving { loader, .. }) if loader.keeps_state() => {
+                let bytes = loader.memory_bytes();
+                return headroom.reaches(MemoryUse::ALARM_PERCENT, bytes).then_some(bytes);
+            }
+            Stage::Verifying(read_back) => read_back.loader.snapshot().skim()?.stored_bytes(),
+            Stage::Fetching(_) => self.received_bytes,
+            Stage::Finishing(_) | Stage::Loaded(_) => return None,
+        };
+        Some(stored_bytes.saturating_sub(own.stored_bytes())).filter(|growth| headroom.excludes_growth(*growth))
     }
 
     /// Starts writing the next buffered chunks if the file is idle.
@@ -213,12 +268,25 @@ impl Receiving {
         self.fetch.is_none() && self.installing.is_none()
     }
 
-    /// Returns the sender and the state of a snapshot that is fully loaded and waits to be installed.
-    pub(crate) fn loaded(&self) -> Option<(NodeId, &StateMachine)> {
-        match self.fetch.as_ref()? {
-            Fetch { stage: Stage::Loaded(state), announced, .. } => Some((announced.from, state)),
-            _ => None,
-        }
+    /// If a complete snapshot waits to be installed, returns its sender, and whether it may be a later state of `own`.
+    pub(crate) fn offer(&self, own: &StoreView) -> Option<(NodeId, bool)> {
+        let Fetch { stage: Stage::Loaded(received), announced, .. } = self.fetch.as_ref()? else { return None };
+        let continues_history = match received {
+            Received::InMemory(state) => own.may_lead_to(state.as_view()),
+            Received::OnDisk { continues_history } => *continues_history,
+        };
+        Some((announced.from, continues_history))
+    }
+
+    /// Returns the memory that the state of an incoming snapshot takes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let fetched_bytes = self.fetch.as_ref().map_or(0, |fetch| fetch.stage.memory_bytes());
+        fetched_bytes + self.installing.as_ref().map_or(0, Installing::memory_bytes)
+    }
+
+    /// Takes a measurement of the memory, with the reserve for deletions.
+    pub(crate) fn on_measurement(&mut self, ctx: &NodeContext, memory: MemoryUse) {
+        self.headroom.on_measurement(ctx.now, memory, self.memory_bytes());
     }
 
     /// Returns whether the incoming snapshot has compressed values, as far as its header has arrived.
@@ -226,9 +294,9 @@ impl Receiving {
         matches!(&self.fetch, Some(Fetch { stage: Stage::Fetching(arriving), .. }) if arriving.loader.is_compressed())
     }
 
-    /// Returns whether a fully loaded snapshot waits to be installed.
+    /// Returns whether a complete snapshot waits to be installed.
     pub(crate) fn is_loaded(&self) -> bool {
-        self.loaded().is_some()
+        matches!(self.fetch, Some(Fetch { stage: Stage::Loaded(_), .. }))
     }
 
     /// Retries the incoming file's allocation, if it found the disk full.
@@ -245,14 +313,19 @@ impl Receiving {
 
     /// Returns the sender of the current snapshot, and the fetch request to send to it.
     fn next_fetch(&self) -> Option<(NodeId, pb::SnapshotFetch)> {
-        if let Some(Installing { from, meta: SnapshotMeta { index, term, .. }, .. }) = &self.installing {
-            return Some((*from, pb::SnapshotFetch { index: index.0, term: term.0, chunk: 0, room: 0 }));
+        let keepalive = |meta: &SnapshotMeta, read_back: Option<&ReadBack>| pb::SnapshotFetch {
+            index: meta.index.0,
+            term: meta.term.0,
+            read_bytes: read_back.map_or(0, ReadBack::read_bytes),
+            ..pb::SnapshotFetch::default()
+        };
+        if let Some(installing) = &self.installing {
+            return Some((installing.accepted.from, keepalive(&installing.accepted.meta, installing.loading())));
         }
         let fetch = self.fetch.as_ref()?;
-        let SnapshotMeta { index, term, .. } = &fetch.announced.meta;
-        let request =
-            pb::SnapshotFetch { index: index.0, term: term.0, chunk: fetch.next, room: fetch.capacity() as u32 };
-        Some((fetch.announced.from, request))
+        let verifying = if let Stage::Verifying(read_back) = &fetch.stage { Some(&**read_back) } else { None };
+        let request = keepalive(&fetch.announced.meta, verifying);
+        Some((fetch.announced.from, pb::SnapshotFetch { chunk: fetch.next, room: fetch.capacity() as u32, ..request }))
     }
 }
 
@@ -297,7 +370,9 @@ impl Snapshots {
         self.checkpoint_abandon(log, out);
         let file = CheckpointFile::new(&announced.meta, log.writer.generate_key(SEALED_MAGIC), None);
         let give_up_at = ctx.now + sender_timeout(ctx);
-        let fetch = Fetch { announced, file, next: 0, is_whole: false, stage: Stage::begun(ctx), give_up_at };
+        let stage = Stage::begun(ctx);
+        let fetch = Fetch { announced, file, next: 0, is_whole: false, received_bytes: 0, stage, give_up_at };
+        self.receiving.headroom.begin_transfer();
         let Announced { from, meta, .. } = &fetch.announced;
         out.activity.events.push(Event::SnapshotFetchStarted { from: *from, index: meta.index });
         (self.receiving.fetch, self.receiving.retries) = (Some(fetch), 0);
@@ -305,7 +380,7 @@ impl Snapshots {
     }
 
     /// Starts fetching the snapshot whose announcement was postponed, if it is still needed.
-    fn receiving_begin_announced(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+    pub(super) fn receiving_begin_announced(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
         let announced = self.receiving.announced.take();
         if let Some(announced) = announced.filter(|announced| !log.consensus.contains(&announced.meta)) {
             self.receiving_begin(ctx, log, announced, out);
@@ -313,8 +388,12 @@ impl Snapshots {
     }
 
     /// Runs the transfer's timers: repeats the fetch request, which also serves as a keepalive, or abandons a transfer
-    /// that has timed out or is no longer needed.
-    pub(crate) fn receiving_wakeup(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+    /// that has timed out or is no longer needed. Called in every step, so it also keeps the transfer within memory.
+    pub(crate) fn receiving_wakeup(&mut self, ctx: &NodeContext, log: &mut Log, store: &Store, out: &mut Outputs) {
+        if self.receiving.is_idle() {
+            return;
+        }
+        self.receiving_fit(ctx, log, store.state.as_view(), out);
         if let Some(fetch) = &self.receiving.fetch
             && !fetch.is_whole
         {
@@ -329,6 +408,22 @@ impl Snapshots {
         if self.receiving.next_fetch_at <= ctx.now {
             self.receiving.retries += 1;
             self.receiving_send_fetch(ctx, out);
+        }
+    }
+
+    /// Does what the memory allows: loads on, continues on disk only, or gives up.
+    fn receiving_fit(&mut self, ctx: &NodeContext, log: &mut Log, own: &StoreView, out: &mut Outputs) {
+        let Receiving { fetch, installing, headroom, .. } = &mut self.receiving;
+        if let Some(installing) = installing {
+            installing.continue_loading(ctx, log, headroom);
+        }
+        let Some(fetch) = fetch else { return };
+        fetch.spill_if_tight(headroom, own, out);
+        if let Some(growth_bytes) = fetch.excess_bytes(ctx, headroom, own) {
+            out.mark(Mark::SnapshotTooLarge);
+            headroom.refuse(ctx, growth_bytes, fetch.received_bytes);
+            self.receiving.announced = None;
+            self.receiving_abandon(log, out);
         }
     }
 
@@ -393,10 +488,22 @@ impl Snapshots {
         &mut self,
         ctx: &NodeContext,
         log: &mut Log,
+        store: &Store,
         op: DiskOp,
         result: &Result<DiskReply, DiskError>,
         out: &mut Outputs,
     ) -> Result<(), HaltReason> {
+        let own = store.state.as_view();
+        if self.loading_read_done(ctx, log, op, result, out)? {
+            return Ok(());
+        }
+        if let Some(Fetch { stage: Stage::Verifying(read_back), .. }) = &mut self.receiving.fetch
+            && read_back.awaits(op)
+        {
+            let fed = read_back.feed(result, &mut out.jobs)?;
+            self.continue_verifying(ctx, log, own, fed, out);
+            return Ok(());
+        }
         let progress = match &mut self.receiving.fetch {
             Some(fetch) => fetch.file.disk_done(op, result, &mut log.disk)?,
             None => FileProgress::NotOurs,
@@ -410,7 +517,7 @@ impl Snapshots {
             }
             FileProgress::Busy => {}
             FileProgress::Wrote => self.chunk_written(ctx, log, out),
-            FileProgress::Complete => self.received_file_complete(ctx, log, out),
+            FileProgress::Complete => self.received_file_complete(ctx, log, own, out),
             FileProgress::NoSpace if self.reserve.release(0, &mut log.disk) => out.mark(Mark::ReserveSpent),
             FileProgress::NoSpace => {
                 log.snapshot_refused_at = Some(log.consensus.last());
@@ -437,30 +544,63 @@ impl Snapshots {
         let Stage::Fetching(Arriving { loader, .. }) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx)) else {
             unreachable!("chunks were being written");
         };
-        let loaded = loader.partial();
-        match loader.finish() {
-            Ok((meta, state)) if meta == fetch.announced.meta => {
-                fetch.stage = Stage::Finishing(Box::new(state));
+        match loader.state_at(&fetch.announced.meta) {
+            Ok(state) => {
+                fetch.stage = Stage::Finishing(loader.keeps_state().then(|| Box::new(state)));
                 fetch.file.finish(&mut log.disk);
             }
-            Ok(_) | Err(_) => {
-                out.mark(Mark::SnapshotDamaged);
-                out.effects.extend(loaded.map(|loaded| Effect::Discard(Garbage(loaded))));
-                self.receiving_abandon(log, out);
-                self.receiving_begin_announced(ctx, log, out);
+            Err(_) => {
+                out.effects.extend(loader.partial().map(|loaded| Effect::Discard(Garbage(loaded))));
+                self.receiving_abandon_damaged(ctx, log, out);
             }
         }
     }
 
-    fn received_file_complete(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+    fn received_file_complete(&mut self, ctx: &NodeContext, log: &mut Log, own: &StoreView, out: &mut Outputs) {
         let fetch = self.receiving.fetch.as_mut().expect("its file is complete");
         if log.consensus.contains(&fetch.announced.meta) {
             return self.receiving_cancel_redundant(ctx, log, out);
         }
-        let Stage::Finishing(state) = std::mem::replace(&mut fetch.stage, Stage::begun(ctx)) else {
-            unreachable!("the file was being finished");
+        let Stage::Finishing(state) = &mut fetch.stage else { unreachable!("the file was being finished") };
+        fetch.stage = match state.take() {
+            Some(state) => Stage::Loaded(Received::InMemory(state)),
+            None => {
+                let mut read_back = ReadBack::new(&fetch.file, SnapshotLoader::skimming(&ctx.config, own.clone()));
+                read_back.request(ctx, &mut log.disk);
+                Stage::Verifying(read_back)
+            }
         };
-        fetch.stage = Stage::Loaded(state);
+    }
+
+    /// Continues after a piece of the file was read back. `fed` says whether that was the last.
+    fn continue_verifying(
+        &mut self,
+        ctx: &NodeContext,
+        log: &mut Log,
+        own: &StoreView,
+        fed: Result<bool, SnapshotError>,
+        out: &mut Outputs,
+    ) {
+        self.receiving_fit(ctx, log, own, out);
+        let Some(fetch) = &mut self.receiving.fetch else { return };
+        let Stage::Verifying(read_back) = &mut fetch.stage else { unreachable!("a read has completed") };
+        if fed == Ok(false) {
+            return read_back.request(ctx, &mut log.disk);
+        }
+        let Ok(header) = fed.and_then(|_| read_back.loader.state_at(&fetch.announced.meta)) else {
+            return self.receiving_abandon_damaged(ctx, log, out);
+        };
+        if log.consensus.contains(&fetch.announced.meta) {
+            return self.receiving_cancel_redundant(ctx, log, out);
+        }
+        let skim = read_back.loader.snapshot().skim().expect("the loader skims");
+        fetch.stage = Stage::Loaded(Received::OnDisk { continues_history: skim.continues_history(header.as_view()) });
+    }
+
+    fn receiving_abandon_damaged(&mut self, ctx: &NodeContext, log: &mut Log, out: &mut Outputs) {
+        out.mark(Mark::SnapshotDamaged);
+        self.receiving_abandon(log, out);
+        self.receiving_begin_announced(ctx, log, out);
     }
 
     /// Cancels a transfer because the log has caught up by itself. raft-rs still gets the snapshot message, so that it
@@ -476,7 +616,7 @@ impl Snapshots {
     pub(crate) fn receiving_abandon(&mut self, log: &mut Log, out: &mut Outputs) {
         let Some(fetch) = self.receiving.fetch.take() else { return };
         let name = checkpoint_name(fetch.announced.meta.term, fetch.announced.meta.index).into();
-        if matches!(fetch.stage, Stage::Finishing(_) | Stage::Loaded(_)) && !self.damaged_files.contains(&name) {
+        if !matches!(fetch.stage, Stage::Fetching(_)) && !self.damaged_files.contains(&name) {
             // The temporary file may already have been renamed.
             log.disk.issue(DiskAction::Remove { file: name });
         }
@@ -485,7 +625,7 @@ impl Snapshots {
         out.activity.events.push(Event::SnapshotFetchAbandoned);
     }
 
-    /// Passes a loaded snapshot's message to raft-rs if no WAL write is outstanding. Returns whether it did.
+    /// Passes a complete snapshot's message to raft-rs if no WAL write is outstanding. Returns whether it did.
     pub(crate) fn install_when_quiet(&self, log: &mut Log) -> bool {
         if !self.receiving.is_loaded() || !log.consensus.has_no_writes_in_flight() || log.consensus.is_installing() {
             return false;
@@ -502,61 +642,6 @@ impl Snapshots {
             self.receiving_abandon(log, out);
         }
         self.receiving_begin_announced(ctx, log, out);
-    }
-
-    /// Starts installing a snapshot that raft-rs has accepted, by appending its snapshot record to the WAL.
-    pub(crate) fn install_begin(
-        &mut self,
-        ctx: &NodeContext,
-        log: &mut Log,
-        store: &mut Store,
-        ready: &mut RaftReady,
-        meta: SnapshotMeta,
-        out: &mut Outputs,
-    ) {
-        let fetch = self.receiving.fetch.take().expect("only loaded snapshots are announced to raft-rs");
-        let Stage::Loaded(state) = fetch.stage else { unreachable!("it is loaded") };
-        assert_eq!(fetch.announced.meta, meta, "the snapshot that was loaded is the one that is installed");
-        out.mark(if ready.replaced_last > meta.index { Mark::SnapshotOverLongerLog } else { Mark::SnapshotInstalled });
-        out.notes.push(Note::Installing { index: meta.index, term: meta.term });
-        store.discard_unapplied(out);
-        let hard_state = ready.hard_state;
-        let write = log.writer.append([], hard_state, Some(meta.clone()));
-        log.writes.begin(write, ctx.now);
-        self.checkpoint_replaced(log, &state, write, meta.clone(), out);
-        self.checkpoints.pending_key = fetch.file.key();
-        self.receiving.installing = Some(Installing { write, hard_state, from: fetch.announced.from, meta, state });
-        log.consensus.submitted_to_wal(ready, Some(write));
-    }
-
-    /// Called when the WAL is durable up to `write`. If that includes the record of the snapshot that is being
-    /// installed, replaces the state machine, resumes consensus and returns the former state.
-    pub(crate) fn install_durable(
-        &mut self,
-        ctx: &NodeContext,
-        log: &mut Log,
-        store: &mut Store,
-        write: WriteId,
-        out: &mut Outputs,
-    ) -> Option<StateMachine> {
-        let installed = self.receiving.installing.take_if(|installing| installing.write <= write);
-        let Installing { hard_state, meta, state, .. } = installed?;
-        store.hashes.forget(out);
-        store.compression = Compression::new(&ctx.config);
-        let before = std::mem::replace(&mut store.state, state.with_index_width(ctx.config.index_width));
-        out.effects.push(Effect::Discard(Garbage(before.view())));
-        let state = store.state.digest();
-        out.notes.push(Note::Installed { index: meta.index, term: meta.term, state });
-        store.divergence.applied(meta.index, state);
-        store.digests = RecentDigests::starting_at(store.state.as_view());
-        store.report_configuration(log, out);
-        log.consensus.installed(hard_state);
-        store.pass_bindings(log);
-        let header = store.header(ctx, log);
-        store.reauthorize_watchers(out);
-        store.watches.applied(store.state.as_view(), &header, ctx.now, out);
-        self.receiving_begin_announced(ctx, log, out);
-        Some(before)
     }
 }
 
@@ -576,6 +661,7 @@ mod tests {
             announced: Announced { from: NodeId(1), leads_in: Term(1), meta, message: Bytes::new() },
             next: 0,
             is_whole: false,
+            received_bytes: 0,
             stage: Stage::Fetching(Arriving { window: 4, ..Arriving::default() }),
             give_up_at: Instant::NEVER,
         };

@@ -42,6 +42,8 @@ struct Attempt {
     until: Instant,
     /// The compacted revision of the window's view.
     compacted: Revision,
+    /// How much of its file the follower has read back, in its current pass.
+    read_bytes: u64,
 }
 
 /// A follower that has received its snapshot, but not yet the log after it.
@@ -103,7 +105,7 @@ impl Snapshots {
         out.activity.events.push(Event::SnapshotSendStarted { to, index: meta.index });
         self.sending.catching_up.remove(&to);
         let compacted = store.state.as_view().compacted();
-        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted });
+        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted, read_bytes: 0 });
         true
     }
 
@@ -124,8 +126,12 @@ impl Snapshots {
         let Some(attempt) = attempt else {
             return reply_snapshot_gone(ctx, from, fetch, out);
         };
+        log.end_shortage(from);
         if fetch.room == 0 {
             attempt.until = until;
+            if std::mem::replace(&mut attempt.read_bytes, fetch.read_bytes) != fetch.read_bytes {
+                attempt.window.progressed_at = ctx.now;
+            }
             return;
         }
         let capacity = fetch.room.min(chunks_in_flight_max(&ctx.config) as u32);
@@ -165,7 +171,7 @@ impl Snapshots {
         let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max;
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
-            let Attempt { meta, window, until, compacted } = &self.sending.to[&peer];
+            let Attempt { meta, window, until, compacted, .. } = &self.sending.to[&peer];
             let (index, all_sent) = (meta.index, window.is_all_sent());
             // Even without a compaction, the view keeps what the store has swept, compressed or repacked since.
             let is_view_costly = has_memory_alarm || *compacted < store.state.as_view().compacted();

@@ -61,7 +61,7 @@ pub(crate) struct Window {
     delay_min: Duration,
     /// The highest rate so far, which lost chunks do not affect. It is 0 before the first acknowledgement.
     bytes_per_s_max: u64,
-    /// When the transfer began, or a chunk was last acknowledged.
+    /// When the transfer began, or the follower last acknowledged a chunk or read a part of its file back.
     pub(crate) progressed_at: Instant,
     resent_at: Instant,
 }

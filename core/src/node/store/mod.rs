@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use crate::config::NodeConfig;
 use crate::contract::Response;
-use crate::effect::Outputs;
+use crate::effect::{Effect, Garbage, Outputs};
 use crate::lease_clock::LeaseClock;
 use crate::log::{Entry, SnapshotMeta};
 use crate::node::context::NodeContext;
@@ -77,6 +77,20 @@ impl Store {
     /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> LogIndex {
         self.state.as_view().applied()
+    }
+
+    /// Drops the keys and leases, and everything that refers to them, until a snapshot replaces the state.
+    pub(crate) fn unload(&mut self, ctx: &NodeContext, out: &mut Outputs) {
+        self.hashes.forget(out);
+        self.compression = Compression::new(&ctx.config);
+        self.repacking = Repacking::default();
+        self.watches.pause(out);
+        out.effects.push(Effect::Discard(Garbage(self.state.unload())));
+    }
+
+    /// See [`crate::StoreView::is_unloaded`].
+    pub(crate) fn is_unloaded(&self) -> bool {
+        self.state.as_view().is_unloaded()
     }
 
     /// Returns the snapshot metadata (index, term and configuration) of the applied state.

@@ -11,6 +11,7 @@ mod hashes;
 mod herds;
 mod lease_checkpoints;
 mod memory;
+mod memory_limits;
 mod overload;
 mod quota;
 mod slices;

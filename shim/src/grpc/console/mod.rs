@@ -258,7 +258,11 @@ impl Console {
         work: impl FnOnce(&Rights) -> Result<T, api::Status> + Send + 'static,
     ) -> Result<T, api::Status> {
         let permit = Arc::clone(&self.scans_free).acquire_owned().await.expect("this semaphore is never closed");
-        let rights = Rights::of(self.services.calls.view(), &self.services.users.caller(&metadata.credentials))?;
+        let view = self.services.calls.view();
+        if view.is_unloaded() {
+            return Err(api::Status::Timeout);
+        }
+        let rights = Rights::of(view, &self.services.users.caller(&metadata.credentials))?;
         let scan = move || {
             // The scan holds the permit, because canceling the request does not stop it.
             let _permit = permit;

@@ -7,6 +7,7 @@ mod followers;
 mod snapshots;
 mod store;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use detcd_core::activity::Event;
@@ -19,7 +20,7 @@ use self::snapshots::SnapshotObserver;
 use self::store::StoreObserver;
 use crate::config::Config;
 use crate::disk::DataDir;
-use crate::logging::advice::Impasse;
+use crate::logging::advice::{FREE_MEMORY, Impasse};
 use crate::logging::{Repeated, limited, name_of};
 use crate::metrics::NodeMetrics;
 use crate::os::environment::Step;
@@ -49,6 +50,8 @@ pub struct NodeObserver {
     leaderless: Stall,
     diverged_peer: Repeated,
     is_repairing: bool,
+    /// When each learner that is short of memory was last logged.
+    withheld: BTreeMap<NodeId, Repeated>,
     /// The commit index at recovery, and whether the member has applied that far. Entries up to it are not logged
     /// again.
     recovered: Option<LogIndex>,
@@ -91,6 +94,7 @@ impl NodeObserver {
             leaderless: Stall::default(),
             diverged_peer: Repeated::default(),
             is_repairing: false,
+            withheld: BTreeMap::new(),
             recovered: None,
             has_replayed: false,
         }
@@ -161,7 +165,35 @@ impl NodeObserver {
                 "next-step" = CHECK_DISK,
                 "truncated the damaged end of the WAL; fetching the lost entries from the leader"
             ),
+            Event::ShortOfMemory { is_short } => self.on_shortage(*is_short),
+            Event::LearnerWithheld { learner, capacity_bytes } => {
+                let name = name_of(step.view, *learner);
+                if self.withheld.entry(*learner).or_default().due(Some(String::new()), step.began).is_some() {
+                    tracing::warn!(
+                        "remote-peer-id" = %learner,
+                        "remote-peer-name" = name,
+                        "store-bytes" = step.view.stored_bytes(),
+                        "learner-capacity-bytes" = capacity_bytes,
+                        "next-step" = FREE_MEMORY,
+                        "not replicating to a learner that is short of memory"
+                    );
+                }
+            }
             other => self.snapshots.on_event(other, step),
+        }
+    }
+
+    fn on_shortage(&self, is_short: bool) {
+        let memory = &self.metrics.memory;
+        memory.is_learner_short.set(i64::from(is_short));
+        if is_short {
+            tracing::warn!(
+                "limit-bytes" = memory.limit.get(),
+                "next-step" = FREE_MEMORY,
+                "this learner is short of memory; it does not replicate and cannot be promoted until the store fits"
+            );
+        } else {
+            tracing::info!("this learner resumes replication");
         }
     }
 

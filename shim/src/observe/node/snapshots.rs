@@ -51,10 +51,23 @@ impl SnapshotObserver {
                 count_end(&self.metrics.receives, from, None);
                 if step.outputs.notes.contains(&Note::Mark(Mark::SnapshotNotNeeded.text())) {
                     log_transfer("discarded a database snapshot that is no longer needed", step, from, index, None);
+                } else if step.outputs.notes.contains(&Note::Mark(Mark::SnapshotTooLarge.text())) {
+                    log_transfer(
+                        "discarded a database snapshot that does not fit into memory",
+                        step,
+                        from,
+                        index,
+                        None,
+                    );
                 } else {
                     log_failure("failed to save incoming database snapshot", step, from, index);
                 }
             }
+            Event::StoreUnloaded { bytes } => tracing::info!(
+                "store-bytes" = bytes,
+                reason = "two stores do not fit into the memory limit",
+                "dropped the store to load the snapshot from disk; clients of this member wait until then"
+            ),
             _ => {}
         }
     }

@@ -1,0 +1,150 @@
+//! Verifies the leases and records of a snapshot without keeping them, for a member that has no memory for them yet.
+//!
+//! That covers their encoding, order and number, and whether they continue the member's history. It does not cover the
+//! state digest, because a compressed value may depend on any earlier one.
+
+use super::codec::Decoder;
+use super::records::{StoredForm, decode_record};
+use super::{ChunkKind, LEASE_BYTES};
+use crate::state_machine::record::{Contents, FLAT_BYTES, Position};
+use crate::state_machine::{StoreView, Succession};
+
+/// What a pass over a snapshot has found so far.
+#[derive(Clone, Debug)]
+pub(crate) struct Skim {
+    succession: Succession,
+    /// Whether the member decompresses values when it loads them.
+    expands: bool,
+    leases: u64,
+    records: u64,
+    last_record: Option<Position>,
+    stored_bytes: u64,
+}
+
+impl Skim {
+    /// Begins a pass for a member that has the state `own`.
+    pub(super) fn new(own: StoreView, expands: bool) -> Skim {
+        Skim { succession: Succession::after(own), expands, leases: 0, records: 0, last_record: None, stored_bytes: 0 }
+    }
+
+    /// Returns the [`StoreView::stored_bytes`] that the member would have.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
+    }
+
+    /// Returns false if the snapshot, whose header is `later`, provably has a different history than the member.
+    pub(crate) fn continues_history(&self, later: &StoreView) -> bool {
+        self.succession.may_lead_to(later)
+    }
+
+    /// Takes the body of a chunk, and returns `None` if it is invalid. `compress_next` is the header's position, if the
+    /// format has compressed values.
+    pub(super) fn chunk(
+        &mut self,
+        section: ChunkKind,
+        mut decoder: Decoder<'_>,
+        compress_next: Option<Position>,
+    ) -> Option<()> {
+        while !decoder.is_empty() {
+            match section {
+                ChunkKind::Leases => {
+                    decoder.take(LEASE_BYTES)?;
+                    self.leases += 1;
+                }
+                ChunkKind::Records => self.record(&mut decoder, compress_next)?,
+                ChunkKind::Header | ChunkKind::Auth | ChunkKind::Trailer => break,
+            }
+        }
+        if section == ChunkKind::Trailer && [decoder.u64()?, decoder.u64()?] != [self.leases, self.records] {
+            return None;
+        }
+        Some(())
+    }
+
+    fn record(&mut self, decoder: &mut Decoder<'_>, compress_next: Option<Position>) -> Option<()> {
+        let stored = decode_record(decoder)?;
+        let form = if compress_next.is_some() { StoredForm::decode(decoder)? } else { StoredForm::default() };
+        let is_unexamined = compress_next.is_some_and(|next| stored.at >= next);
+        if self.last_record.replace(stored.at) >= Some(stored.at) || is_unexamined && !form.is_plain() {
+            return None;
+        }
+        let value_len = form.len.unwrap_or(stored.value.len());
+        let kept_len = if self.expands { value_len } else { stored.value.len() };
+        self.stored_bytes += (stored.key.len() + kept_len + FLAT_BYTES) as u64;
+        if form.is_retained {
+            return Some(());
+        }
+        self.records += 1;
+        let base = form.base.and_then(|at| self.succession.earlier_record(at).cloned());
+        let digest = || {
+            let form = form.with_base(base)?;
+            let (value, _) = form.expand(stored.value)?;
+            Some(Contents { value: &value, ..stored }.digest())
+        };
+        self.succession.compare(&stored, value_len, digest);
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::NodeConfig;
+    use crate::log::SnapshotMeta;
+    use crate::proto::etcdserverpb as pb;
+    use crate::seed::draw_below;
+    use crate::snapshot::{SnapshotLoader, SnapshotWriter};
+    use crate::state_machine::{Command, Compressor, StateMachine};
+    use crate::types::{ClusterId, NodeId};
+
+    /// Applies up to eight random puts, deletions and compactions, and may compress the values.
+    fn advance(state: &mut StateMachine, seed: u64) {
+        for step in 0..1 + draw_below(seed, &[], 8) {
+            let draw = |what, below| draw_below(seed, &[step, what], below);
+            let key = format!("k{}", draw(0, 3)).into();
+            let mut request = pb::InternalRaftRequest::default();
+            match draw(1, 8) {
+                0 => request.delete_range = Some(pb::DeleteRangeRequest { key, ..Default::default() }),
+                1 => {
+                    let revision = state.view().revision();
+                    request.compaction = Some(pb::CompactionRequest { revision, physical: false });
+                }
+                _ => {
+                    let value = format!("{}{}", "abc".repeat(200), draw(2, 3)).into();
+                    request.put = Some(pb::PutRequest { key, value, ..Default::default() });
+                }
+            }
+            state.apply(state.applied().next(), &Command::from(request));
+        }
+        if seed.is_multiple_of(2) {
+            state.compress(&mut Compressor::new(1), u64::MAX);
+        }
+    }
+
+    #[test]
+    fn a_skim_finds_the_same_size_and_the_same_forks_as_the_loaded_state() {
+        let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(1), Vec::new(), 0);
+        let mut forks = 0;
+        for seed in 0..600 {
+            let mut earlier = StateMachine::default();
+            advance(&mut earlier, seed);
+            let mut later = earlier.clone();
+            let is_fork = seed % 3 > 0;
+            if is_fork {
+                advance(&mut earlier, seed + 1_001);
+            }
+            advance(&mut later, seed + 2_000);
+            let meta = SnapshotMeta { index: later.applied(), ..SnapshotMeta::default() };
+            let mut writer = SnapshotWriter::new(later.view(), meta.clone(), ClusterId(0));
+            let mut loader = SnapshotLoader::skimming(&config, earlier.view());
+            std::iter::from_fn(|| writer.next_chunk(1)).for_each(|chunk| loader.feed(&chunk).expect("it is intact"));
+            let header = loader.state_at(&meta).expect("it is complete");
+            let skim = loader.skim().expect("it skims");
+            let may_lead_to = earlier.view().may_lead_to(&later.view());
+            assert!(is_fork || may_lead_to, "seed {seed}");
+            assert_eq!(skim.continues_history(header.as_view()), may_lead_to, "seed {seed}");
+            assert_eq!(skim.stored_bytes(), later.view().stored_bytes(), "seed {seed}");
+            forks += usize::from(!may_lead_to);
+        }
+        assert!(forks > 100, "{forks}");
+    }
+}
