@@ -80,6 +80,7 @@ embedded! {
     "changing-members"
     "interrupted-changes"
     "interrupted-snapshots"
+    "small-members"
     "full-disk"
     "late-clocks"
     "partial-partitions"

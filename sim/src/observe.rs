@@ -221,6 +221,11 @@ pub enum IoEvent<'a> {
     Canceled(CallId),
     /// The member gets a measurement of its memory.
     MemoryMeasured(MemoryUse),
+    /// The frame that was just delivered says that its sender, a learner, is short of memory.
+    ShortageReported {
+        /// The sender.
+        from: NodeId,
+    },
 }
 
 /// The operation or watcher that a caller's credentials belong to.

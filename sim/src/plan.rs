@@ -127,7 +127,8 @@ impl Plan {
 
     /// Returns whether a member may be low on memory. Before cluster version 5, it then raises NOSPACE.
     pub fn has_low_memory(&self) -> bool {
-        self.all_faults().any(|fault| fault.kind == crate::scenario::FaultKind::LowMemory)
+        use crate::scenario::FaultKind::{LowMemory, MemoryLimit};
+        self.all_faults().any(|fault| matches!(fault.kind, LowMemory | MemoryLimit))
     }
 
     /// Returns whether members have encryption keys. They keep them if the shrinker removes all key changes.

@@ -243,6 +243,8 @@ impl Checker for Contents {
             Observation::History(HistoryEvent::Return { outcome: Outcome::Ok(Response::HashKv(response)), .. }) => {
                 self.check_hash(response)
             }
+            // `alarms` checks when a store may be unloaded.
+            Observation::Stepped { view, .. } if view.is_unloaded() => Ok(()),
             Observation::Stepped { machine, view, .. } => self.check_store(view).map_err(|why| why.by(machine)),
             _ => Ok(()),
         };

@@ -117,7 +117,9 @@ impl Detail {
             IoEvent::DiskDone { .. } | IoEvent::JobStarted | IoEvent::JobDone => Detail::Disk,
             IoEvent::Sent { frame, .. } => Detail::of_frame(frame).0,
             IoEvent::Received { frame, .. } => Detail::of_frame(frame).1,
-            IoEvent::ReceivedOther { .. } | IoEvent::LinkChanged { .. } => Detail::Frame,
+            IoEvent::ReceivedOther { .. } | IoEvent::ShortageReported { .. } | IoEvent::LinkChanged { .. } => {
+                Detail::Frame
+            }
             IoEvent::Called { request: Range(_) | Put(_) | DeleteRange(_) | Txn(_), .. } => Detail::KvCall,
             IoEvent::Answered { .. } | IoEvent::Canceled(_) => Detail::CallEnd,
             IoEvent::Called { .. } | IoEvent::WatcherRequested { .. } | IoEvent::MemoryMeasured(_) => Detail::Call,

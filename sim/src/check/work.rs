@@ -146,6 +146,9 @@ impl ModelChecker for WorkCheck {
         } else if let Observation::Stepped { machine, notes, view, .. } = seen.what
             && let Some(config) = &cluster[machine].config
         {
+            if view.is_unloaded() {
+                self.keys[machine] = (0, 0);
+            }
             let checked = self.check_step(config, notes.with_rare());
             let checked = checked.and_then(|()| self.check_deletions(machine, notes.all(), view.key_count()));
             checked.map_err(|what| what.by(machine).liveness(NAME, seen.at))?;

@@ -29,11 +29,11 @@ pub(crate) fn mixed(draw: u64, nodes: u64) -> Vec<FaultSpec> {
     specs
 }
 
-/// Returns the kinds from which a swarm of this level draws. [`low_memory`] and [`key_changes`] have odds of their own.
+/// Returns the kinds from which a swarm of this level draws. The faults of memory and of keys have odds of their own.
 /// No member has to survive a disk that ignores fsync.
 fn kinds_of(level: Level) -> Vec<FaultKind> {
-    let is_drawn =
-        |kind: &FaultKind| !matches!(kind, FaultKind::LowMemory | FaultKind::KeyChange | FaultKind::SyncIgnored);
+    use FaultKind::{KeyChange, LowMemory, MemoryLimit, SyncIgnored};
+    let is_drawn = |kind: &FaultKind| !matches!(kind, LowMemory | MemoryLimit | KeyChange | SyncIgnored);
     FaultKind::ALL.iter().copied().filter(|kind| level.supports(*kind)).filter(is_drawn).collect()
 }
 
@@ -148,6 +148,18 @@ pub(crate) fn low_memory(draw: u64) -> FaultSpec {
     FaultSpec { duration_ms: Some(Span::new(100, 3_000)), ..template(FaultKind::LowMemory, draw) }
 }
 
+/// Draws the template of members that can hold the store, but not twice, for most of the run.
+pub(crate) fn tight_memory(draw: u64) -> FaultSpec {
+    let place = FaultTarget::all_of(Group::Any);
+    let limit = timed(FaultKind::MemoryLimit, place, &[below(draw, 2_000)], Span::fixed(26_000));
+    FaultSpec { strength: Some(Span::new(550, 780)), ..limit }
+}
+
+/// Draws the template of followers that are now and then too small for the store. Only learners may go unnoticed.
+pub(crate) fn small_followers(draw: u64) -> FaultSpec {
+    FaultSpec { place: FaultTarget::all_of(Group::Follower), ..template(FaultKind::MemoryLimit, draw) }
+}
+
 /// Draws the template of key changes, from rare to so frequent that they overlap.
 pub(crate) fn key_changes(draw: u64) -> FaultSpec {
     FaultSpec { per_minute: Some(Span::fixed(one_of(draw, &[4, 20, 120]))), ..template(FaultKind::KeyChange, draw) }
@@ -237,6 +249,7 @@ pub(super) fn template(kind: FaultKind, draw: u64) -> FaultSpec {
         | FaultKind::ConnectionStall
         | FaultKind::HalfClose
         | FaultKind::ConnectionVanish => (Span::new(100, 8_000), Some(Span::new(200, 1_000))),
+        FaultKind::MemoryLimit => (Span::new(500, 3_000), Some(Span::new(800, 2_000))),
         FaultKind::PowerLoss => (Span::new(50, 2_000), None),
         FaultKind::Crash => (Span::new(10, 5_000), None),
         _ => (Span::new(100, 6_000), None),

@@ -51,6 +51,7 @@ impl Scenario {
                     swarm_faults::corrupt_last(&mut faults, self.phases.faults_ms.min, nth(draw, 4));
                 }
                 faults.extend(is_low.then(|| swarm_faults::low_memory(nth(draw, 0))));
+                faults.extend(focus.memory_limit(nth(draw, 5)));
                 let is_encrypted = self.releases.is_none() && permille(nth(draw, 1), 330);
                 faults.extend(is_encrypted.then(|| swarm_faults::key_changes(nth(draw, 2))));
                 faults
@@ -281,6 +282,18 @@ impl Focus {
                 let timeout_ms = KnobSpec::of_swarm(prng).election_timeout_ms.map_or(1_000, |span| span.max);
                 swarm_faults::around_snapshots(draw, timeout_ms)
             }
+        }
+    }
+
+    /// Draws a memory limit for some of the runs that have many snapshots or learners.
+    fn memory_limit(self, draw: u64) -> Option<FaultSpec> {
+        match self {
+            Focus::Snapshots if permille(draw, 400) => Some(swarm_faults::tight_memory(nth(draw, 0))),
+            Focus::Nothing if permille(draw, 100) => Some(swarm_faults::tight_memory(nth(draw, 0))),
+            Focus::Reconfiguration | Focus::Growth | Focus::Replacement if permille(draw, 200) => {
+                Some(swarm_faults::small_followers(nth(draw, 0)))
+            }
+            _ => None,
         }
     }
 

@@ -173,6 +173,9 @@ kinds! {
     /// The member's disk acknowledges fsyncs from a volatile cache, so a power loss during the fault undoes all writes
     /// since its start. That breaks an assumption of Raft: a run may fail without any bug.
     SyncIgnored = "sync-ignored";
+    /// The member gets a memory limit of which the cluster's largest store takes `strength` permille, as that grows and
+    /// shrinks. Its use is its own store and the state of an incoming snapshot.
+    MemoryLimit = "memory-limit", strength 100..=10_000;
 }
 
 impl FaultKind {

@@ -70,7 +70,7 @@ pub const TABLE: &[(Features, [Support; 7])] = &[
     (Faults(&[SlowDisk, DiskStall, SyncStall, NoSpace, WriteError, SyncError]),  [YES, YES, YES, YES, YES, YES, OUT]),
     (Faults(&[ClockSkew, ClockStep]),                                            [YES, YES, YES, YES, YES, YES, OUT]),
     (Faults(&[LateWakeups, RotTail, Rot, MisdirectedWrite, Wipe]),               [YES, YES, NO,  NO,  OUT, OUT, OUT]),
-    (Faults(&[SlowMember, SyncIgnored]),                                         [YES, YES, NO,  NO,  OUT, OUT, OUT]),
+    (Faults(&[SlowMember, SyncIgnored, MemoryLimit]),                            [YES, YES, NO,  NO,  OUT, OUT, OUT]),
     (Faults(&[LowMemory]),                                                       [YES, YES, YES, NO,  OUT, OUT, OUT]),
     (Faults(&[KeyChange]),                                                       [YES, NO,  YES, NO,  OUT, OUT, OUT]),
     (Faults(&[ConnectionReset, ConnectionStall, HalfClose, ConnectionVanish]),   [NO,  NO,  YES, YES, YES, YES, NO ]),

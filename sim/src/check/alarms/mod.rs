@@ -14,7 +14,7 @@
 //!   entry that is applied while it is active stores no value and grants no lease.
 //!
 //! In a simulation, `applied` takes the state of each alarm from the stores, and `resources` checks each refusal for a
-//! full disk or low memory at its member.
+//! full disk or low memory at its member. `peaks` checks what a snapshot takes of the memory.
 
 // `alarms` requires: 1.5 Alarm; 1.5 NOSPACE; 1.5 NOMEMORY; 1.5 Full disk; 1.5 CORRUPT; 2 ResourceExhausted; 2 DataLoss
 // `alarms` requires: 7 Disk space is reserved
@@ -23,6 +23,7 @@
 
 mod applied;
 mod disk_space;
+mod peaks;
 mod quota;
 mod resources;
 

@@ -4,6 +4,8 @@
 //! * A member that has measured 90 % of its memory limit accepts no request that adds data.
 //! * It refuses one with "a member is low on memory" only from then on until it has measured less than 85 %, or while
 //!   its store has the NOMEMORY alarm. Only a member that has measured 90 % has that alarm.
+//! * The shares include the reserve for deleting all keys, beyond the 5 % that the limit leaves for it.
+//! * A member that has never had a vote does not have that alarm.
 //!
 //! `disk_space` has the rules for disks.
 
@@ -12,6 +14,7 @@ use detcd_core::types::{CallId, NodeId};
 use detcd_core::{MemoryUse, StoreView};
 
 use super::disk_space::DiskSpace;
+use super::peaks::Peaks;
 use super::{Demand, NOMEMORY};
 use crate::check::cluster_model::{ClusterModel, MemberModel};
 use crate::check::{CheckConfig, Excuse, Excuses, Finding, Source};
@@ -22,6 +25,7 @@ use crate::sorted::SortedMap;
 
 const LOW_PERCENT: u64 = 90;
 const NORMAL_PERCENT: u64 = 85;
+const DELETION_PERCENT: u64 = 5;
 /// Before this cluster version, a member that is low on memory raises NOSPACE.
 const NOMEMORY_SINCE: u64 = 5;
 
@@ -45,6 +49,8 @@ struct Member {
     may_be_low: bool,
     has_alarm: bool,
     version: u64,
+    deletion_bytes: u64,
+    peaks: Peaks,
 }
 
 #[derive(Debug)]
@@ -53,6 +59,8 @@ pub(super) struct Resources {
     members: PerMachine<Member>,
     /// Whether each member has been low on memory in any incarnation.
     has_been_low: PerMachine<bool>,
+    /// Whether a store has had each member as a voter, or it may run a release whose learners raise the alarm.
+    may_raise: PerMachine<bool>,
     disk_space: DiskSpace,
     /// Whether a member may have raised NOSPACE for lack of memory.
     pub may_have_raised_nospace: bool,
@@ -65,6 +73,7 @@ impl Resources {
             has_low_memory: config.has_low_memory,
             members: PerMachine::new(machines, |_| Member::default()),
             has_been_low: PerMachine::new(machines, |_| false),
+            may_raise: PerMachine::new(machines, |_| config.simulation.has_previous_release),
             disk_space: DiskSpace::new(machines, config.message_life),
             may_have_raised_nospace: false,
         }
@@ -72,8 +81,10 @@ impl Resources {
 
     pub fn check(&mut self, seen: &Observed<'_>, cluster: &ClusterModel, excuses: &mut Excuses) -> Result<(), Finding> {
         let (machine, checked) = match seen.what {
-            Observation::Stepped { machine, view, .. } => {
+            Observation::Stepped { machine, view, notes, .. } => {
                 let checked = self.disk_space.stepped(seen.at, machine, &cluster[machine], view);
+                let peaks = &mut self.members[machine].peaks;
+                let checked = checked.and_then(|()| peaks.stepped(&cluster[machine], notes.with_rare(), view));
                 (machine, checked.and_then(|()| self.stepped(machine, cluster, view)))
             }
             Observation::Io { machine, event } => {
@@ -106,8 +117,19 @@ impl Resources {
                 cluster.ids.name(*owner)
             ));
         }
-        let (member, MemberModel { status, status_before, .. }) = (&mut self.members[machine], &cluster[machine]);
-        (member.has_alarm, member.version) = (!owners.is_empty(), view.version());
+        let MemberModel { status, status_before, .. } = &cluster[machine];
+        if status.members != status_before.members && view.applied().0 > 0 {
+            let voters = view.conf_state().voters;
+            voters.iter().filter_map(|id| cluster.ids.machine_of(*id)).for_each(|voter| self.may_raise[voter] = true);
+        }
+        let has_voted = |id: &&NodeId| cluster.ids.machine_of(**id).is_some_and(|owner| self.may_raise[owner]);
+        if let Some(owner) = owners.iter().find(|owner| !has_voted(owner)) {
+            return Err(finding!("has the alarm NOMEMORY of {}, which has no vote", cluster.ids.name(*owner)));
+        }
+        let member = &mut self.members[machine];
+        member.has_alarm = !owners.is_empty();
+        member.version = view.version();
+        member.deletion_bytes = view.deletion_bytes();
         let may_hide_alarm = status.applied.0 > status_before.applied.0 + 2 && self.has_been_low.iter().any(|it| *it);
         for call in member.calls.values_mut() {
             (call.was_ever_low, call.may_have_met_alarm) = (call.was_ever_low || member.has_alarm, may_hide_alarm);
@@ -116,7 +138,13 @@ impl Resources {
     }
 
     fn measured(&mut self, machine: MachineId, model: &MemberModel, memory: MemoryUse) {
-        let (member, percent) = (&mut self.members[machine], memory.used_bytes / (memory.limit_bytes / 100));
+        let member = &mut self.members[machine];
+        let percent_bytes = memory.limit_bytes / 100;
+        let reserve_bytes = member.deletion_bytes.saturating_sub(DELETION_PERCENT * percent_bytes);
+        let percent = (memory.used_bytes + reserve_bytes) / percent_bytes;
+        if model.status.phase.takes_part() {
+            member.peaks.measured(memory.limit_bytes);
+        }
         member.is_low = percent >= LOW_PERCENT && model.status.phase.takes_part();
         member.may_be_low = percent >= LOW_PERCENT || member.may_be_low && percent >= NORMAL_PERCENT;
         self.has_been_low[machine] |= member.may_be_low;
@@ -136,6 +164,9 @@ impl Resources {
         excuses: &mut Excuses,
     ) -> Result<(), Finding> {
         let member = &mut self.members[machine];
+        if let IoEvent::DiskIssued { action, .. } = event {
+            member.peaks.issued(action);
+        }
         match event {
             IoEvent::MemoryMeasured(memory) => self.measured(machine, model, memory),
             IoEvent::Called { call, request, .. } => {

@@ -347,11 +347,20 @@ impl ReconfigurationCheck {
         known.any(|(other, urls)| other != id && urls.contains(url))
     }
 
-    fn received(&mut self, cluster: &ClusterModel, machine: MachineId, from: NodeId, header: &RaftHeader<'_>) {
-        let status = &cluster[machine].status;
+    fn received(
+        &mut self,
+        cluster: &ClusterModel,
+        (at, machine): (Nanos, MachineId),
+        from: NodeId,
+        header: &RaftHeader<'_>,
+    ) {
+        let MemberModel { status, config, .. } = &cluster[machine];
         if header.kind == MessageType::MsgAppendResponse && header.term == status.term {
             let peer = self.members[machine].peers.entry(from).or_default();
             peer.acknowledged = peer.acknowledged.max((header.term, header.index));
+            let timeout = config.as_ref().map_or(0, |config| nanos(config.election_timeout));
+            let is_newest = peer.acknowledged == (header.term, header.index);
+            peer.short_at.take_if(|since| is_newest && self.clocks.at_least(at - *since) > timeout);
         } else if header.kind == MessageType::MsgRequestVoteResponse && self.members[machine].version < BINDINGS_SINCE {
             let is_empty = cluster.ids.machine_of(from).is_some_and(|voter| !self.has_had_data[voter]);
             let Member { list, ballot, .. } = &mut self.members[machine];
@@ -375,10 +384,11 @@ impl ReconfigurationCheck {
             IoEvent::Received { from, frame } => {
                 peers.entry(from).or_default().record_frame(at, is_repairing(from));
                 if let PeerFrame::Raft(header @ RaftHeader { reject: false, .. }) = frame {
-                    self.received(cluster, machine, from, header);
+                    self.received(cluster, (at, machine), from, header);
                 }
             }
             IoEvent::ReceivedOther { from } => peers.entry(from).or_default().record_frame(at, is_repairing(from)),
+            IoEvent::ShortageReported { from } => peers.entry(from).or_default().short_at = Some(at),
             IoEvent::LinkChanged { peer, is_up } if member.status.phase.takes_part() => {
                 peers.entry(peer).or_default().record_link(at, is_up);
             }

@@ -41,6 +41,9 @@ pub(super) struct Peer {
     pub acknowledged: (Term, LogIndex),
     /// Whether the link is up, and since when. A link without a notification counts as up.
     pub link: Option<(bool, Nanos)>,
+    /// When it last reported a shortage of memory, unless it has acknowledged entries since that report expired. A
+    /// leader ignores its acknowledgements until then.
+    pub short_at: Option<Nanos>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -289,7 +292,7 @@ impl LeaderStep<'_> {
 
     /// Returns the index that `id` has acknowledged in the leader's term, or 0.
     fn matched(&self, id: NodeId, case: Case) -> u64 {
-        let is_lost = case == Case::Worst && (self.is_doubtful)(id);
+        let is_lost = case == Case::Worst && ((self.is_doubtful)(id) || self.contacts.peer(id).short_at.is_some());
         if is_lost { 0 } else { self.contacts.acknowledged(id, self.statuses[0].term).0 }
     }
 

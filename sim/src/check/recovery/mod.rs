@@ -215,7 +215,8 @@ impl ModelChecker for RecoveryCheck {
             Observation::Io { machine, event: IoEvent::Keys(keys) } => self.keys[machine] = keys.clone(),
             Observation::Io { machine, event: IoEvent::Down { disk, status, view } } => {
                 let draw = nth(seen.at, machine.word());
-                if status.phase == Phase::Serving && self.drills < DRILLS_MAX && permille(draw, DRILLS_PERMILLE) {
+                let has_store = status.phase == Phase::Serving && !view.is_unloaded();
+                if has_store && self.drills < DRILLS_MAX && permille(draw, DRILLS_PERMILLE) {
                     self.drills += 1;
                     let drilled = catch_unwind(AssertUnwindSafe(|| self.drill(cluster, machine, (disk, view), draw)));
                     let drilled = drilled.unwrap_or_else(|why| Err(finding!("panic: {}", describe::panic(&*why))));

@@ -251,7 +251,7 @@ impl Calls {
         excuses: &mut Excuses,
     ) -> Result<(), Finding> {
         let Some(error) = error else {
-            let is_ready = step.status.readiness >= call.needs;
+            let is_ready = step.readiness() >= call.needs;
             return if is_ready { Ok(()) } else { Err(finding!("serves {} before it is ready", call.describe())) };
         };
         let fails = |when: &str| Err(finding!("fails {} with \"{error}\" {when}", call.describe()));
@@ -309,7 +309,8 @@ impl Calls {
         }
         let is_late = match readiness {
             Readiness::CatchingUp => {
-                if step.out.effects.iter().any(|effect| matches!(effect, Effect::Push { .. })) {
+                let pushes = || step.out.effects.iter().any(|effect| matches!(effect, Effect::Push { .. }));
+                if step.readiness() == Readiness::CatchingUp && pushes() {
                     return Err("serves a watch before it is ready".into());
                 }
                 let (term, last) = self.recovered;

@@ -88,6 +88,8 @@ struct Step<'a> {
     stop: Option<(Instant, LogIndex)>,
     /// Whether the role, the term, the leader or the configuration changed, or a snapshot installation began.
     is_transition: bool,
+    /// Whether the member has dropped its store for a snapshot.
+    is_unloaded: bool,
 }
 
 impl Step<'_> {
@@ -111,6 +113,11 @@ impl Step<'_> {
             Effect::Send { to, kind, frame } => Some((*to, *kind, frame)),
             _ => None,
         })
+    }
+
+    /// Returns the readiness with which the step may have answered. It may have dropped the store afterwards.
+    fn readiness(&self) -> Readiness {
+        if self.is_unloaded { self.before.readiness } else { self.status.readiness }
     }
 
     fn is_leader(&self) -> bool {
@@ -180,7 +187,10 @@ impl Incarnation {
             Input::CallBy { caller, call, deadline, request } => {
                 self.appends.may_transfer |= matches!(request, Request::MoveLeader(_));
                 let verdict = view.permits(caller, request);
-                let pending = Call::new(config, status, (now, *deadline), (caller, request), verdict);
+                // A member that has dropped its store holds writes back, like one that has none yet.
+                let applied = if view.is_unloaded() { LogIndex(0) } else { status.applied };
+                let pending =
+                    Call::new(config, &NodeStatus { applied, ..*status }, (now, *deadline), (caller, request), verdict);
                 self.cause = Cause::Call(*call, pending.path);
                 if let Caller::Token(hash) = caller
                     && pending.path != Path::Unknown
@@ -245,6 +255,7 @@ impl Incarnation {
             may_drop_frames,
             stop,
             is_transition,
+            is_unloaded: output.view.is_unloaded(),
         };
         if let (Some(hash), Cause::Call(id, _)) = (token, cause)
             && !step.answers().any(|(call, error)| call == id && error.is_some())

@@ -87,7 +87,8 @@ impl Reads {
         while let Some((_, covers)) = self.confirmed.front().copied().filter(|(index, _)| *index <= step.status.applied)
         {
             self.confirmed.pop_front();
-            if self.pending.first_key_value().is_some_and(|(number, _)| *number <= covers) {
+            let is_pending = self.pending.first_key_value().is_some_and(|(number, _)| *number <= covers);
+            if is_pending && !step.is_unloaded {
                 return Err(finding!("delays a read whose read index is confirmed and applied").about(Topic::ReadIndex));
             }
         }

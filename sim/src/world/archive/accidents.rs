@@ -122,6 +122,9 @@ impl World<'_> {
         self.archiving.members.get(&machine)?.archiver.history()?;
         let host = &self.cluster[machine];
         let view = host.process.node.as_ref()?.view();
+        if view.is_unloaded() {
+            return None;
+        }
         let state = copy_of(&view).expect("a snapshot loads");
         let mut archiver = Archiver::new(plan.config, nth(draw, 0), Entropy::new(key_bytes(nth(draw, 1))));
         archiver.set_keyring(&host.keys.clone().unwrap_or_default().keyring());

@@ -83,6 +83,9 @@ impl World<'_> {
         if !range.serializable || host.process.status.phase != Phase::Serving || permille(draw, 500) {
             return false;
         }
+        if node.view().is_unloaded() {
+            return false;
+        }
         let config = &self.run.plan.nodes[machine];
         let result = match validate(request, &Limits::of(config)).and_then(|()| node.view().permits(caller, request)) {
             Ok(()) => {

@@ -2,12 +2,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::Bytes;
 use detcd_core::api::Caller;
+use detcd_core::proto::detcdpeer;
 use detcd_core::proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_core::types::DiskOp;
 use detcd_core::{
     DiskAction, DiskError, DiskReply, Effect, Input, Instant, NodeStatus, Note, Outputs, Phase, StoreView, StreamOp,
 };
+use prost::Message as _;
 
 use crate::describe;
 use crate::disk::{Durable, WalReader};
@@ -43,11 +46,14 @@ impl Run<'_> {
             self.observe_io(machine, IoEvent::StreamInput { stream: *stream, op });
         }
         match input {
-            Input::Peer { from, .. } => {
+            Input::Peer { from, frame: bytes } => {
                 if let Some(frame) = frame {
                     self.observe_io(machine, IoEvent::Received { from: *from, frame });
                 } else {
                     self.observe_io(machine, IoEvent::ReceivedOther { from: *from });
+                    if self.plan.has_low_memory() && reports_shortage(bytes) {
+                        self.observe_io(machine, IoEvent::ShortageReported { from: *from });
+                    }
                 }
             }
             Input::Link { peer, up } => self.observe_io(machine, IoEvent::LinkChanged { peer: *peer, is_up: *up }),
@@ -67,6 +73,11 @@ impl Run<'_> {
             _ => {}
         }
     }
+}
+
+fn reports_shortage(frame: &Bytes) -> bool {
+    let body = detcdpeer::Frame::decode(frame.clone()).ok().and_then(|frame| frame.body);
+    matches!(body, Some(detcdpeer::frame::Body::Hello(hello)) if hello.capacity_bytes.is_some())
 }
 
 impl World<'_> {

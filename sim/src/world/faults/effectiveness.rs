@@ -31,6 +31,7 @@ impl World<'_> {
             }
             Kind::KeyChange => self.cluster[machine].keys.is_some(),
             Kind::LateWakeups | Kind::ClockSkew | Kind::ClockStep | Kind::LowMemory => self.cluster[machine].is_up(),
+            Kind::MemoryLimit => self.cluster[machine].is_up(),
             _ => kind.damage().is_some(),
         }
     }

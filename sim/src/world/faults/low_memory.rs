@@ -1,4 +1,5 @@
-//! The `low-memory` fault. In a run that has it, every member measures its memory at intervals, as a server does.
+//! The faults `low-memory` and `memory-limit`. In a run that has one, every member measures its memory at intervals, as
+//! a server does.
 
 use detcd_core::{Input, MemoryUse};
 
@@ -12,6 +13,9 @@ use crate::world::event::Event;
 
 /// One percent of the limit. No simulated store comes near it.
 const PERCENT_BYTES: u64 = 1 << 30;
+
+/// The smallest limit of a `memory-limit` fault, for a store that is still empty.
+const LIMIT_BYTES_MIN: u64 = 1_000;
 
 impl World<'_> {
     /// Passes a measurement to the member on `machine`, and plans the next one, for as long as this incarnation runs.
@@ -27,6 +31,19 @@ impl World<'_> {
         self.run.record.number(percent);
         self.run.after((20 + below(nth(draw, 0), 300)) * MS, Event::MemoryDue { machine, boot });
         let memory = MemoryUse { used_bytes: percent * PERCENT_BYTES, limit_bytes: 100 * PERCENT_BYTES };
-        self.step(machine, Input::Memory(memory));
+        let limited = if is_low { None } else { self.use_under_limit(machine) };
+        self.step(machine, Input::Memory(limited.unwrap_or(memory)));
+    }
+
+    /// Returns the use of the member on `machine`, if a `memory-limit` fault affects it.
+    fn use_under_limit(&self, machine: MachineId) -> Option<MemoryUse> {
+        let strikes = self.nemesis.schedule.active().filter(|strike| strike.affects(machine));
+        let limits = strikes.filter(|strike| strike.fault.kind == FaultKind::MemoryLimit);
+        let permille = limits.map(|strike| strike.fault.strength).max()?;
+        let views = self.cluster.hosts.iter().filter_map(|host| Some(host.process.node.as_ref()?.view()));
+        let largest_bytes = views.map(|view| view.memory_bytes() + view.deletion_bytes()).max()?;
+        let node = self.cluster[machine].process.node.as_ref()?;
+        let used_bytes = node.view().memory_bytes() + node.current().map_or(0, |node| node.snapshot_memory_bytes());
+        Some(MemoryUse { used_bytes, limit_bytes: (largest_bytes * 1_000 / permille).max(LIMIT_BYTES_MIN) })
     }
 }

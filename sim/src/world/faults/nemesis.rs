@@ -186,7 +186,7 @@ impl World<'_> {
             }
             FaultKind::KeyChange => self.change_key(machine, fault.draw),
             // `update_impairments` and `measure_memory` read these from the schedule.
-            FaultKind::Loss | FaultKind::Delay | FaultKind::LowMemory => {}
+            FaultKind::Loss | FaultKind::Delay | FaultKind::LowMemory | FaultKind::MemoryLimit => {}
             kind => unreachable!("the core level does not support {}", kind.name()),
         }
         Ok(())
