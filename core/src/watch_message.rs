@@ -7,6 +7,7 @@ use prost::DecodeError;
 use prost::Message;
 use prost::encoding::{self, DecodeContext, WireType};
 
+use crate::api::parts::Parts;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::Event;
 use crate::state_machine::Record;
@@ -96,6 +97,18 @@ impl SharedEvent {
         }
     }
 
+    /// Appends the event to a piece, which shares its long values. With `caches`, a short event keeps its encoding.
+    fn write_parts(&self, piece: &mut Parts, caches: bool) {
+        if piece.is_long(self.field_len) {
+            let event = self.inner.event.get().map_or_else(|| self.inner.read_event(), |event| Event::clone(event));
+            piece.nested(EVENTS, [event]);
+        } else if caches {
+            piece.open.extend_from_slice(self.field());
+        } else {
+            self.write(&mut piece.open);
+        }
+    }
+
     /// Returns the event encoded as a field of a response. All clones share these bytes.
     pub fn field(&self) -> &Bytes {
         self.inner.field.get_or_init(|| {
@@ -141,14 +154,25 @@ impl WatchMessage {
 
     /// Encodes the response in pieces of at most `bytes_max` bytes, or of one event. No value outlives its piece.
     pub fn into_pieces(self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> {
-        let (mut head, mut events) = (self.head.encode_to_vec(), self.events.into_iter().peekable());
+        self.into_parts(bytes_max, false).map(|parts| parts.concat())
+    }
+
+    /// Like [`WatchMessage::into_pieces`], with each piece as [`Parts`] that share the long values. With `caches`,
+    /// short events keep their encoding for other watchers.
+    #[doc(hidden)]
+    pub fn into_parts(self, bytes_max: usize, caches: bool) -> impl Iterator<Item = Vec<Bytes>> {
+        let mut remaining_bytes = self.encoded_len();
+        let mut head = Some(self.head);
+        let mut events = self.events.into_iter().peekable();
         std::iter::from_fn(move || {
-            let mut piece = std::mem::take(&mut head);
-            while let Some(event) = events.next_if(|it| piece.is_empty() || piece.len() + it.field_len <= bytes_max) {
-                piece.reserve_exact(event.field_len.max(bytes_max - piece.len()));
-                event.write(&mut piece);
+            let mut piece = Parts::of_piece(bytes_max);
+            piece.open.reserve_exact(bytes_max.min(remaining_bytes));
+            head.take().inspect(|head| piece.fields(head));
+            while let Some(event) = events.next_if(|it| piece.len() == 0 || piece.len() + it.field_len <= bytes_max) {
+                event.write_parts(&mut piece, caches);
             }
-            (!piece.is_empty()).then_some(piece)
+            remaining_bytes -= piece.len();
+            (piece.len() > 0).then(|| piece.finish())
         })
     }
 

@@ -3,10 +3,13 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64, key_len};
+use prost::encoding::{encoded_len_varint, int64, key_len};
 
+use super::parts::{Parts, write_prefix};
 use crate::proto::etcdserverpb as pb;
+use crate::proto::mvccpb;
 use crate::state_machine::Record;
 use crate::state_machine::range::{Fields, Selection};
 
@@ -113,21 +116,29 @@ impl Encoder {
     /// Encodes the next piece, which is empty only at the end. It has at most `bytes_max` bytes, or
     /// [`Encoder::indivisible_bytes`] if that is more. A piece may end inside a nested message, but in no other field.
     pub fn next_piece(&mut self, bytes_max: usize) -> Vec<u8> {
-        let mut piece = Vec::with_capacity(bytes_max.min(self.remaining_bytes));
-        let fits = |piece: &[u8], len: usize| piece.is_empty() || piece.len() + len <= bytes_max;
+        self.next_parts(bytes_max).concat()
+    }
+
+    /// Like [`Encoder::next_piece`], as [`Parts`] that share the long values.
+    pub fn next_parts(&mut self, bytes_max: usize) -> Vec<Bytes> {
+        let mut piece = Parts::of_piece(bytes_max);
+        piece.open.reserve_exact(bytes_max.min(self.remaining_bytes));
+        let fits = |piece: &Parts, len: usize| piece.len() == 0 || piece.len() + len <= bytes_max;
         'full: while let Some(segment) = self.segments.front_mut() {
             match segment {
-                Segment::Encoded(bytes) if fits(&piece, bytes.len()) => piece.extend_from_slice(bytes),
+                Segment::Encoded(bytes) if fits(&piece, bytes.len()) => piece.open.extend_from_slice(bytes),
                 Segment::Encoded(_) => break,
                 Segment::KeyValues(KeyValues { tag, fields, records }) => {
                     while let Some(record) = records.as_slice().first() {
                         let key_value = KeyValue::new(record, *fields);
-                        let len = field_len(*tag, key_value.len);
-                        if !fits(&piece, len) {
+                        if !fits(&piece, field_len(*tag, key_value.len)) {
                             break 'full;
                         }
-                        piece.reserve_exact(len);
-                        key_value.write(*tag, &mut piece);
+                        if piece.is_long(key_value.value_len) {
+                            piece.nested(*tag, [key_value.to_message()]);
+                        } else {
+                            key_value.write(*tag, &mut piece.open);
+                        }
                         records.next();
                     }
                 }
@@ -135,7 +146,7 @@ impl Encoder {
             self.segments.pop_front();
         }
         self.remaining_bytes -= piece.len();
-        piece
+        piece.finish()
     }
 }
 
@@ -164,6 +175,11 @@ impl KeyValue<'_> {
         KeyValue { record, numbers, value_len, len }
     }
 
+    fn to_message(&self) -> mvccpb::KeyValue {
+        let [create_revision, mod_revision, version, lease] = self.numbers;
+        mvccpb::KeyValue { create_revision, mod_revision, version, lease, ..self.record.to_key_value() }
+    }
+
     fn write(&self, tag: u32, out: &mut Vec<u8>) {
         write_prefix(tag, self.len, out);
         write_bytes(KEY_TAG, self.record.key(), out);
@@ -180,11 +196,6 @@ impl KeyValue<'_> {
 
 fn field_len(tag: u32, len: usize) -> usize {
     key_len(tag) + encoded_len_varint(len as u64) + len
-}
-
-fn write_prefix(tag: u32, len: usize, out: &mut Vec<u8>) {
-    encode_key(tag, WireType::LengthDelimited, out);
-    encode_varint(len as u64, out);
 }
 
 fn write_bytes(tag: u32, bytes: &[u8], out: &mut Vec<u8>) {

@@ -4,6 +4,8 @@
 #[doc(hidden)]
 pub mod encoder;
 #[doc(hidden)]
+pub mod parts;
+#[doc(hidden)]
 pub mod planner;
 pub mod read;
 #[doc(hidden)]

@@ -15,6 +15,7 @@
 
 mod bases;
 pub(crate) mod codec;
+pub(crate) mod expanded;
 mod similarity;
 
 pub(crate) use self::bases::Bases;

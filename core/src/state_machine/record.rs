@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::compression::codec;
+use super::compression::expanded::Expanded;
 use super::packed::{self, Numbers, Packed};
 use crate::digest::Digest;
 use crate::proto::mvccpb;
@@ -123,6 +124,7 @@ struct Compressed {
     digest: Digest,
     /// The CRC-32C of the value XOR that of the frame, so that a frame that is corrupted in memory changes HashKV.
     crc_difference: u32,
+    expanded: Expanded,
 }
 
 /// A compressed value.
@@ -133,6 +135,9 @@ pub(crate) struct Frame<'a> {
     /// The earlier record whose value is the frame's dictionary.
     pub base: Option<&'a Record>,
 }
+
+/// Readers share a value of at least this size. A shorter one is decompressed and copied for each.
+pub const SHARED_BYTES_MIN: usize = 32 << 10;
 
 /// The fixed overhead in a record's logical size, on top of its key and value.
 pub(crate) const FLAT_BYTES: usize = 64;
@@ -189,7 +194,8 @@ impl Prepared {
             }
             Prepared::Compressed { base, value_len, digest, crc_difference } => {
                 let data = Record::encode(stored, lineage);
-                let compressed = Compressed { data, base, value_len, digest, crc_difference };
+                let expanded = Expanded::default();
+                let compressed = Compressed { data, base, value_len, digest, crc_difference, expanded };
                 (Record(Form::Compressed(Arc::new(compressed))), digest)
             }
         }
@@ -219,7 +225,10 @@ impl Record {
         let data = Arc::from(&self.data()[..]);
         Record(match self.as_compressed() {
             None => Form::Plain(data),
-            Some(it) => Form::Compressed(Arc::new(Compressed { data, base: base.or(it.base.clone()), ..*it })),
+            Some(it) => {
+                let base = base.or(it.base.clone());
+                Form::Compressed(Arc::new(Compressed { data, base, expanded: Expanded::default(), ..*it }))
+            }
         })
     }
 
@@ -424,8 +433,10 @@ impl Record {
     /// Converts the record to a `KeyValue`. A deletion has only its key and revision (contract, section 1.2).
     pub fn to_key_value(&self) -> mvccpb::KeyValue {
         let mut key_value = self.to_stored_key_value();
-        if self.as_compressed().is_some() {
-            key_value.value = self.value().into_owned().into();
+        if let Some(compressed) = self.as_compressed() {
+            let decompress = || self.value().into_owned();
+            let is_shared = compressed.value_len >= SHARED_BYTES_MIN;
+            key_value.value = if is_shared { compressed.expanded.get_or(decompress) } else { decompress().into() };
         }
         key_value
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::api::encoder::Encoder;
+use detcd_core::api::parts::SHARED_BYTES_MIN;
 use detcd_core::api::planner::{Effort, Planner, Progress, Totals};
 use detcd_core::api::{ReadRequest, Status, validate};
 use detcd_core::types::Revision;
@@ -114,11 +115,15 @@ impl Reply for Short {
     fn write(&self, out: &mut Vec<u8>) {
         self.0.write(out);
     }
+
+    fn take_parts(&mut self) -> Option<Vec<Bytes>> {
+        (self.0.indivisible_bytes() >= SHARED_BYTES_MIN).then(|| self.0.next_parts(usize::MAX))
+    }
 }
 
 /// An encoded piece that the connection has not taken yet. It is shared so that a failing response can free it together
 /// with its memory reservation.
-type Offered = Arc<Mutex<Bytes>>;
+type Offered = Arc<Mutex<Vec<Bytes>>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -331,31 +336,36 @@ impl Ticket {
         let parts = Produced::spawn(&host, |pieces| self.encode(encoder, pieces));
         let pieces = parts.map_ok(|part| match part {
             Part::Message(piece) => std::mem::take(&mut *lock(&piece)),
-            Part::Finished => Bytes::new(),
+            Part::Finished => Vec::new(),
         });
-        (Pieces::new(length, pieces).into_reply(), None)
+        (Pieces::in_parts(length, pieces).into_reply(), None)
     }
 
     /// Encodes each piece when the connection has taken the previous one.
-    async fn encode(self, mut encoder: Encoder, pieces: mpsc::Sender<Offered>) -> Result<(), grpc::Status> {
-        let (reads, piece_bytes) = (&self.reads, self.reads.piece_bytes);
+    async fn encode(mut self, mut encoder: Encoder, pieces: mpsc::Sender<Offered>) -> Result<(), grpc::Status> {
+        let reads = Arc::clone(&self.reads);
+        let piece_bytes = reads.piece_bytes;
+        let plan_bytes = encoder.held_bytes() + TICKET_BYTES;
         let mut offered = Offered::default();
         let mut sent_bytes = piece_bytes;
         loop {
             let must_release = |stalled_for| must_release(&reads.calls, self.reader.revision, stalled_for);
             let slot = reads.stalled.reserve(&pieces, must_release).await;
             let slot = slot.map_err(|why| {
-                *lock(&offered) = Bytes::new();
+                lock(&offered).clear();
                 if self.reader.has_written { to_grpc(Status::Timeout) } else { why }
             })?;
             if encoder.remaining_bytes() == 0 {
                 return Ok(());
             }
+            // The connection is charged for the pieces that it has taken, and shares their long values with others.
+            self.hold(self.bytes.min(plan_bytes + encoder.remaining_bytes()), 0);
             let sending = Duration::from_nanos(sent_bytes as u64 * SEND_NANOS_PER_BYTE);
-            let job = move || (encoder.next_piece(piece_bytes), encoder);
+            let job = move || (encoder.next_parts(piece_bytes), encoder);
             let (piece, rest) = reads.slices.run(&self.turns.slice, sending, job).await;
-            (encoder, sent_bytes) = (rest, piece.len());
-            offered = Arc::new(Mutex::new(piece.into()));
+            encoder = rest;
+            sent_bytes = piece.iter().map(Bytes::len).sum();
+            offered = Arc::new(Mutex::new(piece));
             slot.send(Arc::clone(&offered));
         }
     }

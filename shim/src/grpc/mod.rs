@@ -21,6 +21,7 @@ mod producer;
 mod range_stream;
 mod request_log;
 mod routes;
+mod sharing;
 pub mod status;
 mod stream_stats;
 mod watch;

@@ -155,7 +155,7 @@ impl Observed<'_> {
         self.record(Some(responded.map_err(|why| *why)));
         let (mut reply, totals) = result?;
         let length = reply.length();
-        let Some(pieces) = reply.take_pieces() else { return Ok(reply) };
+        let Some(mut pieces) = reply.take_pieces() else { return Ok(reply) };
         self.stages.enter(Stage::Send, self.services.calls.host().now());
         let mut sending = Sending {
             services: Arc::clone(self.services),
@@ -168,7 +168,8 @@ impl Observed<'_> {
             length,
             unsent_bytes: length,
         };
-        Ok(Pieces::new(length, pieces.inspect(move |piece| sending.count(piece.as_deref().ok()))).into_reply())
+        let pieces = futures_util::stream::poll_fn(move |context| pieces.poll_piece(context));
+        Ok(Pieces::in_parts(length, pieces.inspect(move |piece| sending.count(piece.as_deref().ok()))).into_reply())
     }
 
     /// Estimates the keys of a read whose client has given up. Its scan may go on, but reports to nobody.
@@ -248,8 +249,8 @@ impl Drop for Observed<'_> {
 }
 
 impl Sending {
-    fn count(&mut self, piece: Option<&[u8]>) {
-        self.unsent_bytes -= piece.map_or(0, <[u8]>::len);
+    fn count(&mut self, piece: Option<&[Bytes]>) {
+        self.unsent_bytes -= piece.unwrap_or_default().iter().map(Bytes::len).sum::<usize>();
     }
 }
 

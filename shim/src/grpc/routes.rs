@@ -9,14 +9,15 @@ use detcd_core::locks;
 use detcd_core::proto::v3lockpb;
 use detcd_wire::grpc::{Status, decode};
 use detcd_wire::{Body, Call, CallResponse, Messages, Method, Reply, Report, RequestCount, Service};
-use futures_util::FutureExt as _;
 use futures_util::future::Either;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use tokio::sync::watch::Receiver;
 
 use super::call_span::traced;
 use super::call_stats::CallStats;
 use super::console::Console;
 use super::gateway::{self, Gateway};
+use super::sharing::Sharing;
 use super::status::to_grpc;
 use super::stream_stats::StreamStats;
 use super::{CallMetadata, Services};
@@ -61,7 +62,7 @@ macro_rules! node {
     };
 }
 
-/// Like `node!`, for a method whose response may have many keys. The node may return a read to execute instead of a
+/// Like `node!`, for a method whose response may have keys and values. The node may return a read to execute instead of a
 /// response, which `large_reads` then plans and encodes.
 macro_rules! keys {
     ($name:ident) => {
@@ -78,7 +79,7 @@ macro_rules! keys {
                         Err(why) => Err(why),
                     };
                     return match observed.finish(result).map_err(to_grpc)? {
-                        Response::$name(answer) => Ok(Box::new(answer) as Box<dyn Reply>),
+                        Response::$name(answer) => Ok(Box::new(Sharing(answer)) as Box<dyn Reply>),
                         other => unreachable!("an answer has the name of its request, and this is {other:?}"),
                     };
                 };
@@ -90,12 +91,16 @@ macro_rules! keys {
     };
 }
 
-/// A unary Lock or Election method. `$new` builds its state machine from the request.
+/// A unary Lock or Election method. `$new` builds its state machine from the request, and the optional `$reply`
+/// wraps its response.
 macro_rules! conversation {
     ($new:expr) => {
+        conversation!($new, std::convert::identity)
+    };
+    ($new:expr, $reply:expr) => {
         Implementation::One(|services, metadata, message| {
             services.count_call(&metadata, &message);
-            CallResponse::one(async move { services.converse(metadata, $new(decode(message)?)).await })
+            CallResponse::one(async move { services.converse(metadata, $new(decode(message)?)).await.map($reply) })
         })
     };
 }
@@ -168,7 +173,7 @@ impl Row {
 /// called come first.
 pub static METHODS: [Row; 53] = [
     row("/etcdserverpb.KV/Range", "kv/range", keys!(Range)),
-    row("/etcdserverpb.KV/Put", "kv/put", node!(Put)),
+    row("/etcdserverpb.KV/Put", "kv/put", keys!(Put)),
     row("/etcdserverpb.KV/Txn", "kv/txn", keys!(Txn)),
     row(
         "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -227,9 +232,15 @@ pub static METHODS: [Row; 53] = [
     row("/v3lockpb.Lock/Unlock", "lock/unlock", conversation!(locks::Unlock::new)),
     row("/v3electionpb.Election/Campaign", "election/campaign", conversation!(locks::Campaign::new)),
     row("/v3electionpb.Election/Proclaim", "election/proclaim", conversation!(locks::Proclaim::new)),
-    row("/v3electionpb.Election/Leader", "election/leader", conversation!(locks::Leader::new)),
+    row("/v3electionpb.Election/Leader", "election/leader", conversation!(locks::Leader::new, Sharing)),
     row("/v3electionpb.Election/Resign", "election/resign", conversation!(locks::Resign::new)),
-    row("/v3electionpb.Election/Observe", "election/observe", stream!(Services::observe)),
+    row(
+        "/v3electionpb.Election/Observe",
+        "election/observe",
+        stream!(async |services, metadata, request| {
+            Services::observe(services, metadata, request).await.map(|leaders| leaders.map_ok(Sharing))
+        }),
+    ),
     row(
         "/grpc.health.v1.Health/Check",
         "",

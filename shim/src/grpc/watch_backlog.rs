@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use detcd_core::api::parts::SHARED_BYTES_MIN;
 use detcd_core::types::Revision;
 use detcd_core::watch::WatchMessage;
 use detcd_wire::grpc::{Code, Status};
@@ -19,8 +20,10 @@ use super::status::to_grpc;
 use super::watch_responses::WatchResponses;
 use crate::driver::calls::Calls;
 
-/// A response of up to this many pieces is encoded in one go. That is more than a stream's flow-control credit.
+/// A response is long if it exceeds this many pieces of a large read. That is more than a stream's flow-control credit.
 const WHOLE_PIECES_MAX: usize = 4;
+/// Each watcher holds its own copy of one piece, so those of a watch response are smaller.
+const PIECE_BYTES_MAX: usize = 64 << 10;
 
 /// A stream's untaken responses, or `None` once they were taken back.
 pub struct Backlog {
@@ -28,7 +31,7 @@ pub struct Backlog {
     piece_bytes: usize,
 }
 
-type Encoding = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+type Encoding = Box<dyn Iterator<Item = Vec<Bytes>> + Send>;
 
 struct Held {
     source: WatchResponses,
@@ -44,7 +47,7 @@ fn released() -> Status {
 }
 
 impl Backlog {
-    /// Wraps the responses of `source`. Long ones are sent in pieces of `piece_bytes`.
+    /// Wraps the responses of `source`. `piece_bytes` is the size of a piece of a large read.
     pub fn new(source: WatchResponses, piece_bytes: usize) -> Arc<Backlog> {
         Arc::new(Backlog { held: Mutex::new(Some(Held { source, long: None, has_progressed: false })), piece_bytes })
     }
@@ -63,25 +66,33 @@ impl Backlog {
         Poll::Ready(next.map_err(to_grpc))
     }
 
-    /// Prepares a response for sending. A long one is encoded as the client takes it, and its events keep no encoding
-    /// for other watchers.
+    /// Prepares a response for sending. Unless it is small, it is encoded as the client takes it. The events of a long
+    /// one keep no encoding for other watchers.
     pub fn reply(self: &Arc<Self>, message: WatchMessage) -> Box<dyn Reply> {
-        if message.events().len() < 2 || message.encoded_len() <= WHOLE_PIECES_MAX * self.piece_bytes {
+        let length = message.encoded_len();
+        let is_long = length > WHOLE_PIECES_MAX * self.piece_bytes;
+        if message.events().is_empty() || length < SHARED_BYTES_MIN && !is_long {
             return Box::new(message);
         }
-        let (length, revision, backlog) = (message.encoded_len(), message.events()[0].revision(), Arc::clone(self));
-        if let Some(held) = &mut *self.lock() {
-            held.long = Some((revision, Box::new(message.into_pieces(self.piece_bytes))));
+        let revision = message.events()[0].revision();
+        let may_release = is_long && message.events().len() > 1;
+        let pieces = message.into_parts(self.piece_bytes.min(PIECE_BYTES_MAX), !is_long);
+        if !may_release {
+            return Pieces::in_parts(length, futures_util::stream::iter(pieces.map(Ok))).into_reply();
         }
-        Pieces::new(length, futures_util::stream::repeat_with(move || backlog.next_piece())).into_reply()
+        if let Some(held) = &mut *self.lock() {
+            held.long = Some((revision, Box::new(pieces)));
+        }
+        let backlog = Arc::clone(self);
+        Pieces::in_parts(length, futures_util::stream::repeat_with(move || backlog.next_piece())).into_reply()
     }
 
-    fn next_piece(&self) -> Result<Bytes, Status> {
+    fn next_piece(&self) -> Result<Vec<Bytes>, Status> {
         let mut held = self.lock();
         let held = held.as_mut().ok_or_else(released)?;
         held.has_progressed = true;
         let piece = held.long.as_mut().and_then(|(_, pieces)| pieces.next());
-        Ok(piece.expect("a response has as many pieces as its length says").into())
+        Ok(piece.expect("a response has as many pieces as its length says"))
     }
 
     /// Waits until the client has stalled for too long on a long response whose revision is compacted. Then frees the

@@ -23,6 +23,9 @@ pub(crate) const LINGERING_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The size of a connection's write buffer. When it is full, the server stops reading from the client and pauses its
 /// calls.
 pub const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// A part of a response that is at least this long is charged to the memory budget once, however many responses have
+/// it.
+pub const SHARED_BYTES_MIN: usize = 32 << 10;
 
 /// The rate limit on stream resets, whether the client sends them or provokes them. Unlimited resets are a denial of
 /// service (CVE-2023-44487, CVE-2025-8671). The limit is generous because a client whose calls time out together

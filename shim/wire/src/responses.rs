@@ -1,12 +1,13 @@
 //! Response messages and streams. A stream succeeds only by an explicit [`Part::Finished`]: one that just stops because
 //! its sender was dropped or its task panicked or was aborted fails the call.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt as _};
 use prost::Message;
 
 use crate::grpc::{Code, Status};
@@ -22,19 +23,43 @@ pub trait Reply: Send {
     fn take_pieces(&mut self) -> Option<Pieces> {
         None
     }
+    /// Returns the whole encoding as parts, some of which other responses may share. A transport asks for them if there
+    /// are no pieces, and the message has at least [`SHARED_BYTES_MIN`](crate::limits::SHARED_BYTES_MIN).
+    fn take_parts(&mut self) -> Option<Vec<Bytes>> {
+        None
+    }
 }
 
 /// The encoding of one message, as a stream that is polled when the client has taken the previous piece. It yields
-/// exactly the announced number of bytes, or an error.
+/// exactly the announced number of bytes, or an error. A piece may consist of several parts, which the stream yields
+/// one by one.
 pub struct Pieces {
     remaining_bytes: usize,
-    source: Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>,
+    source: Pin<Box<dyn Stream<Item = Result<Vec<Bytes>, Status>> + Send>>,
+    /// The rest of the piece that is being yielded.
+    parts: VecDeque<Bytes>,
 }
 
 impl Pieces {
     /// Wraps the pieces of a message of `length` bytes.
     pub fn new(length: usize, source: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Pieces {
-        Pieces { remaining_bytes: length, source: Box::pin(source) }
+        Pieces::in_parts(length, source.map_ok(|piece| vec![piece]))
+    }
+
+    /// Like [`Pieces::new`], for pieces that consist of parts.
+    pub fn in_parts(length: usize, source: impl Stream<Item = Result<Vec<Bytes>, Status>> + Send + 'static) -> Pieces {
+        Pieces { remaining_bytes: length, source: Box::pin(source), parts: VecDeque::new() }
+    }
+
+    /// Polls for all parts of the next piece.
+    pub fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<Bytes>, Status>>> {
+        if self.remaining_bytes == 0 {
+            return Poll::Ready(None);
+        }
+        let parts = ready!(self.source.as_mut().poll_next(context)).unwrap_or_else(|| Err(cut_short()))?;
+        let bytes = parts.iter().map(Bytes::len).sum();
+        self.remaining_bytes = self.remaining_bytes.checked_sub(bytes).expect("a message is as long as it says");
+        Poll::Ready(Some(Ok(parts)))
     }
 
     /// Returns the message that consists of these pieces.
@@ -47,12 +72,11 @@ impl Stream for Pieces {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.remaining_bytes == 0 {
-            return Poll::Ready(None);
+        while self.parts.is_empty() {
+            let Some(parts) = ready!(self.poll_piece(context)) else { return Poll::Ready(None) };
+            self.parts = parts?.into();
         }
-        let piece = ready!(self.source.as_mut().poll_next(context)).unwrap_or_else(|| Err(cut_short()))?;
-        self.remaining_bytes = self.remaining_bytes.checked_sub(piece.len()).expect("a message is as long as it says");
-        Poll::Ready(Some(Ok(piece)))
+        Poll::Ready(self.parts.pop_front().map(Ok))
     }
 }
 

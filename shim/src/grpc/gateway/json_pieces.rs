@@ -11,6 +11,8 @@ pub struct Transcoder {
     /// The messages that have begun and not ended, outermost first.
     open: Vec<Open>,
     read_bytes: usize,
+    /// Whether the last piece has ended after the length of a value.
+    awaits_value: bool,
 }
 
 struct Open {
@@ -24,13 +26,18 @@ struct Open {
 impl Transcoder {
     /// Starts to convert a message of `length` bytes.
     pub fn new(descriptor: MessageDescriptor, length: usize) -> Transcoder {
-        Transcoder { open: vec![Open { descriptor, end: length, latest: None }], read_bytes: 0 }
+        Transcoder { open: vec![Open { descriptor, end: length, latest: None }], read_bytes: 0, awaits_value: false }
     }
 
-    /// Converts the next piece, which may end inside a nested message but in no other field.
+    /// Converts the next piece, which may end inside a nested message. It may also end after the length of a value, if
+    /// the next one is that value.
     pub fn convert(&mut self, mut piece: &[u8]) -> String {
         let mut text = String::with_capacity(piece.len() / 2 * 3);
         self.read_bytes += piece.len();
+        if std::mem::take(&mut self.awaits_value) {
+            write_scalar(&Kind::Bytes, piece.len() as u64, &mut piece, &mut text);
+            self.close_ended(0, &mut text);
+        }
         while !piece.is_empty() {
             let (tag, _) = decode_key(&mut piece).expect("we wrote it");
             // The value of a varint field, or the length of a length-delimited one.
@@ -40,13 +47,19 @@ impl Transcoder {
                     let end = self.read_bytes - piece.len() + number as usize;
                     self.open.push(Open { descriptor, end, latest: None });
                 }
+                Kind::Bytes if piece.is_empty() && number > 0 => self.awaits_value = true,
                 kind => write_scalar(&kind, number, &mut piece, &mut text),
             }
-            while let Some(ended) = self.open.pop_if(|open| open.end == self.read_bytes - piece.len()) {
-                text.push_str(ended.latest.map_or("{}", |(_, is_list)| if is_list { "]}" } else { "}" }));
-            }
+            self.close_ended(piece.len(), &mut text);
         }
         text
+    }
+
+    /// Closes the messages that end where the piece has `rest_bytes` left.
+    fn close_ended(&mut self, rest_bytes: usize, text: &mut String) {
+        while let Some(ended) = self.open.pop_if(|open| open.end == self.read_bytes - rest_bytes) {
+            text.push_str(ended.latest.map_or("{}", |(_, is_list)| if is_list { "]}" } else { "}" }));
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod duplicate_fields;
 mod json;
 mod json_pieces;
 pub(crate) mod request_body;
+mod shared_texts;
 mod websocket;
 pub(crate) mod websocket_frames;
 
@@ -15,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use detcd_core::{Instant, api};
 use detcd_wire::grpc::{self, Code, Status};
+use detcd_wire::limits::SHARED_BYTES_MIN;
 use detcd_wire::{
     Body, CallResponse, Many, Messages, Method, Part, Peer, Pieces, Reply, Report, RequestCount, catching_panics,
 };
@@ -93,9 +95,15 @@ enum JsonResponse {
 }
 
 impl GatewayCall {
-    /// Starts to convert a message, if it comes in pieces.
+    /// Starts to convert a message, if it comes in pieces or parts.
     fn long(&mut self, message: &mut dyn Reply) -> Option<(Pieces, Transcoder)> {
-        Some((message.take_pieces()?, self.translation.transcoder(message.length())))
+        let length = message.length();
+        let pieces = match message.take_pieces() {
+            Some(pieces) => pieces,
+            None if length < SHARED_BYTES_MIN => return None,
+            None => Pieces::in_parts(length, stream::iter([Ok(message.take_parts()?)])),
+        };
+        Some((pieces, self.translation.transcoder(length)))
     }
 }
 

@@ -8,6 +8,7 @@ use detcd_core::Instant;
 use detcd_core::api;
 use detcd_wire::Body;
 use detcd_wire::grpc::{Code, Status};
+use detcd_wire::limits::SHARED_BYTES_MIN;
 use futures_util::stream::try_unfold;
 use http_body_util::BodyExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -15,6 +16,7 @@ use tokio_stream::Stream;
 
 use super::SHORT_BYTES_MAX;
 use super::json::Translation;
+use super::shared_texts::SharedTexts;
 use crate::driver::calls::Calls;
 use crate::grpc::status::to_grpc;
 
@@ -34,6 +36,7 @@ pub struct Bodies {
     /// The unused budget, with one permit per byte.
     free: Arc<Semaphore>,
     joining: Arc<Semaphore>,
+    shared: SharedTexts,
 }
 
 impl Bodies {
@@ -41,7 +44,8 @@ impl Bodies {
     pub fn new(calls: Arc<Calls>, message_bytes_max: usize) -> Bodies {
         let budget_bytes = calls.budgets.connection_bytes.max(TEXT_BYTES_MIN);
         let free = Arc::new(Semaphore::new(budget_bytes));
-        Bodies { calls, message_bytes_max, budget_bytes, free, joining: Arc::new(Semaphore::new(1)) }
+        let joining = Arc::new(Semaphore::new(1));
+        Bodies { calls, message_bytes_max, budget_bytes, free, joining, shared: SharedTexts::default() }
     }
 
     /// Waits for the turn and the memory to hold a long response whole. Streams that did so at the same time would each
@@ -64,7 +68,16 @@ impl Bodies {
     }
 
     /// Charges a response to the memory budget until the returned bytes are dropped. Fails if the budget is exhausted.
+    /// Equal long texts are held and charged once.
     pub fn hold(&self, text: Vec<u8>) -> Result<Bytes, Status> {
+        if text.len() < SHARED_BYTES_MIN {
+            self.charge(text)
+        } else {
+            self.shared.get_or(text, |text| self.charge(text))
+        }
+    }
+
+    fn charge(&self, text: Vec<u8>) -> Result<Bytes, Status> {
         struct Held(Vec<u8>, #[expect(dead_code, reason = "it is given back with the text")] OwnedSemaphorePermit);
         impl AsRef<[u8]> for Held {
             fn as_ref(&self) -> &[u8] {
@@ -78,7 +91,7 @@ impl Bodies {
     /// Reads the first JSON object of `body`, if any. It stays charged to the memory budget until it is dropped.
     pub async fn first_object(&self, body: Body) -> Result<Option<Bytes>, Status> {
         let text = Reading::new(body, self.clone()).next().await?;
-        text.map(|text| self.hold(text.into())).transpose()
+        text.map(|text| self.charge(text.into())).transpose()
     }
 
     /// Returns whether at least half of the budget is free.

@@ -11,18 +11,18 @@ mod sending;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 pub use self::receiving::Event;
 use self::receiving::Expected;
-use self::sending::AfterBody;
+use self::sending::{AfterBody, Waiting};
 use crate::frame::{self, Reason, flag, kind, setting};
 use crate::hpack::{Decoder, Encoder};
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, ConnectionConfig, FIELDS_BYTES_MAX, IDLE_FRAMES, RESETS, RateLimit, STREAM_WINDOW_BYTES,
 };
+use crate::memory::Memory;
 use crate::outgoing::Outgoing;
 
 /// The initial flow-control window of a connection and of a stream, in both directions (RFC 9113, section 6.9.2).
@@ -83,7 +83,7 @@ struct Stream {
     /// How many more bytes the server may send on this stream.
     send_window: i64,
     /// Response body data that is not in the write buffer yet.
-    waiting: VecDeque<Bytes>,
+    waiting: VecDeque<Waiting>,
     rest: AfterBody,
     /// Whether the stream is in the connection's send queue.
     is_queued: bool,
@@ -118,6 +118,9 @@ pub struct Connection {
     queue: VecDeque<u32>,
     /// The total size of all streams' `waiting` data.
     waiting_bytes: usize,
+    /// The budget to which long parts of that data are charged directly, and their total size.
+    memory: Option<Arc<Memory>>,
+    shared_bytes: usize,
     out: Outgoing,
     draining: Draining,
     resets: RateLimit,
@@ -184,6 +187,8 @@ impl Connection {
             initial_send_window: INITIAL_WINDOW_BYTES.into(),
             queue: VecDeque::new(),
             waiting_bytes: 0,
+            memory: None,
+            shared_bytes: 0,
             out: Outgoing::default(),
             draining: Draining::No,
             resets: RESETS,
@@ -219,6 +224,16 @@ impl Connection {
     /// Returns the bytes buffered for this client: a partly received frame, plus unsent output.
     pub fn held_bytes(&self) -> usize {
         self.partial.len() + self.unsent_bytes()
+    }
+
+    /// Charges long parts of responses to `memory` from now on, once for all connections that have them.
+    pub(crate) fn share_through(&mut self, memory: &Arc<Memory>) {
+        self.memory = Some(Arc::clone(memory));
+    }
+
+    /// Returns how much of [`Connection::held_bytes`] is charged in that way.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        self.shared_bytes
     }
 
     /// Returns the bytes of output not yet written to the socket, including data blocked by flow control.
@@ -297,7 +312,10 @@ impl Connection {
 
     fn remove(&mut self, number: u32) -> Option<Stream> {
         let stream = self.streams.remove(&number)?;
-        self.waiting_bytes -= stream.waiting.iter().map(Bytes::len).sum::<usize>();
+        for waiting in &stream.waiting {
+            self.waiting_bytes -= waiting.bytes.len();
+            self.shared_bytes -= waiting.shared_bytes();
+        }
         if self.queue.len() > 2 * self.streams.len() + CLOSED_STREAMS_MAX {
             self.queue.retain(|number| self.streams.contains_key(number));
         }

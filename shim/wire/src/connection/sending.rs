@@ -7,7 +7,22 @@ use bytes::Bytes;
 use super::{Connection, Stream};
 use crate::frame::{self, Head, PAYLOAD_BYTES_MAX, flag, kind};
 use crate::hpack::Field;
-use crate::limits::UNSENT_BYTES_MAX;
+use crate::limits::{SHARED_BYTES_MIN, UNSENT_BYTES_MAX};
+use crate::memory::SharedCharge;
+
+/// The rest of a part of a response body.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    /// It is dropped first, because the address of the bytes identifies it.
+    charge: Option<SharedCharge>,
+    pub bytes: Bytes,
+}
+
+impl Waiting {
+    pub fn shared_bytes(&self) -> usize {
+        if self.charge.is_some() { self.bytes.len() } else { 0 }
+    }
+}
 
 /// What to send on a stream once its waiting body data is sent.
 #[derive(Debug)]
@@ -101,7 +116,13 @@ impl Connection {
     pub fn body(&mut self, number: u32, bytes: Bytes) {
         if let Some(stream) = self.streams.get_mut(&number).filter(|_| !bytes.is_empty()) {
             self.waiting_bytes += bytes.len();
-            stream.waiting.push_back(bytes);
+            let charge = match &self.memory {
+                Some(memory) if bytes.len() >= SHARED_BYTES_MIN => Some(SharedCharge::new(memory, &bytes)),
+                _ => None,
+            };
+            let waiting = Waiting { charge, bytes };
+            self.shared_bytes += waiting.shared_bytes();
+            stream.waiting.push_back(waiting);
             stream.queue(number, &mut self.queue);
         }
     }
@@ -144,14 +165,18 @@ impl Connection {
             let window = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or_default();
             let is_only = stream.waiting.len() == 1 && matches!(stream.rest, AfterBody::Nothing);
             let Some(first) = stream.waiting.front_mut().filter(|_| window > 0) else { continue };
-            let length = first.len().min(window).min(PAYLOAD_BYTES_MAX);
-            let flags = if is_only && length == first.len() { flag::END_STREAM } else { 0 };
+            let length = first.bytes.len().min(window).min(PAYLOAD_BYTES_MAX);
+            let flags = if is_only && length == first.bytes.len() { flag::END_STREAM } else { 0 };
             Head { length, kind: kind::DATA, flags, stream: number }.write(self.out.buffer());
-            self.out.body(first.split_to(length));
+            self.shared_bytes -= first.shared_bytes().min(length);
+            let is_whole = length == first.bytes.len();
+            // The address is free for reuse once the last bytes are written, or copied into the buffer.
+            first.charge.take_if(|_| is_whole);
+            self.out.body(first.bytes.split_to(length));
             self.pings.is_excused = true;
             self.waiting_bytes -= length;
             self.sent_body_bytes += length as u64;
-            if first.is_empty() {
+            if is_whole {
                 stream.waiting.pop_front();
             }
             let length = i64::try_from(length).expect("short");

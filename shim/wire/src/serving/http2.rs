@@ -120,6 +120,7 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         let housekeeping = CallWaker::new(&ready, HOUSEKEEPING);
         let begun = Instant::now();
         let mut connection = Connection::new(server.config);
+        connection.share_through(&server.memory);
         if !transport.limits_pings {
             connection.allow_all_pings();
         }
@@ -373,7 +374,8 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
         if is_growing {
             self.update_usage();
             // Unsent responses pause the connection instead.
-            if self.usage.exceeds_share() && self.request_bytes() > self.usage.share_bytes() / 2 {
+            let holds_requests = self.request_bytes() > self.usage.share_bytes() / 2;
+            if holds_requests && self.usage.exceeds_share() && self.server.memory.has_many_requests() {
                 self.refuse(
                     number,
                     Status::new(Code::ResourceExhausted, "the server's memory budget for requests is exhausted"),
@@ -471,7 +473,10 @@ impl<'a, S: Service, IO: AsyncRead + AsyncWrite + Unpin> Http2<'a, S, IO> {
     }
 
     fn update_usage(&mut self) {
-        self.usage.set(self.connection.held_bytes() + self.request_bytes());
+        let request_bytes = self.request_bytes();
+        let shared_bytes = self.connection.shared_bytes();
+        let own_bytes = self.connection.held_bytes() - shared_bytes + request_bytes;
+        self.usage.set_in_detail(own_bytes, request_bytes, shared_bytes);
         if !self.ready_calls.is_empty() && self.is_paused_for_memory() {
             self.wake_within(MEMORY_PAUSE);
         }

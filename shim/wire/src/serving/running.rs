@@ -6,7 +6,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use http::Response;
 use http_body::Body as _;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -17,6 +16,7 @@ use super::{Server, plain};
 use crate::connection::Connection;
 use crate::frame::Reason;
 use crate::grpc::{Code, MessageDecoder, PREFIX_BYTES, Status};
+use crate::limits::SHARED_BYTES_MIN;
 use crate::messages::MessageSender;
 use crate::ready::CallWaker;
 use crate::responses::{Many, Part, Pieces, Reply};
@@ -231,7 +231,7 @@ impl Running {
                         return Poll::Pending;
                     }
                     if let Some(pieces) = unfinished {
-                        match std::task::ready!(pieces.poll_next_unpin(context)).transpose()? {
+                        match std::task::ready!(pieces.poll_piece(context)).transpose()? {
                             Some(piece) => send_piece(number, piece, &mut self.report, connection),
                             None => *unfinished = None,
                         }
@@ -289,9 +289,11 @@ impl Running {
     }
 }
 
-fn send_piece(number: u32, piece: Bytes, report: &mut Report, connection: &mut Connection) {
-    report.sent_bytes += piece.len() as u64;
-    connection.body(number, piece);
+fn send_piece(number: u32, parts: impl IntoIterator<Item = Bytes>, report: &mut Report, connection: &mut Connection) {
+    for part in parts {
+        report.sent_bytes += part.len() as u64;
+        connection.body(number, part);
+    }
 }
 
 /// Sends a message: directly into the write buffer if flow control allows, and otherwise through the stream's queue.
@@ -304,9 +306,16 @@ fn send(
     connection: &mut Connection,
 ) -> Option<Pieces> {
     let prefix = u32::try_from(length).expect("this was checked").to_be_bytes();
+    let head = || std::iter::once(Bytes::from([&[0], &prefix[..]].concat()));
     if let Some(pieces) = message.take_pieces() {
-        send_piece(number, [&[0], &prefix[..]].concat().into(), report, connection);
+        send_piece(number, head(), report, connection);
         return Some(pieces);
+    }
+    if length >= SHARED_BYTES_MIN
+        && let Some(parts) = message.take_parts()
+    {
+        send_piece(number, head().chain(parts), report, connection);
+        return None;
     }
     let write = |out: &mut Vec<u8>| {
         out.push(0);
