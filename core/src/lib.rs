@@ -43,7 +43,11 @@ pub mod memory_probe;
 mod node;
 mod node_status;
 #[doc(hidden)]
+pub mod parts;
+#[doc(hidden)]
 pub mod peer;
+#[doc(hidden)]
+pub mod pinned;
 pub mod proto;
 mod released;
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use prost::DecodeError;
 use prost::Message;
 use prost::encoding::{self, DecodeContext, WireType};
 
-use crate::api::parts::Parts;
+use crate::parts::Parts;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::Event;
 use crate::state_machine::Record;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{encoded_len_varint, int64, key_len};
 
-use super::parts::{Parts, write_prefix};
+use crate::parts::{Parts, write_prefix};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb;
 use crate::state_machine::Record;

@@ -4,8 +4,6 @@
 #[doc(hidden)]
 pub mod encoder;
 #[doc(hidden)]
-pub mod parts;
-#[doc(hidden)]
 pub mod planner;
 pub mod read;
 #[doc(hidden)]

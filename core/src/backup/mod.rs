@@ -35,9 +35,9 @@ pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
 pub use self::from_view::{restore_revision, restore_view};
+pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 #[doc(hidden)]
 pub use self::inspect::Lineage;
-pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 pub use self::source::{Source, is_unused_database, members_of_backup, term_of_backup};
@@ -54,7 +54,7 @@ const KEYS: &str = "key";
 /// The page of the root leaf, which lists the buckets. It follows the two meta pages and the free list.
 const NAMES_PAGE: u64 = 3;
 
-/// Streams a state as a bbolt file. The writer keeps its view of the state in memory until it is dropped.
+/// Streams a state as a bbolt file. The writer keeps only the records in memory that it has not written yet.
 #[derive(Debug)]
 pub struct BackupWriter {
     view: StoreView,
@@ -74,8 +74,9 @@ pub struct BackupWriter {
 impl BackupWriter {
     /// Creates a writer for `view`, recording `term` as the current term. This scans every version of every key, so it
     /// can be slow.
-    pub fn new(view: StoreView, term: Term) -> BackupWriter {
+    pub fn new(mut view: StoreView, term: Term) -> BackupWriter {
         assert!(!view.is_unloaded(), "a backup has all keys");
+        view.release_through(Position::default());
         let mut first = Vec::new();
         let mut named = Vec::new();
         let mut page = NAMES_PAGE + 1;
@@ -146,6 +147,10 @@ impl BackupWriter {
             if self.leaf == self.keys.leaves() {
                 piece.append(&mut self.keys.branches);
             }
+        }
+        drop(records);
+        if let Some(last) = self.after {
+            self.view.release_through(last);
         }
         (!piece.is_empty()).then(|| piece.into())
     }

@@ -180,10 +180,12 @@ impl Node {
     }
 
     /// Returns whether the driver should finish the current [`crate::Effect::Hash`] without pausing: a request or
-    /// another compaction waits for it, or memory is scarce. Its view keeps the compacted records allocated.
+    /// another compaction waits for it, memory is scarce, or much has been written since it began. Its view keeps the
+    /// compacted records allocated.
     pub fn is_hash_urgent(&self) -> bool {
         let Lifecycle::Serving(member) = &self.lifecycle else { return false };
-        member.store.hashes.is_urgent(member.maintenance.memory.is_scarce) || member.store.is_unloaded()
+        let is_memory_scarce = member.maintenance.memory.is_scarce;
+        member.store.hashes.is_urgent(member.store.state.as_view(), is_memory_scarce) || member.store.is_unloaded()
     }
 
     /// Returns whether the last measurement of the memory reached the warning level.

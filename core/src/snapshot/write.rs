@@ -35,6 +35,7 @@ enum Next {
 }
 
 /// Writes a state as a snapshot, chunk by chunk. The bytes depend on how the member has compressed its values.
+/// The writer keeps only the records in memory that it has not written yet.
 #[derive(Clone, Debug)]
 pub struct SnapshotWriter {
     view: StoreView,
@@ -51,10 +52,11 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     /// Creates a writer for `view`, which must be the state of cluster `cluster_id` at exactly `meta.index`.
-    pub fn new(view: StoreView, meta: SnapshotMeta, cluster_id: ClusterId) -> SnapshotWriter {
+    pub fn new(mut view: StoreView, meta: SnapshotMeta, cluster_id: ClusterId) -> SnapshotWriter {
         assert_eq!(view.applied(), meta.index, "a snapshot is of one state");
         assert!(!view.is_unloaded(), "a snapshot has all keys");
         assert_eq!(view.cluster_id(), cluster_id, "a snapshot is of one cluster");
+        view.release_through(Position::default());
         SnapshotWriter {
             view,
             meta,
@@ -71,9 +73,15 @@ impl SnapshotWriter {
         &self.meta
     }
 
-    /// Returns the view. It may hold the last reference to a lot of old data, so dropping it can be slow.
+    /// Returns what is left of the view. It may hold the last reference to a lot of old data, so dropping it can be
+    /// slow.
     pub fn into_view(self) -> StoreView {
         self.view
+    }
+
+    /// Like [`SnapshotWriter::into_view`], for a writer that continues.
+    pub(crate) fn view(&self) -> &StoreView {
+        &self.view
     }
 
     /// Returns the next chunk, or `None` after the last one. A chunk exceeds `about_bytes` by at most one record.
@@ -91,6 +99,9 @@ impl SnapshotWriter {
             Next::Nothing => return None,
         }
         self.chunk += 1;
+        if let Next::Records(Some(last)) = self.next {
+            self.view.release_through(last);
+        }
         Some(seal(chunk))
     }
 

@@ -190,6 +190,16 @@ impl History {
         tombstone_bytes
     }
 
+    /// Drops the rows that have no record after `at`, and leaves the totals as they are.
+    pub(super) fn drop_rows_through(&mut self, at: Position) {
+        while let Some((first, row)) = self.rows.get_min()
+            && row.last().is_some_and(|record| record.at() <= at)
+        {
+            let first = *first;
+            self.rows.remove(&first);
+        }
+    }
+
     /// Takes one step from `record` towards the key's version at `revision`, skipping as far back as is safe. Returns
     /// `None` if there is no such record, or it was swept; the key did not exist at `revision` then.
     pub(crate) fn hop(&self, record: &Record, revision: Revision) -> Option<&Record> {

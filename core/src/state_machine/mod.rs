@@ -220,6 +220,12 @@ impl StateMachine {
         slice.store(&mut Arc::make_mut(&mut self.view.store).mvcc)
     }
 
+    /// Returns [`StoreView::deletion_bytes`], less the tombstones that a partly applied entry has made. Those already
+    /// take their memory.
+    pub(crate) fn deletion_bytes(&self) -> u64 {
+        self.sliced.as_ref().map_or(&self.view.store.mvcc, |sliced| &sliced.store.mvcc).deletion_bytes()
+    }
+
     /// Copies the first records at `positions` into new allocations, up to `cost` records and KiB together. Returns
     /// where to continue, or `None` if there was none.
     pub(crate) fn repack(&mut self, positions: std::ops::Range<Position>, cost: u64) -> Option<Position> {

@@ -9,6 +9,7 @@ use super::compression::codec;
 use super::compression::expanded::Expanded;
 use super::packed::{self, Numbers, Packed};
 use crate::digest::Digest;
+use crate::parts::SHARED_BYTES_MIN;
 use crate::proto::mvccpb;
 use crate::types::Revision;
 
@@ -135,9 +136,6 @@ pub(crate) struct Frame<'a> {
     /// The earlier record whose value is the frame's dictionary.
     pub base: Option<&'a Record>,
 }
-
-/// Readers share a value of at least this size. A shorter one is decompressed and copied for each.
-pub const SHARED_BYTES_MIN: usize = 32 << 10;
 
 /// The fixed overhead in a record's logical size, on top of its key and value.
 pub(crate) const FLAT_BYTES: usize = 64;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::auth::Auth;
 use super::lease::{LeaseRecord, LeaseTime};
 use super::mvcc::ReadAt;
-use super::record::Record;
+use super::record::{Position, Record};
 use super::store::Store;
 use crate::config::USERS_SINCE;
 use crate::contract::Caller;
@@ -124,6 +124,15 @@ impl StoreView {
     /// Returns the stored bytes that the sweep has freed on this member since the store was loaded.
     pub(crate) fn swept_bytes(&self) -> u64 {
         self.store.mvcc.swept_bytes
+    }
+
+    /// Lets go of the key index and of the records up to `at`, for a reader that passes through the history once. The
+    /// view then keeps no garbage in memory but what lies ahead. Its later records and its totals stay valid, and no
+    /// key can be looked up.
+    pub(crate) fn release_through(&mut self, at: Position) {
+        let mvcc = &mut Arc::make_mut(&mut self.store).mvcc;
+        mvcc.index = Default::default();
+        mvcc.history.drop_rows_through(at);
     }
 
     /// Returns the number of keys that currently exist, in O(1).
@@ -282,10 +291,7 @@ impl StoreView {
 
     /// Returns the approximate memory that deleting all keys would add until the next compaction, in bytes. O(1).
     pub fn deletion_bytes(&self) -> u64 {
-        /// A tombstone without its key, its slot in the history, and its share of a copy of the index.
-        const TOMBSTONE_BYTES: u64 = 112;
-        // The allocator rounds a size up by at most a quarter.
-        self.store.mvcc.live_key_bytes() * 5 / 4 + self.key_count() * TOMBSTONE_BYTES
+        self.store.mvcc.deletion_bytes()
     }
 
     /// Returns the logical size with the history, less what compression saves on this member. It is an upper bound on

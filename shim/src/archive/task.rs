@@ -155,6 +155,7 @@ impl Task {
             is_memory_scarce: self.calls.published().is_memory_scarce(),
         };
         self.archiver.expire(&member);
+        self.archiver.limit_memory(member.view, self.calls.published().memory_use());
         let before = self.archiver.health();
         let (is_planned, lag, bytes) = {
             let mut backlog = lock(&self.backlog);
@@ -219,7 +220,9 @@ impl Task {
     fn report(&mut self, event: Event) {
         match event {
             Event::BaseStored(at) => tracing::info!(revision = at.revision, "archived a base image"),
-            Event::BaseAbandoned => tracing::warn!("abandoned a base image, because its upload made no progress"),
+            Event::BaseAbandoned => {
+                tracing::warn!("abandoned a base image, because its upload made no progress or memory is low")
+            }
             Event::Gap(index) => {
                 self.metrics.gaps.inc();
                 tracing::warn!("before-index" = index.0, "the archive has a gap; uploading a new base image");

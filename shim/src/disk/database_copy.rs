@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use detcd_core::backup::BackupWriter;
 use detcd_core::backup::etcdutl::{DATABASE, may_be_restored};
+use detcd_core::pinned::Pinned;
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::wal::MARKS_FILE;
 use detcd_core::{Listing, StoreView};
@@ -67,7 +68,7 @@ impl Copier {
                     Some(published.view()).filter(|view| is_due && view.applied() > copied && !view.is_unloaded());
                 if let Some(view) = view {
                     let applied = view.applied();
-                    match write(&dir, view, term) {
+                    match write(&dir, view, term, &published) {
                         Ok(()) => copied = applied,
                         Err(error) => {
                             tracing::warn!(%error, "failed to write member/snap/db; keeping the previous one")
@@ -93,7 +94,8 @@ impl Copier {
     }
 }
 
-fn write(dir: &DataDir, view: StoreView, term: Term) -> io::Result<()> {
+fn write(dir: &DataDir, view: StoreView, term: Term, published: &Published) -> io::Result<()> {
+    let pinned = Pinned::new(&view, published.memory_use());
     if !fs().exists(&dir.path_of(GUARD)) {
         durable::replace(&dir.path_of(GUARD), GUARD_TEXT.as_bytes())?;
     }
@@ -101,6 +103,9 @@ fn write(dir: &DataDir, view: StoreView, term: Term) -> io::Result<()> {
     let (file, mut offset) = (fs().open(&new, OpenMode::Truncate)?, 0);
     let mut pieces = std::iter::from_fn(|| backup.next_piece(PIECE_BYTES));
     let written = pieces.try_for_each(|piece| {
+        if !pinned.may_keep(pinned.bytes(&published.view()), published.memory_use()) {
+            return Err(io::Error::other("memory is low, and the copy keeps compacted values"));
+        }
         file.write_all_at(&piece, offset)?;
         offset += piece.len() as u64;
         file.sync_data()

@@ -101,10 +101,15 @@ impl Published {
 
     /// Returns whether the last measurement of the memory reached the warning level.
     pub(crate) fn is_memory_scarce(&self) -> bool {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|status| {
-            let used_bytes = status.used_bytes + status.reserved_bytes;
-            MemoryUse { used_bytes, limit_bytes: status.limit_bytes }.reaches(MemoryUse::WARNING_PERCENT)
-        })
+        self.memory_use().reaches(MemoryUse::WARNING_PERCENT)
+    }
+
+    /// Returns the last measurement of the memory, with the reserve for deletions. Before the first, it has no limit.
+    pub(crate) fn memory_use(&self) -> MemoryUse {
+        let Some(status) = *self.memory.lock().unwrap_or_else(PoisonError::into_inner) else {
+            return MemoryUse::default();
+        };
+        MemoryUse { used_bytes: status.used_bytes + status.reserved_bytes, limit_bytes: status.limit_bytes }
     }
 
     /// See [`Node::is_hash_urgent`].

@@ -12,7 +12,7 @@ use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use super::producer::{Produced, is_loading_beside_readers, must_release};
+use super::producer::{Produced, is_loading_beside_readers, must_release, unaffordable};
 use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
@@ -66,6 +66,7 @@ impl Services {
             tokio::select! {
                 biased;
                 why = services.stopped() => Err(why),
+                why = unaffordable(&services.calls, u64::MAX) => Err(why),
                 sent = services.send_backup(view, &blobs) => sent,
             }
         }))

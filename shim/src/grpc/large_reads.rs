@@ -5,22 +5,23 @@
 //! for the memory, and plans again.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use detcd_core::Instant;
 use detcd_core::api::encoder::Encoder;
-use detcd_core::api::parts::SHARED_BYTES_MIN;
 use detcd_core::api::planner::{Effort, Planner, Progress, Totals};
 use detcd_core::api::{ReadRequest, Status, validate};
+use detcd_core::parts::SHARED_BYTES_MIN;
 use detcd_core::types::Revision;
 use detcd_wire::{Memory, Part, Peer, Pieces, Reply, grpc};
 use futures_util::TryStreamExt;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use super::SHORT_BYTES_MAX;
-use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release};
+use super::producer::{Produced, RANGE_EVICTABLE_AFTER, STALL_TIMEOUT, Stalled, must_release, unaffordable};
 use super::status::to_grpc;
 use crate::driver::calls::{Calls, Unread};
 use crate::driver::lanes::{Lanes, Turn};
@@ -348,9 +349,14 @@ impl Ticket {
         let plan_bytes = encoder.held_bytes() + TICKET_BYTES;
         let mut offered = Offered::default();
         let mut sent_bytes = piece_bytes;
+        let mut unaffordable = pin!(unaffordable(&reads.calls, encoder.remaining_bytes() as u64));
         loop {
             let must_release = |stalled_for| must_release(&reads.calls, self.reader.revision, stalled_for);
-            let slot = reads.stalled.reserve(&pieces, must_release).await;
+            let slot = tokio::select! {
+                biased;
+                why = &mut unaffordable => Err(why),
+                slot = reads.stalled.reserve(&pieces, must_release) => slot,
+            };
             let slot = slot.map_err(|why| {
                 lock(&offered).clear();
                 if self.reader.has_written { to_grpc(Status::Timeout) } else { why }

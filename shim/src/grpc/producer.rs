@@ -2,13 +2,15 @@
 //! long response.
 //!
 //! As in etcd, the client may read as slowly as it likes. But each stream occupies one of a few slots and pins its
-//! view, so a stalled one fails when its slot is needed, or when its revision has been compacted.
+//! view, so a stalled one fails when its slot is needed, or when its revision has been compacted. Any
+//! stream fails before the records that it pins raise the NOMEMORY alarm.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use detcd_core::api;
+use detcd_core::pinned::Pinned;
 use detcd_core::types::Revision;
 use detcd_wire::Part;
 use detcd_wire::grpc::{Code, Status};
@@ -28,6 +30,8 @@ pub const SCARCE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RANGE_EVICTABLE_AFTER: Duration = Duration::from_secs(5);
 /// How often a stalled stream checks whether its revision is compacted.
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a stream checks whether the member can afford its view.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a new call waits for evicted streams to release their slots.
 const EVICTION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,6 +46,18 @@ pub fn must_release(calls: &Calls, revision: Revision, stalled_for: Duration) ->
 /// Returns whether the member has dropped its store to load a snapshot, and needs the memory that readers still hold.
 pub fn is_loading_beside_readers(calls: &Calls) -> bool {
     calls.published().is_memory_scarce() && calls.view().is_unloaded()
+}
+
+/// Waits until the member cannot afford the swept records that a response which begins now may keep in memory: at most
+/// `bytes_max`. Returns the status with which it fails.
+pub async fn unaffordable(calls: &Calls, bytes_max: u64) -> Status {
+    let pinned = Pinned::new(&calls.view(), calls.published().memory_use());
+    loop {
+        calls.host().sleep(MEMORY_POLL_INTERVAL).await;
+        if !pinned.may_keep(pinned.bytes(&calls.view()).min(bytes_max), calls.published().memory_use()) {
+            return to_grpc(api::Status::Compacted);
+        }
+    }
 }
 
 /// The messages that a task sends, followed by the task's result. Dropping the stream aborts the task.

@@ -11,7 +11,7 @@ use detcd_wire::grpc::{Code, Status};
 use tokio::sync::mpsc;
 
 use super::large_reads::Reader;
-use super::producer::{Produced, must_release};
+use super::producer::{Produced, must_release, unaffordable};
 use super::{CallMetadata, Services, status};
 use crate::logging::audit;
 
@@ -51,6 +51,7 @@ impl Services {
             tokio::select! {
                 biased;
                 sent = services.send_chunks(chunks, reader, &responses) => sent,
+                why = unaffordable(&services.calls, u64::MAX) => Err(why),
                 // Like a unary read, it may finish while the member drains its connections.
                 () = services.calls.gone() => Err(status::to_grpc(api::Status::Stopped)),
             }

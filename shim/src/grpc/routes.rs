@@ -62,8 +62,8 @@ macro_rules! node {
     };
 }
 
-/// Like `node!`, for a method whose response may have keys and values. The node may return a read to execute instead of a
-/// response, which `large_reads` then plans and encodes.
+/// Like `node!`, for a method whose response may have keys and values. The node may return a read to execute instead
+/// of a response, which `large_reads` then plans and encodes.
 macro_rules! keys {
     ($name:ident) => {
         Implementation::One(|services, mut metadata, message| {

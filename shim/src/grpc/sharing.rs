@@ -1,7 +1,7 @@
 //! Responses that refer to the store's long values, instead of copying them for each client.
 
 use bytes::Bytes;
-use detcd_core::api::parts::{InParts, Parts};
+use detcd_core::parts::{InParts, Parts};
 use detcd_wire::Reply;
 
 /// A response that may have long values.

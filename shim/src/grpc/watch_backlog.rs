@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use detcd_core::api::parts::SHARED_BYTES_MIN;
+use detcd_core::parts::SHARED_BYTES_MIN;
 use detcd_core::types::Revision;
 use detcd_core::watch::WatchMessage;
 use detcd_wire::grpc::{Code, Status};

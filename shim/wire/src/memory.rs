@@ -196,4 +196,16 @@ mod tests {
         drop(modest);
         assert_eq!(memory.held_bytes(), 0);
     }
+
+    #[test]
+    fn a_shared_part_is_charged_once_until_its_last_holder_is_gone() {
+        let memory = Memory::new(1_000_000);
+        let parts = [vec![0; 100_000], vec![0; 100_000]];
+        let mut charges = Vec::from_iter([0, 1, 0, 0].map(|part| SharedCharge::new(&memory, &parts[part])));
+        for expected in [200_000, 200_000, 200_000, 100_000, 0] {
+            assert_eq!(memory.held_bytes(), expected);
+            charges.pop();
+        }
+        assert!(memory.holders().is_empty());
+    }
 }

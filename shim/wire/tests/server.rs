@@ -564,6 +564,30 @@ async fn clients_that_do_not_read_or_do_not_finish_cost_a_bounded_amount_and_hol
 }
 
 #[tokio::test(start_paused = true)]
+async fn unread_responses_beyond_the_budget_get_no_large_request_refused() {
+    let served = Served::new();
+    let mut readers = Vec::new();
+    while served.server.memory().held_bytes() <= MEMORY_BYTES_MAX {
+        let mut reader = served.client().await;
+        reader.call("/echo/Flood", b"", &[]).await;
+        reader.response_frame().await;
+        readers.push(reader);
+    }
+    let mut writer = served.client().await;
+    let stream = writer.begin("/echo/One", &[]).await;
+    for part in message(&[b'w'; 900_000]).chunks(16_000) {
+        writer.write_headers(&framed(kind::DATA, 0, stream, part)).await;
+    }
+    loop {
+        let (head, _) = writer.response_frame().await;
+        assert!(head.kind != kind::HEADERS || !head.has(flag::END_STREAM), "the request is refused");
+        if head.kind == kind::DATA {
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_is_disconnected_when_memory_is_short() {
     let served = Served::new();
     let mut modest = served.client().await;

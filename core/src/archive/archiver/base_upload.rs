@@ -3,6 +3,7 @@
 use crate::archive::backlog::MemberState;
 use crate::archive::names::Base;
 use crate::log::SnapshotMeta;
+use crate::pinned::Pinned;
 use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;
 
@@ -16,6 +17,8 @@ pub(super) struct BaseUpload {
     pub base: Base,
     /// When it began, or stored its last part.
     pub progressed_at: Instant,
+    /// It is set by the first measurement of the memory.
+    pub pinned: Option<Pinned>,
     writer: SnapshotWriter,
     /// The part that is to be stored next, and whether it is the last.
     part: Option<(Vec<u8>, bool)>,
@@ -28,7 +31,7 @@ impl BaseUpload {
         let meta = SnapshotMeta { index: view.applied(), term: member.status.term, conf_state: view.conf_state() };
         let writer = SnapshotWriter::new(view.clone(), meta, view.cluster_id());
         let base = Base { at: member.point(), upload, parts: 0 };
-        BaseUpload { base, progressed_at: member.now, writer, part: None }
+        BaseUpload { base, progressed_at: member.now, pinned: None, writer, part: None }
     }
 
     /// Returns the name and the contents of the first part that is not stored.

@@ -15,7 +15,10 @@ use crate::archive::catalog::Chain;
 use crate::archive::names::{Base, History, KeyLink, Point, index_of};
 use crate::archive::reader::Problem;
 use crate::archive::requests::{Listing, Page, Reply};
+use crate::input::MemoryUse;
+use crate::pinned::Pinned;
 use crate::seed;
+use crate::state_machine::StoreView;
 use crate::time::Instant;
 use crate::types::LogIndex;
 
@@ -178,6 +181,16 @@ impl Archiver {
         let is_in_vain =
             |upload: &mut BaseUpload| member.now.since(upload.progressed_at) > stall || member.view.is_unloaded();
         if self.upkeep.upload.take_if(is_in_vain).is_some() {
+            self.events.push(Event::BaseAbandoned);
+        }
+    }
+
+    /// Abandons a base before the memory that it pins raises the NOMEMORY alarm. Call it like [`Archiver::expire`].
+    pub fn limit_memory(&mut self, view: &StoreView, memory: MemoryUse) {
+        let Some(upload) = &mut self.upkeep.upload else { return };
+        let pinned = *upload.pinned.get_or_insert(Pinned::new(view, memory));
+        if !pinned.may_keep(pinned.bytes(view), memory) {
+            self.upkeep.upload = None;
             self.events.push(Event::BaseAbandoned);
         }
     }

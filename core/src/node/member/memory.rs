@@ -10,6 +10,7 @@ use crate::effect::Outputs;
 use crate::input::MemoryUse;
 use crate::mark::Mark;
 use crate::node::member::Member;
+use crate::node::store::repacking::Need;
 use crate::peer::Body;
 use crate::proto::detcdpeer as pb;
 use crate::types::NodeId;
@@ -17,13 +18,21 @@ use crate::types::NodeId;
 impl Member {
     pub(super) fn on_memory_measured(&mut self, memory: MemoryUse, out: &mut Outputs) {
         let Member { ctx, clients, log, store, snapshots, maintenance, .. } = self;
-        let with_reserve = memory.with_reserve(store.state.as_view().deletion_bytes());
+        let with_reserve = memory.with_reserve(store.state.deletion_bytes());
         maintenance.memory.on_measurement(with_reserve);
         snapshots.receiving.on_measurement(ctx, with_reserve);
         // A member whose store is about to be replaced is judged by the new one.
         let may_raise = !log.consensus.is_learner() && snapshots.receiving.is_idle();
         maintenance.memory.update_alarm(ctx, clients, store, may_raise, out);
-        store.plan_repacking(ctx, memory, maintenance.memory.is_scarce);
+        snapshots.memory = with_reserve;
+        store.hashes.skip_overdue(store.state.as_view(), with_reserve, out);
+        let need = match (maintenance.memory.is_low(), maintenance.memory.is_scarce) {
+            (true, _) => Need::Alarm,
+            (false, true) if snapshots.holds_view() => Need::Later,
+            (false, true) => Need::Scarce,
+            (false, false) => Need::None,
+        };
+        store.plan_repacking(ctx, memory, need);
         if !self.is_short_of_memory {
             self.report_shortage(out);
         }

@@ -8,7 +8,7 @@
 use crate::disk_queue::DiskQueue;
 use crate::effect::{DiskAction, Effect, Garbage, HaltReason, Outputs};
 use crate::encryption::KeyId;
-use crate::input::{DiskError, DiskReply};
+use crate::input::{DiskError, DiskReply, MemoryUse};
 use crate::log::SnapshotMeta;
 use crate::mark::Mark;
 use crate::node::context::NodeContext;
@@ -43,7 +43,8 @@ const LOG_PARTS_SENDING: u64 = 4;
 const ENTRY_BYTES: u64 = 64;
 
 /// The number of chunks in one write while compression has work. Each disk completion then waits behind large steps,
-/// and with single chunks the WAL would grow to many times the size of the checkpoint.
+/// and with single chunks the WAL would grow to many times the size of the checkpoint. It is also the
+/// number while memory is scarce, because the checkpoint's view keeps what is overwritten and compacted meanwhile.
 const CHUNKS_PER_WRITE_BUSY: usize = 8;
 
 /// The number of ticks before a checkpoint is retried after the disk was full.
@@ -73,7 +74,7 @@ pub(crate) struct Checkpoints {
 
 struct Writing {
     meta: SnapshotMeta,
-    /// The state that is written. The driver drops it in the end, which may be slow.
+    /// What remains to be written of the state. The driver drops it in the end, which may be slow.
     view: StoreView,
     file: CheckpointFile,
     /// The previous `state_bytes` and `applied_bytes`, which are restored if this checkpoint is abandoned.
@@ -137,7 +138,7 @@ impl Checkpoints {
         (self.newest.is_some() && self.newest_key != log.writer.active_key()).then_some(next)
     }
 
-    fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.writing.is_some() || self.pending_record.is_some()
     }
 }
@@ -177,9 +178,11 @@ impl Snapshots {
         log.writer.yield_space(self.checkpoints.writing.is_some() && self.reserve.is_gone());
         let Some(writing) = &mut self.checkpoints.writing else { return };
         if writing.file.is_idle() {
+            writing.view = writing.file.view().expect("an idle file has its writer").clone();
             // A job adds a round trip through the driver to each write.
             let usual = if ctx.config.background_threads > 0 { 2 } else { 1 };
-            let count = if store.has_compression_backlog(ctx) { CHUNKS_PER_WRITE_BUSY } else { usual };
+            let is_busy = store.has_compression_backlog(ctx) || self.memory.reaches(MemoryUse::WARNING_PERCENT);
+            let count = if is_busy { CHUNKS_PER_WRITE_BUSY } else { usual };
             writing.file.push_next(count, ctx.config.checkpoint_chunk_bytes, &mut log.jobs, &mut log.disk);
         }
     }
@@ -232,7 +235,12 @@ impl Snapshots {
             && entries < entries_max.saturating_mul(LOG_FACTOR_SENDING)
             || bytes + entries * ENTRY_BYTES < store.state.as_view().stored_bytes() / LOG_PARTS_SENDING;
         let needed = self.sending.oldest_needed(base).filter(|_| may_grow);
-        let at_most = needed.map_or(applied, |needed| needed.min(applied));
+        let at_most = match needed {
+            Some(needed) if self.sending.newest.may_keep(bytes.saturating_sub(bytes_max), self.memory) => {
+                needed.min(applied)
+            }
+            _ => applied,
+        };
         if bytes >= bytes_max {
             log.consensus.compact_to_bytes(bytes_max / 2, at_most);
         } else {

@@ -10,6 +10,7 @@ use crate::input::{DiskError, DiskReply};
 use crate::job::{JobQueue, Pending};
 use crate::log::SnapshotMeta;
 use crate::snapshot::{CHECKPOINT_DIR, CheckpointSealer, SnapshotWriter, checkpoint_name};
+use crate::state_machine::StoreView;
 use crate::types::{DiskOp, JobId};
 
 /// A checkpoint file being written.
@@ -88,6 +89,11 @@ impl CheckpointFile {
     /// Returns the number of bytes written so far.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.offset
+    }
+
+    /// Returns what its writer still holds of the state, unless a job has the writer.
+    pub(crate) fn view(&self) -> Option<&StoreView> {
+        Some(self.encoder.as_ref()?.writer.as_ref()?.view())
     }
 
     /// Returns whether the file is ready for the next chunk.

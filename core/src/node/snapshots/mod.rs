@@ -12,6 +12,7 @@ pub(crate) mod window;
 
 use crate::effect::FileName;
 use crate::encryption::KeyId;
+use crate::input::MemoryUse;
 use crate::node::snapshots::checkpoint::Checkpoints;
 use crate::node::snapshots::receive::Receiving;
 use crate::node::snapshots::reserve::Reserve;
@@ -26,13 +27,21 @@ pub(crate) struct Snapshots {
     pub(crate) reserve: Reserve,
     /// Damaged files, which are kept until the member has been rebuilt from its peers.
     pub(crate) damaged_files: Vec<FileName>,
+    /// The last measurement, with the reserve for deletions.
+    pub(crate) memory: MemoryUse,
 }
 
 impl Snapshots {
     /// Creates the state for a member with these recovered checkpoints and no transfer in progress.
     pub(crate) fn new(checkpoints: Checkpoints, damaged_files: Vec<FileName>) -> Snapshots {
         let (sending, receiving) = (Sending::default(), Receiving::default());
-        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files }
+        let memory = MemoryUse::default();
+        Snapshots { checkpoints, sending, receiving, reserve: Reserve::default(), damaged_files, memory }
+    }
+
+    /// Returns whether a checkpoint is being written, or a snapshot sent.
+    pub(crate) fn holds_view(&self) -> bool {
+        self.checkpoints.is_busy() || self.sending.is_active()
     }
 
     /// Returns whether all current and incoming checkpoints have this master key.

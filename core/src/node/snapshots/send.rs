@@ -3,7 +3,8 @@
 //! An attempt ends when the follower acknowledges the snapshot or times out; raft-rs on its own would wait forever. The
 //! leader then keeps the log after the snapshot until the follower has caught up, which would otherwise need one
 //! snapshot after another. A follower that responds but makes no progress, as with a hung disk, loses the pinned view
-//! and the log once they cost memory: soon if that is scarce, and otherwise after a minute.
+//! and the log once they cost memory: soon if that is scarce, and otherwise after a minute. Any follower
+//! loses them before they raise the NOMEMORY alarm, which would stop the writes of the whole cluster.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::node::snapshots::Snapshots;
 use crate::node::snapshots::window::{Window, WindowAction, chunks_in_flight_max};
 use crate::node::store::Store;
 use crate::peer::Body;
+use crate::pinned::Pinned;
 use crate::proto::detcdpeer as pb;
 use crate::snapshot::SnapshotWriter;
 use crate::time::Instant;
@@ -33,6 +35,8 @@ const STALL_ELECTION_TIMEOUTS: u32 = 60;
 pub(crate) struct Sending {
     to: BTreeMap<NodeId, Attempt>,
     catching_up: BTreeMap<NodeId, CatchingUp>,
+    /// When the newest transfer began. The log is kept for all of them together.
+    pub(super) newest: Pinned,
 }
 
 /// A snapshot transfer to one follower.
@@ -42,6 +46,7 @@ struct Attempt {
     until: Instant,
     /// The compacted revision of the window's view.
     compacted: Revision,
+    pinned: Pinned,
     /// How much of its file the follower has read back, in its current pass.
     read_bytes: u64,
 }
@@ -64,6 +69,11 @@ impl Sending {
         let sent = self.to.values().map(|attempt| attempt.meta.index);
         let needed = sent.chain(self.catching_up.values().map(|follower| follower.needs_after));
         needed.filter(|index| *index >= base).min()
+    }
+
+    /// Returns whether a transfer is in progress.
+    pub(super) fn is_active(&self) -> bool {
+        !self.to.is_empty()
     }
 
     /// Drops all transfers. Called when this member stops being leader.
@@ -105,7 +115,9 @@ impl Snapshots {
         out.activity.events.push(Event::SnapshotSendStarted { to, index: meta.index });
         self.sending.catching_up.remove(&to);
         let compacted = store.state.as_view().compacted();
-        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted, read_bytes: 0 });
+        let pinned = Pinned::new(store.state.as_view(), self.memory);
+        self.sending.newest = pinned;
+        self.sending.to.insert(to, Attempt { meta: meta.clone(), window, until, compacted, pinned, read_bytes: 0 });
         true
     }
 
@@ -171,14 +183,15 @@ impl Snapshots {
         let holds_log = log.consensus.log_bytes() >= ctx.config.log_bytes_max;
         let peers: Vec<NodeId> = self.sending.to.keys().copied().collect();
         for peer in peers {
-            let Attempt { meta, window, until, compacted, .. } = &self.sending.to[&peer];
+            let Attempt { meta, window, until, compacted, pinned, .. } = &self.sending.to[&peer];
             let (index, all_sent) = (meta.index, window.is_all_sent());
             // Even without a compaction, the view keeps what the store has swept, compressed or repacked since.
             let is_view_costly = has_memory_alarm || *compacted < store.state.as_view().compacted();
             let holds_memory = holds_log || !all_sent && is_view_costly;
             let late = *until <= ctx.now || holds_memory && is_stalled(window.progressed_at);
             let acknowledged = !log.consensus.wants_snapshot(peer);
-            if !acknowledged && !late {
+            let kept_bytes = if all_sent { 0 } else { pinned.bytes(store.state.as_view()) };
+            if !acknowledged && !late && pinned.may_keep(kept_bytes, self.memory) {
                 continue;
             }
             self.sending.forget(peer, acknowledged, out);

@@ -4,17 +4,25 @@
 //! HashKV). A compaction's sweep visits only the records written since the previous compaction, but the hash covers all
 //! of them. So it is computed from a view of the old store, which is immutable and does not block writers. Requests
 //! wait until the hash is ready, so that fast and slow members give the same answer. After a restart or a snapshot, a
-//! member answers from the records that remain.
+//! member answers from the records that remain. So it does for a compaction whose hash it has skipped for lack of
+//! memory.
 
 use std::collections::VecDeque;
 
 use crate::effect::{Effect, Garbage, HashWork, Outputs};
+use crate::input::MemoryUse;
+use crate::pinned::is_negligible;
 use crate::proto::detcdpeer::HashReply;
 use crate::state_machine::StoreView;
 use crate::types::{CallId, HashId, NodeId, Revision};
 
 /// The number of compactions whose hash is kept, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
+
+/// A hash is urgent once the writes since its start exceed one of this many parts of the store, and this size. The
+/// memory that its view keeps from being freed grows with them.
+const WRITTEN_PARTS: u64 = 16;
+const WRITTEN_BYTES_MIN: u64 = 8 << 20;
 
 /// The origin of a request for a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +60,8 @@ pub(crate) struct Hashes {
     /// The last computed hash that is not a compaction's, until it has been sent.
     taken: Option<HashReply>,
     last_id: HashId,
+    /// The [`written_bytes`] beyond which the running computation is urgent.
+    written_bytes_max: u64,
 }
 
 impl Hashes {
@@ -61,6 +71,22 @@ impl Hashes {
         self.compactions.push_back(Compaction { revision, compacted, hash: OfCompaction::Due(before) });
         if self.compactions.len() > COMPACTIONS_MAX {
             self.compactions.pop_front().into_iter().for_each(|oldest| discard(oldest, out));
+        }
+    }
+
+    /// While memory is scarce, skips the hashes of earlier compactions that have not begun. Their views would keep all
+    /// that has been swept since, if compactions come faster than their hashes.
+    pub(crate) fn skip_overdue(&mut self, view: &StoreView, memory: MemoryUse, out: &mut Outputs) {
+        let is_overdue = |compaction: &Compaction| match &compaction.hash {
+            OfCompaction::Due(before) if compaction.revision < view.compacted() => {
+                !is_negligible(view.swept_bytes().saturating_sub(before.swept_bytes()), memory)
+            }
+            _ => false,
+        };
+        while memory.reaches(MemoryUse::WARNING_PERCENT)
+            && let Some(at) = self.compactions.iter().position(is_overdue)
+        {
+            discard(self.compactions.remove(at).expect("it was found"), out);
         }
     }
 
@@ -102,8 +128,14 @@ impl Hashes {
     }
 
     /// See [`crate::Node::is_hash_urgent`].
-    pub(crate) fn is_urgent(&self, is_memory_scarce: bool) -> bool {
-        self.begun.is_some() && (!self.requesters.is_empty() || self.is_compaction_due() || is_memory_scarce)
+    pub(crate) fn is_urgent(&self, view: &StoreView, is_memory_scarce: bool) -> bool {
+        let is_awaited = !self.requesters.is_empty() || self.is_compaction_due();
+        self.begun.is_some() && (is_awaited || is_memory_scarce || written_bytes(view) > self.written_bytes_max)
+    }
+
+    /// Returns whether a computation holds a view of the store, or will get one that is kept for it.
+    pub(crate) fn holds_view(&self) -> bool {
+        self.begun.is_some() || self.is_compaction_due()
     }
 
     /// Returns whether a request waits, or a computation can start.
@@ -157,9 +189,15 @@ impl Hashes {
         let Some((view, revision)) = next else { return };
         let id = HashId(self.last_id.0 + 1);
         self.last_id = id;
+        self.written_bytes_max = written_bytes(&view) + (view.stored_bytes() / WRITTEN_PARTS).max(WRITTEN_BYTES_MIN);
         self.begun = Some((id, HashReply { revision, compacted: view.store.mvcc.compacted(), hash: 0 }));
         out.effects.push(Effect::Hash(HashWork { id, view, revision }));
     }
+}
+
+/// Returns the stored size of all records that the store has had since it was loaded.
+fn written_bytes(view: &StoreView) -> u64 {
+    view.stored_bytes() + view.swept_bytes()
 }
 
 /// Passes a compaction's view to the driver to drop, since that may free many records.

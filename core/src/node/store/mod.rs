@@ -7,7 +7,7 @@ pub(crate) mod compression;
 pub(crate) mod divergence;
 pub(crate) mod hashes;
 pub(crate) mod recent_digests;
-mod repacking;
+pub(crate) mod repacking;
 pub(crate) mod watch_auth;
 
 use std::collections::VecDeque;

@@ -14,9 +14,22 @@ use crate::time::Instant;
 const FREED_PARTS: u64 = 16;
 /// A pass pauses once the use has grown by this share of the limit, because a view may keep the originals alive.
 const GROWTH_PERCENT: u64 = 2;
+/// Under the alarm, it does not pause below this. Otherwise the writes before the alarm could pause it for good.
 const PAUSE_PERCENT_MIN: u64 = 95;
+/// Without the alarm, it pauses from this use on in any case, so that it does not raise the alarm itself.
+const PAUSE_PERCENT_MAX: u64 = 89;
 /// The time from the start of one slice to the next.
 const SLICE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How much the member needs a pass, by its last measurement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    None,
+    /// Memory is scarce, but the view of a checkpoint or a snapshot would keep the originals.
+    Later,
+    Scarce,
+    Alarm,
+}
 
 /// The progress and the pacing.
 #[derive(Default)]
@@ -36,29 +49,39 @@ struct Pass {
 
 impl Store {
     /// Begins, pauses or continues a pass.
-    pub(crate) fn plan_repacking(&mut self, ctx: &NodeContext, memory: MemoryUse, is_scarce: bool) {
+    pub(crate) fn plan_repacking(&mut self, ctx: &NodeContext, memory: MemoryUse, need: Need) {
         let view = self.state.as_view();
         let Repacking { swept_bytes, pass } = &mut self.repacking;
         // A snapshot starts the count again.
         *swept_bytes = view.swept_bytes().min(*swept_bytes);
-        let is_running = pass.as_ref().is_some_and(|pass| pass.due_at.is_some());
+        // Each pass may grow the use a little, so only the alarm replaces one that has paused.
+        let is_running = pass.as_ref().is_some_and(|pass| pass.due_at.is_some() || need != Need::Alarm);
         let has_freed = view.swept_bytes() - *swept_bytes > view.stored_bytes() / FREED_PARTS;
-        if is_scarce && has_freed && !is_running && !view.is_sweeping() {
+        if matches!(need, Need::Scarce | Need::Alarm) && has_freed && !is_running && !view.is_sweeping() {
             *swept_bytes = view.swept_bytes();
             let used_bytes_max = memory.used_bytes + memory.share_bytes(GROWTH_PERCENT);
             let end = Position::last_of(view.revision());
             *pass = Some(Pass { next: Position::default(), end, due_at: None, used_bytes_max });
         }
         if let Some(pass) = pass {
-            // Without this floor, the writes before the alarm could pause the pass for good.
-            let may_run = memory.used_bytes <= pass.used_bytes_max.max(memory.share_bytes(PAUSE_PERCENT_MIN));
+            let may_run = match need {
+                Need::Alarm => memory.used_bytes <= pass.used_bytes_max.max(memory.share_bytes(PAUSE_PERCENT_MIN)),
+                Need::Later => false,
+                Need::Scarce | Need::None => {
+                    let is_near_alarm = memory.with_reserve(view.deletion_bytes()).reaches(PAUSE_PERCENT_MAX);
+                    memory.used_bytes <= pass.used_bytes_max && !is_near_alarm
+                }
+            };
             pass.due_at = pass.due_at.or(Some(ctx.now)).filter(|_| may_run);
         }
     }
 
-    /// Returns when the next slice is due.
+    /// Returns when the next slice is due. None is while the view of a hash would keep the originals.
     pub(crate) fn next_repacking(&self) -> Option<Instant> {
-        self.repacking.pass.as_ref()?.due_at.filter(|_| !self.state.is_applying())
+        if self.state.is_applying() || self.hashes.holds_view() {
+            return None;
+        }
+        self.repacking.pass.as_ref()?.due_at
     }
 
     /// Copies one slice if it is due.

@@ -290,6 +290,30 @@ fn scarce_memory_shrinks_the_backlog_and_a_stalled_base_releases_its_view() {
 }
 
 #[test]
+fn a_base_is_abandoned_before_its_view_raises_the_memory_alarm() {
+    let mut store = Store::new();
+    let mut leader = Member::new(true);
+    let is_log = |request: &Request| !matches!(request, Request::Put { name, .. } if !name.contains("/log/"));
+    let measure = |leader: &mut Member, used_bytes| {
+        let memory = detcd_core::MemoryUse { used_bytes, limit_bytes: 100 };
+        leader.archiver.limit_memory(&leader.state.view(), memory);
+        leader.archiver.take_events()
+    };
+    for _ in 0..50 {
+        leader.put("value");
+        leader.tick_if(&mut store, is_log);
+    }
+    assert_eq!(measure(&mut leader, 89), []);
+    let everything = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    leader.apply(pb::InternalRaftRequest { delete_range: Some(everything), ..Default::default() });
+    let compaction = Some(pb::CompactionRequest { revision: leader.state.view().revision(), physical: false });
+    leader.apply(pb::InternalRaftRequest { compaction, ..Default::default() });
+    (0..20).for_each(|_| leader.put("value"));
+    assert_eq!(measure(&mut leader, 86), []);
+    assert_eq!(measure(&mut leader, 89), [Event::BaseAbandoned]);
+}
+
+#[test]
 fn a_base_is_stored_only_once_the_log_reaches_it() {
     let (mut store, mut leader) = running(0);
     let has_segment = std::cell::Cell::new(false);

@@ -86,7 +86,7 @@ fn who_asks_for_the_hash_of_a_compaction_waits_until_it_is_taken() {
 
 #[test]
 fn a_hash_is_urgent_only_while_something_waits_for_it() {
-    for reason in ["request", "compaction", "memory"] {
+    for reason in ["request", "compaction", "memory", "writes"] {
         let mut cluster = Cluster::new(1, |_| {});
         cluster.leader();
         cluster.holds_hashes = true;
@@ -96,6 +96,11 @@ fn a_hash_is_urgent_only_while_something_waits_for_it() {
             cluster.call(0, Request::HashKv(pb::HashKvRequest { revision }));
         } else if reason == "memory" {
             cluster.input(0, Input::Memory(MemoryUse { used_bytes: 81 << 30, limit_bytes: 100 << 30 }));
+        } else if reason == "writes" {
+            for _ in 0..9 {
+                assert!(!cluster.node(0).is_hash_urgent());
+                cluster.ask(0, put("large", &"v".repeat(1_000_000))).expect("a put");
+            }
         } else {
             compact(&mut cluster).1.expect("a hash");
         }
@@ -123,4 +128,19 @@ fn a_member_that_began_with_a_checkpoint_answers_from_what_is_left() {
     assert_eq!((compacted, up_to), (revision, revision), "the compaction was no part of the log any more");
     assert_eq!(hash(&mut cluster, 1, revision + 1), Ok(left));
     assert_eq!(hash(&mut cluster, 0, revision), before, "the others still know");
+}
+
+#[test]
+fn hashes_that_fall_behind_their_compactions_are_skipped_only_while_memory_is_scarce() {
+    for (used_percent, is_skipped) in [(79, false), (80, true)] {
+        let mut cluster = Cluster::new(1, |_| {});
+        cluster.leader();
+        cluster.holds_hashes = true;
+        let revisions = [(); 3].map(|()| compact(&mut cluster).0);
+        cluster.input(0, Input::Memory(MemoryUse { used_bytes: used_percent * 100, limit_bytes: 10_000 }));
+        cluster.run_ms(1);
+        cluster.release_hashes();
+        let results = revisions.map(|revision| hash(&mut cluster, 0, revision).err());
+        assert_eq!(results, [None, is_skipped.then_some(Status::Compacted), None]);
+    }
 }

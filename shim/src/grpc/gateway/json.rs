@@ -129,6 +129,18 @@ mod tests {
     }
 
     #[test]
+    fn a_value_that_is_a_part_of_its_own_has_the_same_text() {
+        use detcd_core::parts::{Parts, SHARED_BYTES_MIN};
+        let kv = KeyValue { key: "k".into(), value: vec![0xff; SHARED_BYTES_MIN].into(), ..Default::default() };
+        let kvs = vec![KeyValue { lease: 7, ..kv.clone() }, kv];
+        let range = pb::RangeResponse { kvs, ..Default::default() };
+        let translation = Translation::of("/etcdserverpb.KV/Range").expect("a method");
+        let mut transcoder = translation.transcoder(range.encoded_len());
+        let texts: Vec<String> = Parts::of(range.clone()).iter().map(|part| transcoder.convert(part)).collect();
+        assert!(texts.len() == 4 && texts.concat().into_bytes() == translation.response(&range));
+    }
+
+    #[test]
     fn responses_have_etcds_field_names_in_tag_order() {
         let response = |path: &str, reply: &dyn Reply| {
             String::from_utf8(Translation::of(path).expect(path).response(reply)).expect("JSON")

@@ -113,3 +113,36 @@ async fn a_stalled_stream_does_not_pin_compacted_history() {
     assert_eq!(Arc::strong_count(&is_compacted), 1, "the task has ended without waiting for the client");
     assert_eq!(read(stream).await, (1, Code::OutOfRange));
 }
+
+/// Contract, section 1, "Slow readers".
+#[tokio::test(start_paused = true)]
+async fn a_backup_fails_near_the_alarm_if_much_has_been_swept_since_it_began() {
+    use detcd_core::MemoryUse;
+    use detcd_core::state_machine::{Command, StateMachine};
+
+    use crate::driver::member_status::MemoryStatus;
+
+    for (used_percent, value_bytes, expected) in
+        [(87, 2_000, Code::OutOfRange), (86, 2_000, Code::Ok), (87, 500, Code::Ok)]
+    {
+        let fake = FakeNode::new(1);
+        let mut machine = StateMachine::default();
+        let mut apply = |request| {
+            machine.apply(machine.applied().next(), &Command::from(request));
+            fake.published().publish_view(machine.view());
+        };
+        for bytes in [value_bytes, 0] {
+            let put = Some(pb::PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() });
+            apply(pb::InternalRaftRequest { put, ..Default::default() });
+        }
+        let (services, _stop) = services(&fake);
+        let stream = backup(&services).await.expect("a slot");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let compaction = Some(pb::CompactionRequest { revision: 3, physical: false });
+        apply(pb::InternalRaftRequest { compaction, ..Default::default() });
+        let memory = MemoryUse { used_bytes: used_percent * 1_000, limit_bytes: 100_000 };
+        MemoryStatus::publish(fake.published(), memory, memory);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(read(stream).await.1, expected, "{value_bytes} bytes at {used_percent} %");
+    }
+}

@@ -184,7 +184,7 @@ async fn websocket(port: u16, path: String, timeout: Timeout, requests: Requests
 }
 
 /// Returns a text frame with a mask of zeros. The end of a request has no frame.
-fn frame_of(text: Option<String>) -> Vec<u8> {
+pub fn frame_of(text: Option<String>) -> Vec<u8> {
     let Some(text) = text else { return Vec::new() };
     let length = (text.len() as u64).to_be_bytes();
     let length = match text.len() {

@@ -6,14 +6,14 @@ use tower::ServiceExt as _;
 
 use super::*;
 
-const MB: usize = 1_000_000;
+pub const MB: usize = 1_000_000;
 
 /// A member in a process of its own, so that its memory can be measured.
-struct Process(Plan);
+pub struct Process(pub Plan);
 
 impl Process {
     /// Starts a member with `keys` values of 1 MB, from `k00` on.
-    async fn with_values(keys: u8) -> Process {
+    pub async fn with_values(keys: u8) -> Process {
         let mut plan = Plan::new(1);
         tokio::task::block_in_place(|| plan.cluster.start_all()).expect("it starts");
         let mut kv = KvClient::new(plan.channel(0).await);
@@ -24,9 +24,17 @@ impl Process {
     }
 
     fn peak_bytes(&self) -> usize {
+        self.status_bytes("VmHWM:")
+    }
+
+    pub fn resident_bytes(&self) -> usize {
+        self.status_bytes("VmRSS:")
+    }
+
+    fn status_bytes(&self, name: &str) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.cluster.pids()[0])).expect("it lives");
-        let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-        1024 * peak.expect("a peak").parse::<usize>().expect("a number")
+        let kib = status.split_whitespace().skip_while(|word| *word != name).nth(1);
+        1024 * kib.expect("a size").parse::<usize>().expect("a number")
     }
 
     async fn reads_in_progress(&self) -> usize {

@@ -30,6 +30,7 @@ mod gateway_transports;
 mod hostile;
 mod large_reads;
 mod ports;
+mod shared_values;
 mod tls;
 mod tls_policies;
 

@@ -75,9 +75,9 @@ const WORLDLY: [&str; 10] =
 const FLOORS: [&[&str]; 10] = [
     &["digest", "encryption", "fields", "incarnation", "proto", "seed", "time", "types", "voters"],
     &["config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
-    &["contract", "peer"],
+    &["contract", "parts", "peer"],
     &["accounts", "input", "state_machine"],
-    &["activity", "job", "memory_probe", "watch_message"],
+    &["activity", "job", "memory_probe", "pinned", "watch_message"],
     &["effect"],
     &["disk_queue"],
     &["api", "consensus", "lease_clock", "locks", "snapshot", "wal", "watch"],

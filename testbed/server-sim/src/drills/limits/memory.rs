@@ -24,6 +24,8 @@ use crate::host::world::{MS, SECOND, within};
 
 /// The size of the last value. A read of all keys reserves that much, but its client stalls at the short ones.
 const LARGE_BYTES: usize = 64 << 10;
+/// The size of a value that is copied for each of its readers. They share one of [`LARGE_BYTES`].
+const COPIED_BYTES: usize = 30 << 10;
 const WINDOW_BYTES: u32 = 1 << 10;
 /// More than a read holds beside its piece, and more than one holds while it waits.
 const REQUEST_BYTES_MAX: usize = 6 << 10;
@@ -244,17 +246,18 @@ pub(super) async fn oversized_responses(drill: &Drill) -> DrillResult {
 }
 
 /// Unread responses may fill the budget for any time. Beyond it, a connection above its share is paused, and is
-/// closed after 30 s. One within its share is not affected.
+/// closed after 30 s. One within its share is not affected. A long value counts once, however many responses have it.
 pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
     drill.once_in(1)?;
     drill.skip_on_slow_links()?;
-    drill.put(&drill.grpc().await?, drill.key("large"), noise(drill.draw, LARGE_BYTES)).await?;
-    let (budget, read, exceeds) =
-        (drill.world.settings.memory_budget_bytes, drill.one_key("large"), drill.pick(0, 3) > 0);
+    drill.put(&drill.grpc().await?, drill.key("copied"), noise(drill.draw, COPIED_BYTES)).await?;
+    let budget = drill.world.settings.memory_budget_bytes;
+    let read = drill.one_key("copied");
+    let exceeds = drill.pick(0, 3) > 0;
     let session = async || drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await;
     let (modest, greedy) = (session().await?, session().await?);
     let (mut began, mut unread) = (drill.world.now(), vec![modest.stall(RANGE, &read).await?]);
-    while unread.len() < budget / LARGE_BYTES {
+    while unread.len() < budget / COPIED_BYTES {
         unread.push(greedy.stall(RANGE, &read).await?);
     }
     if exceeds {
@@ -273,7 +276,7 @@ pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
                 Err(end) => break end,
             }
             began = sent_at;
-            let held = (unread.len() - 1) * (LARGE_BYTES - WINDOW_BYTES as usize);
+            let held = (unread.len() - 1) * (COPIED_BYTES - WINDOW_BYTES as usize);
             ensure!(held <= budget, "a request is served beside {held} bytes of unread responses");
         };
         retry_unless!(end == End::Broken, "a request beyond the budget ends with {end:?}");
@@ -285,5 +288,19 @@ pub(super) async fn unread_responses(drill: &Drill) -> DrillResult {
     let (_, end) = or_retry(unread.pop(), "a read")?.resume().rest().await;
     expect("an unread response within the budget or the share", end, End::Ok)?;
     drop(unread);
+    check_shared_value(drill).await?;
     drill.clean_up().await
+}
+
+/// Leaves more responses with one long value unread than the budget would hold if each had a copy.
+async fn check_shared_value(drill: &Drill) -> DrillResult {
+    drill.put(&drill.grpc().await?, drill.key("large"), noise(drill.draw, LARGE_BYTES)).await?;
+    let session = drill.slow_session(Protocol::Grpc, WINDOW_BYTES).await?;
+    let read = pb::RangeRequest { serializable: true, ..drill.one_key("large") };
+    let mut unread = Vec::new();
+    while unread.len() < drill.world.settings.memory_budget_bytes / LARGE_BYTES + 4 {
+        let response = within(DELAY_MAX, session.stall(RANGE, &read)).await;
+        unread.push(or_retry(response, "a read beside others of the same long value")??);
+    }
+    Ok(())
 }

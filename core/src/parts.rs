@@ -10,7 +10,9 @@ use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::proto::v3electionpb::LeaderResponse;
-pub use crate::state_machine::record::SHARED_BYTES_MIN;
+
+/// Readers share a value of at least this size. A shorter one is decompressed and copied for each.
+pub const SHARED_BYTES_MIN: usize = 32 << 10;
 
 /// The field number of `KeyValue::value`. Only the lease follows it.
 const VALUE_TAG: u32 = 5;
@@ -87,7 +89,7 @@ impl Parts {
 }
 
 /// Writes the tag and the length of a field that has `len` bytes of contents.
-pub(super) fn write_prefix(tag: u32, len: usize, out: &mut Vec<u8>) {
+pub(crate) fn write_prefix(tag: u32, len: usize, out: &mut Vec<u8>) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(len as u64, out);
 }
