@@ -18,6 +18,9 @@ use crate::types::{LeaseId, LogIndex, Revision};
 
 const INVALID: RestoreError = RestoreError::Damaged("invalid state");
 
+/// How many records are copied before their originals are released.
+const RECORDS_PER_RELEASE: usize = 32;
+
 /// Builds the initial state for the cluster in `config` from a member's state, such as [`inspect`](super::inspect())
 /// finds. The result is that of restoring a backup of `view`.
 ///
@@ -37,6 +40,19 @@ pub fn restore_revision(
     config: &NodeConfig,
     revisions: Revisions,
 ) -> Result<Restored, RestoreError> {
+    restore_revision_from(view.clone(), revision, config, revisions)
+}
+
+/// Like [`restore_revision`]. If nothing else holds the records of `view`, they are freed as they are copied.
+///
+/// # Errors
+/// Fails like [`restore_revision`].
+pub fn restore_revision_from(
+    mut view: StoreView,
+    revision: Revision,
+    config: &NodeConfig,
+    revisions: Revisions,
+) -> Result<Restored, RestoreError> {
     if !(view.compacted()..=view.revision()).contains(&revision) {
         return Err(RestoreError::Damaged("revision out of range"));
     }
@@ -48,7 +64,8 @@ pub fn restore_revision(
     if !is_rewound && (compresses || !source.history.has_compressed()) {
         let mut mvcc = source.clone();
         mvcc.set_scalars(newest, compacted, sweep_next);
-        let mut state = sharing_records(view, mvcc, auth, config)?;
+        let mut state = sharing_records(&view, mvcc, auth, config)?;
+        drop(view);
         if compresses {
             let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
             state.compress(&mut Compressor::new(config.compress_value_bytes_min), cold_bytes);
@@ -69,8 +86,17 @@ pub fn restore_revision(
     for (LeaseId(id), time) in &leases {
         assembly.lease(*id, time.ttl_s, time.remaining_s).ok_or(INVALID)?;
     }
-    for record in source.records_after(None).take_while(|record| record.at().revision <= revision) {
-        record.with_contents(|contents| assembly.record(contents)).ok_or(INVALID)?;
+    let mut after = None;
+    loop {
+        let records = view.store.mvcc.records_after(after).take_while(|record| record.at().revision <= revision);
+        let mut last = None;
+        for record in records.take(RECORDS_PER_RELEASE) {
+            record.with_contents(|contents| assembly.record(contents)).ok_or(INVALID)?;
+            last = Some(record.at());
+        }
+        let Some(last) = last else { break };
+        view.release_through(last);
+        after = Some(last);
     }
     let warning = is_rewound.then(|| RestoreWarning::Rewound { from: view.revision(), leases: leases.len() - known });
     Ok(Restored { state: assembly.finish().ok_or(INVALID)?, warnings: warning.into_iter().collect() })

@@ -9,9 +9,9 @@ use crate::encryption::Keyring;
 use crate::input::Listing;
 use crate::log::SnapshotMeta;
 use crate::snapshot::{CheckpointLoader, SnapshotError, SnapshotLoader, check_cluster, parse_checkpoint_name};
-use crate::state_machine::{Command, StateMachine, StoreView};
+use crate::state_machine::{Asker, Command, Compressor, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
-use crate::wal::{CutTail, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
+use crate::wal::{CutTail, EntryReader, ReadFile, Recovery, Salvaged, WAL_DIR, WalConfig, read_failed, salvage};
 
 /// How much of a checkpoint is read at once.
 const READ_BYTES: u64 = 256 << 10;
@@ -104,9 +104,33 @@ pub fn inspect_revision(
     read: ReadFile<'_>,
     revision: Option<Revision>,
 ) -> Inspected {
+    inspect_with(listing, keyring, read, revision, false)
+}
+
+/// Like [`inspect_revision`], in about the memory of a running member. The entries in [`Inspected::log`] have no data,
+/// unless they had to be salvaged.
+#[doc(hidden)]
+pub fn inspect_outline(
+    listing: &Listing,
+    keyring: &Keyring,
+    read: ReadFile<'_>,
+    revision: Option<Revision>,
+) -> Inspected {
+    inspect_with(listing, keyring, read, revision, true)
+}
+
+fn inspect_with(
+    listing: &Listing,
+    keyring: &Keyring,
+    read: ReadFile<'_>,
+    revision: Option<Revision>,
+    wants_outline: bool,
+) -> Inspected {
     // Placeholder IDs: recovery uses them only for an empty directory.
     let config = NodeConfig::with_etcd_defaults(ClusterId(0), NodeId(0), Vec::new(), 0);
-    let (recovered, damage) = match Recovery::read(WalConfig::with_keyring(&config, keyring), listing, read) {
+    let wal = || WalConfig::with_keyring(&config, keyring);
+    let recover = if wants_outline { Recovery::read_outline } else { Recovery::read };
+    let (recovered, damage) = match recover(wal(), listing, read) {
         Ok(recovered) => {
             let damage = lost(recovered.cut.as_ref(), recovered.lost_until);
             (Some(Salvaged::from(recovered)), damage)
@@ -118,6 +142,7 @@ pub fn inspect_revision(
         Some(intact) if damage.is_none() => (intact, None),
         recovered => (salvage(listing, keyring, read), recovered),
     };
+    let mut is_salvaged = damage.is_some();
     let mut checkpoints = Vec::new();
     let mut base = None;
     let rank = |(meta, state): &(SnapshotMeta, StateMachine)| (is_of_the_log(state, &log), meta.index);
@@ -136,10 +161,15 @@ pub fn inspect_revision(
     let reach = |log: &Salvaged| log.entries_after(index, term).len();
     if let Some(recovered) = recovered.filter(|recovered| reach(recovered) > reach(&log)) {
         log = recovered;
+        is_salvaged = false;
     }
     // If a leader's snapshot is lost, the WAL may still have the entries before it, which recovery discards.
     if damage.is_none() && log.parts.iter().any(|part| part.first_index > index.next()) {
-        log = Some(salvage(listing, keyring, read)).filter(|salvaged| reach(salvaged) > 0).unwrap_or(log);
+        let salvaged = salvage(listing, keyring, read);
+        if reach(&salvaged) > 0 {
+            log = salvaged;
+            is_salvaged = true;
+        }
     }
     let (checkpointed, compacted) =
         base.as_ref().map_or((1, 1), |(_, it)| (it.view().revision(), it.view().compacted()));
@@ -148,15 +178,19 @@ pub fn inspect_revision(
         && log.entries_after(LogIndex(0), Term(0)).iter().any(|entry| (entry.index, entry.term) == (index, term));
     let oldest_revision = if is_whole { 1 } else { compacted.max(1) };
     let revision = revision.filter(|revision| *revision >= oldest_revision);
-    let Rebuilt { newest, lineage, mut wanted } = rebuild(base, &log, revision);
+    let replay = |base| {
+        let reader = (wants_outline && !is_salvaged).then(|| EntryReader::new(wal(), listing, read));
+        rebuild(base, &log, reader, revision, &config)
+    };
+    let Rebuilt { newest, lineage, mut wanted, failure } = replay(base);
     if is_whole && revision.is_some_and(|revision| revision < checkpointed) {
-        wanted = rebuild(None, &log, revision).wanted;
+        wanted = replay(None).wanted;
     }
     Inspected {
         log,
         checkpoints,
         newest,
-        damage,
+        damage: failure.or(damage),
         oldest_revision,
         wanted,
         directory_ids: crate::wal::directory_ids(listing),
@@ -216,10 +250,27 @@ struct Rebuilt {
     lineage: Lineage,
     /// The last state with the wanted revision, or the checkpoint's if that is later.
     wanted: Option<StoreView>,
+    /// Why an entry could not be read again, if the replay has stopped there.
+    failure: Option<HaltReason>,
 }
 
-/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint.
-fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged, wanted: Option<Revision>) -> Rebuilt {
+/// Compresses the cold values of a state that is being replayed, if its member does.
+pub(super) fn compress_cold(state: &mut StateMachine, compressor: &mut Compressor, config: &NodeConfig) {
+    let cold_bytes = state.as_view().unexamined_bytes().saturating_sub(config.compress_hot_bytes);
+    if cold_bytes >= config.compress_step_bytes && state.as_view().store.mvcc.history.has_compressed() {
+        state.compress(compressor, cold_bytes);
+    }
+}
+
+/// Replays the WAL entries that follow the checkpoint `base`, or all of them if there is no checkpoint. If `log`
+/// is an outline, `reader` has their data.
+fn rebuild(
+    base: Option<(SnapshotMeta, StateMachine)>,
+    log: &Salvaged,
+    mut reader: Option<EntryReader<'_>>,
+    wanted: Option<Revision>,
+    config: &NodeConfig,
+) -> Rebuilt {
     let is_founding = base.is_none();
     let (SnapshotMeta { index, mut term, .. }, mut state) = base.unwrap_or_else(|| {
         let (_, cluster_id) = log.owner.unwrap_or_default();
@@ -234,12 +285,24 @@ fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged, wanted: O
     let commit = log.parts.iter().map(|part| part.hard_state.commit).max().unwrap_or_default();
     let mut lineage =
         Lineage { committed: index, committed_revision: state.as_view().revision(), terms: vec![(index, term)] };
+    let mut failure = None;
+    let mut compressor = Compressor::new(config.compress_value_bytes_min);
     for entry in entries {
+        let entry = match reader.as_mut().map_or_else(|| Ok(entry.clone()), |reader| reader.complete(entry)) {
+            Ok(entry) => entry,
+            Err(reason) => {
+                failure = Some(reason);
+                break;
+            }
+        };
         let Some(command) = Command::decode(entry.kind, &entry.data).ok().filter(Command::is_known) else {
             unknown = Some(entry.index);
             break;
         };
-        state.apply(entry.index, &command);
+        state.apply_for(entry.index, &command, Asker::IsElsewhere);
+        if reader.is_some() {
+            compress_cold(&mut state, &mut compressor, config);
+        }
         if entry.term != term {
             lineage.terms.push((entry.index, entry.term));
         }
@@ -252,5 +315,5 @@ fn rebuild(base: Option<(SnapshotMeta, StateMachine)>, log: &Salvaged, wanted: O
             kept = Some(state.view());
         }
     }
-    Rebuilt { newest: Some(Newest { view: state.view(), term, unknown }), lineage, wanted: kept }
+    Rebuilt { newest: Some(Newest { view: state.view(), term, unknown }), lineage, wanted: kept, failure }
 }

@@ -34,10 +34,12 @@ pub use self::etcd_hash::hash_kv_in_etcd;
 pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
+#[doc(hidden)]
+pub use self::from_view::restore_revision_from;
 pub use self::from_view::{restore_revision, restore_view};
 pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revision};
 #[doc(hidden)]
-pub use self::inspect::Lineage;
+pub use self::inspect::{Lineage, inspect_outline};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
 pub use self::source::{Source, is_unused_database, members_of_backup, term_of_backup};

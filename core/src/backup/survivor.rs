@@ -9,7 +9,7 @@
 //! members come back, their messages are rejected, so the two histories never mix (ARCHITECTURE.md,
 //! "Member identity").
 
-use super::inspect::{load, lost};
+use super::inspect::{compress_cold, load, lost};
 use super::write::{Perform, term_after, write_state};
 use crate::config::{INCARNATION_ID_SINCE, NodeConfig};
 use crate::effect::HaltReason;
@@ -21,10 +21,10 @@ use crate::proto::etcdserverpb as pb;
 use crate::seed;
 use crate::snapshot::checkpoint_name;
 use crate::state_machine::store::{Settled, Store};
-use crate::state_machine::{Command, MemberAction, MemberChange, StateMachine, StoreView};
+use crate::state_machine::{Command, Compressor, MemberAction, MemberChange, StateMachine, StoreView};
 use crate::types::{ClusterId, LogIndex, NodeId};
 use crate::voters::BINDINGS_SINCE;
-use crate::wal::{ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
+use crate::wal::{EntryReader, ReadFile, Recovered, Recovery, WalConfig, directory_ids, draw_directory_id};
 
 /// The key that separates the random draw of the new cluster incarnation ID from other draws.
 const FOUNDING: u64 = 0xf1;
@@ -53,14 +53,14 @@ impl Survivor {
         listing: &Listing,
         read: ReadFile<'_>,
     ) -> Result<Survivor, HaltReason> {
-        let log = Recovery::read(WalConfig::with_keyring(config, keyring), listing, read)?;
+        let log = Recovery::read_outline(WalConfig::with_keyring(config, keyring), listing, read)?;
         if let Some(damage) = lost(log.cut.as_ref(), log.lost_until) {
             return Err(damage);
         }
         if log.fresh || log.hard_state.commit == LogIndex(0) {
             return Err(HaltReason::Foreign { what: "it contains no cluster data".to_string() });
         }
-        let state = newest_state(&log, keyring, listing, read)?;
+        let state = newest_state(config, &log, keyring, listing, read)?;
         let (version, supported) = (state.as_view().version(), config.version);
         if version > supported {
             let what = format!("the cluster version is {version}, and this binary supports up to {supported}");
@@ -146,8 +146,9 @@ fn added_member(entry: &Entry) -> Option<pb::Member> {
     Some(pb::Member { id: change.node_id.0, peer_ur_ls: added.peer_urls, ..Default::default() })
 }
 
-/// Loads the member's newest checkpoint and applies all later entries of its WAL.
+/// Loads the member's newest checkpoint and applies all later entries of its WAL, of which `log` is the outline.
 fn newest_state(
+    config: &NodeConfig,
     log: &Recovered,
     keyring: &Keyring,
     listing: &Listing,
@@ -166,11 +167,15 @@ fn newest_state(
         }
         None => StateMachine::genesis(log.cluster_id, &[]),
     };
+    let mut reader = EntryReader::new(WalConfig::with_keyring(config, keyring), listing, read);
+    let mut compressor = Compressor::new(config.compress_value_bytes_min);
     for entry in log.entries_after(state.applied()) {
+        let entry = reader.complete(entry)?;
         let is_void = entry.kind != EntryKind::Normal && entry.index > log.hard_state.commit;
         let command = if is_void { Ok(Command::Empty) } else { Command::decode(entry.kind, &entry.data) };
         let known = command.ok().filter(Command::is_known).ok_or(HaltReason::Unknown { index: entry.index })?;
         state.apply(entry.index, &known);
+        compress_cold(&mut state, &mut compressor, config);
     }
     Ok(state)
 }

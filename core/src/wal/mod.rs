@@ -99,6 +99,7 @@ pub use crate::types::WriteId;
 pub use directory_id::directory_ids;
 pub(crate) use directory_id::{directory_id_file, draw_directory_id};
 pub(crate) use entries::{decode_entries, encode_entries};
+pub(crate) use recover::EntryReader;
 pub use recover::{CutTail, LogPart, ReadFile, Recovered, Recovery, Salvaged, salvage};
 pub(crate) use recover::{Rebuild, read_failed};
 pub(crate) use watermark::Membership;

@@ -7,6 +7,7 @@
 mod decryption;
 mod evicted;
 mod log;
+mod outline;
 mod rebuild;
 mod salvage;
 mod segment_reader;
@@ -30,6 +31,7 @@ use super::{WAL_DIR, WalConfig, is_marks_link};
 use decryption::Decryption;
 use evicted::Evicted;
 use log::{LogBuilder, RecordLocation};
+pub(crate) use outline::EntryReader;
 pub(crate) use rebuild::Rebuild;
 use salvage::owner_of;
 pub use salvage::{LogPart, Salvaged, salvage};
@@ -164,9 +166,7 @@ impl Recovery {
     /// Fails if a file cannot be read, or is corrupt in a way that would fail a member's recovery.
     pub fn read(config: WalConfig, listing: &Listing, read: ReadFile<'_>) -> Result<Recovered, HaltReason> {
         let mut recovery = Recovery::new(config, listing);
-        while let Some(DiskAction::Read { file, offset, len }) = recovery.next_read() {
-            recovery.feed(read(&file, offset, len).map_err(|error| read_failed(&file, error))?)?;
-        }
+        while recovery.read_more(read)? {}
         recovery.finish()
     }
 

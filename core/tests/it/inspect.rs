@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use detcd_core::api::Request;
-use detcd_core::backup::{BackupWriter, Inspected, Revisions, Source, inspect, restore, write_member};
+use detcd_core::backup::{BackupWriter, Inspected, Revisions, Source, inspect, inspect_outline, restore, write_member};
 use detcd_core::digest::Digest;
 use detcd_core::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use detcd_core::testing::cluster::{Cluster, snapshots_soon};
@@ -12,8 +12,12 @@ use detcd_core::testing::disk::{Files, listing, reader};
 use detcd_core::types::{LogIndex, Term};
 use detcd_core::{DiskAction, DiskError, DiskReply, HaltReason, Mark, Node, NodeConfig, Note, RecoveryOutcome, seed};
 
+/// Also checks that the same is found without keeping the WAL in memory.
 fn inspected(disk: &Files) -> Inspected {
-    inspect(&listing(disk), &Default::default(), &reader(disk))
+    let found = inspect(&listing(disk), &Default::default(), &reader(disk));
+    let outline = inspect_outline(&listing(disk), &Default::default(), &reader(disk), None);
+    assert_eq!((Source::of_member(&outline), &outline.damage), (Source::of_member(&found), &found.damage));
+    found
 }
 
 /// Members that wrote some keys, with leases, a compaction and checkpoints.
@@ -49,6 +53,24 @@ fn what_is_found_is_what_the_member_had() {
             assert_eq!((newest.view.digest(), newest.term, newest.unknown), (view.digest(), status.term, None));
         }
     }
+}
+
+#[test]
+fn an_outline_has_no_data_and_reports_a_wal_that_cannot_be_read_again() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.leader();
+    cluster.ask(0, put("k")).expect("it writes");
+    let disk = &cluster.disks[0];
+    let found = inspect_outline(&listing(disk), &Default::default(), &reader(disk), None);
+    assert!(found.damage.is_none() && found.log.parts[0].entries.last().is_some_and(|entry| entry.data.is_empty()));
+    let was_read = std::cell::Cell::new(false);
+    let read = |file: &str, offset, len| {
+        if file.ends_with(".wal") && offset == 0 && was_read.replace(true) {
+            return Err(DiskError::Io("bad sector".into()));
+        }
+        reader(disk)(file, offset, len)
+    };
+    assert!(inspect_outline(&listing(disk), &Default::default(), &read, None).damage.is_some());
 }
 
 fn source(disk: &Files) -> Source {

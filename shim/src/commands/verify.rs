@@ -7,7 +7,7 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use detcd_core::backup::{Inspected, Newest, Restored, Source, restore_revision};
+use detcd_core::backup::{Restored, Source, restore_revision_from};
 use detcd_core::types::Revision;
 use report::{Report, line};
 
@@ -60,23 +60,29 @@ pub fn verify(args: &Verify) -> Result<Verified, String> {
         (false, true) => report.lines(),
         (false, false) => line("directory", report.dir.display()) + &report.lines() + "\n",
     };
-    // Only the newest state is kept in memory, so the others are reported at once.
+    // Only one state is in memory at a time, so each directory is reported at once.
+    let cannot_read = |path: &Path, why| format!("cannot read {}: {why}", path.display());
     let (mut selection, mut reports, mut is_undamaged) = (Selection::new(), Vec::new(), true);
     for (path, dir) in paths.into_iter().zip(&dirs) {
-        let examined =
-            Examined::read(dir, &keyring, revision).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        let mut examined = Examined::read(dir, &keyring, revision).map_err(|why| cannot_read(path, why))?;
         let (is_intact, at) = (examined.loss().is_none(), reports.len());
         is_undamaged &= examined.problem.is_none();
         reports.push(if is_alone { String::new() } else { format(Report::new(path, &examined)) });
-        selection.add(path, Source::of_member(&examined.found), is_intact, (at, examined))?;
+        let source = Source::of_member(&examined.found);
+        if at + 1 < dirs.len() {
+            examined.unload();
+        }
+        selection.add(path, source, is_intact, (at, examined))?;
     }
     selection.check_history()?;
-    let (Selected { dir, source, contents: (at, examined) }, incomplete) = selection.finish();
+    let (Selected { dir, source, contents: (at, mut examined) }, incomplete) = selection.finish();
+    examined.reload(&dirs[at], &keyring, revision).map_err(|why| cannot_read(&dir, why))?;
     let view = examined.found.newest.as_ref().map(|newest| &newest.view);
     let fork = args.compare.as_ref().map(|other| comparison::compare(view, other, &keyring)).transpose()?;
-    let (saved, warnings) = match (&args.save, &examined.found.newest) {
-        (Some(file), Some(newest)) => {
-            let (revision, warnings) = save_state(file, &examined.found, newest, args.point)?;
+    let (saved, warnings) = match &args.save {
+        Some(file) if examined.found.newest.is_some() => {
+            let (revision, warnings) = save_state(file, &mut examined, args.point)?;
+            examined.reload(&dirs[at], &keyring, args.point.revision()?).map_err(|why| cannot_read(&dir, why))?;
             (Some((file.as_path(), revision)), warnings)
         }
         _ => (None, Vec::new()),
@@ -108,25 +114,23 @@ fn open(path: &Path, args: &Verify) -> Result<ReadOnlyDir, String> {
     Ok(dir)
 }
 
-/// Saves the state that `point` selects. Returns its revision before any bump, and warnings.
-fn save_state(
-    file: &Path,
-    found: &Inspected,
-    newest: &Newest,
-    point: PointInTime,
-) -> Result<(Revision, Vec<String>), String> {
+/// Saves the state that `point` selects, for which it may unload `examined`. Returns its revision before any bump, and
+/// warnings.
+fn save_state(file: &Path, examined: &mut Examined, point: PointInTime) -> Result<(Revision, Vec<String>), String> {
     let failed = |error| format!("--save: cannot write {}: {error}", file.display());
+    let term = examined.found.highest_term();
+    let mut view = examined.found.newest.as_ref().expect("the directory has a state").view.clone();
     if point == PointInTime::default() {
-        return save(file, &newest.view, found.highest_term())
-            .map(|()| (newest.view.revision(), Vec::new()))
-            .map_err(failed);
+        return save(file, &view, term).map(|()| (view.revision(), Vec::new())).map_err(failed);
     }
-    let (view, revision) = match point.revision()? {
-        Some(revision) => (wanted(found, revision)?, revision),
-        None => (newest.view.clone(), newest.view.revision()),
-    };
-    let Restored { state, warnings } = restore_revision(&view, revision, &same_cluster(&view), point.revisions())
-        .map_err(|error| error.to_string())?;
-    save(file, &state.view(), found.highest_term()).map_err(failed)?;
+    let revision = point.revision()?.unwrap_or(view.revision());
+    if point.revision()?.is_some() {
+        view = wanted(&examined.found, revision)?;
+        examined.unload();
+    }
+    let config = same_cluster(&view);
+    let Restored { state, warnings } =
+        restore_revision_from(view, revision, &config, point.revisions()).map_err(|error| error.to_string())?;
+    save(file, &state.view(), term).map_err(failed)?;
     Ok((revision, warnings.iter().map(ToString::to_string).collect()))
 }

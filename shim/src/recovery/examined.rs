@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use detcd_core::backup::{Inspected, Source, inspect_revision};
+use detcd_core::backup::{Inspected, Source, inspect_outline};
 use detcd_core::encryption::{KeyError, Keyring};
 use detcd_core::types::{ClusterId, LogIndex, NodeId, Revision};
 use detcd_core::{DiskError, HaltReason, Member, Node, NodeConfig, RecoveryOutcome};
@@ -64,12 +64,22 @@ impl Examined {
     /// Reads a directory, and tries a member's recovery on it. Keeps the state of `revision`, if it has one. Fails if a
     /// key is missing.
     pub(crate) fn read(dir: &ReadOnlyDir, keyring: &Keyring, revision: Option<Revision>) -> Result<Examined, KeyError> {
-        let found = inspect_revision(&dir.listing, keyring, &reading(dir), revision);
+        // Both the recovery and the inspection load the store, so each runs while the other holds nothing. Only the
+        // recovery of a damaged directory depends on who its member is.
+        let mut outcome = recovery_outcome(dir, keyring, lone_member());
+        let inspect = || inspect_outline(&dir.listing, keyring, &reading(dir), revision);
+        let mut found = inspect();
         // Without the key, a backup would silently lack data.
         if let Some(missing) = missing_key(&found) {
             return Err(missing.clone());
         }
-        let problem = match (recovery_outcome(dir, keyring, &found), &found.damage) {
+        if outcome != RecoveryOutcome::GoesOn {
+            let config = member_of(&found);
+            drop(found);
+            outcome = recovery_outcome(dir, keyring, config);
+            found = inspect();
+        }
+        let problem = match (outcome, &found.damage) {
             (RecoveryOutcome::Halts(reason), _) => Some(Problem::Refused(reason)),
             (RecoveryOutcome::BeginsAnew(damage), _) => Some(Problem::Repairable(damage)),
             (RecoveryOutcome::GoesOn, Some(damage)) => Some(Problem::Repairable(damage.clone())),
@@ -80,6 +90,25 @@ impl Examined {
         let doubt = Source::doubt(&dir.listing, &|file, offset, len| dir.read(file, offset, len));
         let doubt = dir.marked_as().or(doubt);
         Ok(Examined { found, problem, doubt })
+    }
+
+    /// Frees the state, so that it is not in memory beside that of another directory.
+    pub(crate) fn unload(&mut self) {
+        self.found.newest = None;
+        self.found.wanted = None;
+    }
+
+    /// Reads the directory again, if its state was freed. The arguments are those of [`Examined::read`].
+    pub(crate) fn reload(
+        &mut self,
+        dir: &ReadOnlyDir,
+        keyring: &Keyring,
+        revision: Option<Revision>,
+    ) -> Result<(), KeyError> {
+        if self.found.newest.is_none() {
+            *self = Examined::read(dir, keyring, revision)?;
+        }
+        Ok(())
     }
 
     /// Returns why the recoverable state may lack writes that the member has acknowledged, if it may.
@@ -103,14 +132,25 @@ fn missing_key(found: &Inspected) -> Option<&KeyError> {
     }))
 }
 
-/// Runs the member's startup recovery read-only and returns its outcome.
-fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, found: &Inspected) -> RecoveryOutcome {
+/// Returns the settings of a member that has no peers to repair it, and a name that conflicts with nobody's.
+fn lone_member() -> NodeConfig {
+    let member = Member { id: NodeId(0), name: "\0".into(), peer_urls: Vec::new() };
+    NodeConfig::with_etcd_defaults(ClusterId(0), member.id, vec![member], 0)
+}
+
+/// Returns the settings of the member that the directory belongs to.
+fn member_of(found: &Inspected) -> NodeConfig {
     let (id, cluster_id) = found.log.owner.unwrap_or((NodeId(0), ClusterId(0)));
     let mut members: Vec<Member> =
         found.newest.iter().flat_map(|newest| newest.view.members()).map(Member::from).collect();
     if members.iter().all(|member| member.id != id) {
         members.push(Member { id, name: String::new(), peer_urls: Vec::new() });
     }
-    let config = NodeConfig { may_found: false, ..NodeConfig::with_etcd_defaults(cluster_id, id, members, 0) };
-    Node::try_open(config, keyring, dir.listing.clone(), &|file, offset, len| dir.read(file, offset, len))
+    NodeConfig::with_etcd_defaults(cluster_id, id, members, 0)
+}
+
+/// Runs the member's startup recovery read-only and returns its outcome.
+fn recovery_outcome(dir: &ReadOnlyDir, keyring: &Keyring, config: NodeConfig) -> RecoveryOutcome {
+    let config = NodeConfig { may_found: false, ..config };
+    Node::try_open(config, keyring, dir.listing.clone(), &reading(dir))
 }

@@ -52,7 +52,7 @@ struct Loaded {
 
 /// What was read from a data directory before it was known to be the newest.
 enum Contents {
-    Detcd(Box<Examined>),
+    Detcd(Box<Examined>, ReadOnlyDir),
     Etcd(ReadOnlyDir),
 }
 
@@ -189,11 +189,12 @@ fn load_archive(args: &Restore, location: &Location, node: &NodeConfig, keyring:
     let blocking = Blocking::new()?;
     let reader = ArchiveReader::new(&blocking, location)?;
     let (Archived { view, selected, warnings }, revisions, term) = for_new_cluster(&reader, keyring, args.point)?;
-    let restored =
-        backup::restore_revision(&view, view.revision(), node, revisions).map_err(|error| error.to_string())?;
+    let members = view.members().cloned().collect();
+    let revision = view.revision();
+    let restored = backup::restore_revision_from(view, revision, node, revisions).map_err(|error| error.to_string())?;
     let bump = describe_bump(revisions, restored.state.view().revision());
     let remark = format!("; it is the archive's {}{bump}", describe_selected(&selected));
-    Ok(Loaded { restored, members: view.members().cloned().collect(), term, remark, warnings })
+    Ok(Loaded { restored, members, term, remark, warnings })
 }
 
 /// Restores a source that has one state with `restore`, and goes back in its history if `point` asks for that. Also
@@ -205,13 +206,16 @@ fn rewound(
 ) -> Result<(Restored, Revision), String> {
     let Some(revision) = point.revision()? else { return Ok((restore(point.revisions())?, 0)) };
     let Restored { state, warnings } = restore(Revisions::default())?;
-    let (view, oldest) = (state.view(), state.view().compacted().max(1));
-    if !(oldest..=view.revision()).contains(&revision) {
-        return Err(unavailable(revision, oldest, view.revision()));
+    let view = state.view();
+    drop(state);
+    let oldest = view.compacted().max(1);
+    let newest = view.revision();
+    if !(oldest..=newest).contains(&revision) {
+        return Err(unavailable(revision, oldest, newest));
     }
     let rewound =
-        backup::restore_revision(&view, revision, node, point.revisions()).map_err(|error| error.to_string())?;
-    Ok((Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound }, view.revision()))
+        backup::restore_revision_from(view, revision, node, point.revisions()).map_err(|error| error.to_string())?;
+    Ok((Restored { warnings: [warnings, rewound.warnings].concat(), ..rewound }, newest))
 }
 
 /// Returns a warning if clients may have seen revisions that the new cluster will use again.
@@ -246,7 +250,7 @@ fn load_backup(args: &Restore, node: &NodeConfig) -> Result<Loaded, String> {
 /// Reads all data directories, and loads the one whose log is the newest.
 fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<Loaded, String> {
     let (mut selection, mut warnings, mut are_etcds) = (Selection::new(), Vec::new(), None);
-    for (path, wal_dir) in args.sources() {
+    for (number, (path, wal_dir)) in args.sources().enumerate() {
         let dir = ReadOnlyDir::open_with_wal(path, wal_dir).map_err(cannot_restore(path))?;
         if let Some(wal) = wal_dir::doubtful_link(path).filter(|_| wal_dir.is_none()) {
             warnings.push(format!("the WAL was read from {}; for a copy, give --source-wal-dir", wal.display()));
@@ -261,11 +265,14 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         if let Some(source) = with_etcd(&dir, Source::of_etcd) {
             selection.add(path, source.map_err(cannot_restore(path))?, true, Contents::Etcd(dir))?;
         } else if dir.holds_member() {
-            let examined = Examined::read(&dir, keyring, args.point.revision()?).map_err(cannot_restore(path))?;
+            let mut examined = Examined::read(&dir, keyring, args.point.revision()?).map_err(cannot_restore(path))?;
             let loss = examined.loss();
             let (source, is_intact) = (Source::of_member(&examined.found), loss.is_none());
             warnings.extend(loss.map(|why| format!("{} may lack acknowledged writes: {why}", path.display())));
-            selection.add(path, source, is_intact, Contents::Detcd(Box::new(examined)))?;
+            if number < args.other_dirs.len() {
+                examined.unload();
+            }
+            selection.add(path, source, is_intact, Contents::Detcd(Box::new(examined), dir))?;
         } else if fs().exists(&path.join("bases")) {
             return Err(cannot_restore(path)("a history of an archive must keep its directory's original name"));
         } else {
@@ -273,13 +280,16 @@ fn load_newest(args: &Restore, node: &NodeConfig, keyring: &Keyring) -> Result<L
         }
     }
     selection.check_history()?;
-    let (Selected { dir, source, contents }, incomplete) = selection.finish();
+    let (Selected { dir, source, mut contents }, incomplete) = selection.finish();
+    if let Contents::Detcd(examined, files) = &mut contents {
+        examined.reload(files, keyring, args.point.revision()?).map_err(cannot_restore(&dir))?;
+    }
     warnings.extend(incomplete.filter(|_| args.point.revision() == Ok(None)));
     let log = if matches!(contents, Contents::Etcd(_)) { "etcd's WAL" } else { "the WAL" };
     let of = if args.other_dirs.is_empty() { String::new() } else { format!(" of {}, the newest,", dir.display()) };
     let remark = format!("; the last entry in {log}{of} has {}", position(source.last));
     let term = SourceTerm::at_least(match &contents {
-        Contents::Detcd(examined) => examined.found.highest_term(),
+        Contents::Detcd(examined, _) => examined.found.highest_term(),
         Contents::Etcd(_) => source.last.0,
     });
     let (restored, newest) = contents.restore(&source, node, args.point).map_err(cannot_restore(&dir))?;
@@ -291,20 +301,21 @@ impl Contents {
     /// Returns the same as [`rewound`].
     fn restore(self, source: &Source, node: &NodeConfig, point: PointInTime) -> Result<(Restored, Revision), String> {
         match self {
-            Contents::Detcd(examined) if let Some(revision) = point.revision()? => {
+            Contents::Detcd(examined, _) if let Some(revision) = point.revision()? => {
                 let view = wanted(&examined.found, revision)?;
                 let newest = examined.found.newest.as_ref().map_or(0, |newest| newest.view.revision());
-                let restored = backup::restore_revision(&view, revision, node, point.revisions());
+                drop(examined);
+                let restored = backup::restore_revision_from(view, revision, node, point.revisions());
                 Ok((restored.map_err(|error| error.to_string())?, newest))
             }
-            Contents::Detcd(examined) => {
+            Contents::Detcd(examined, _) => {
                 let newest = examined.found.newest.ok_or("no state can be recovered from this directory")?;
                 if let Some(index) = newest.unknown {
                     return Err(detcd_core::HaltReason::Unknown { index }.to_string());
                 }
-                let state =
-                    backup::restore_view(&newest.view, node, point.revisions()).map_err(|error| error.to_string())?;
-                Ok((Restored { state, warnings: Vec::new() }, 0))
+                let revision = newest.view.revision();
+                let restored = backup::restore_revision_from(newest.view, revision, node, point.revisions());
+                Ok((restored.map_err(|error| error.to_string())?, 0))
             }
             Contents::Etcd(dir) => rewound(point, node, |revisions| {
                 let (_, cluster_id) = source.owner.unwrap_or_default();

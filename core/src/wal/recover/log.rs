@@ -23,6 +23,8 @@ pub(super) struct LogBuilder {
     /// Where `entries` begins, even if it is empty.
     pub(super) first_index: LogIndex,
     pub(super) entries: Vec<Entry>,
+    /// Whether only membership changes keep their data.
+    pub(super) is_outline: bool,
     pub(super) evicted: Evicted,
     pub(super) snapshots: Vec<SnapshotMeta>,
     /// The last entry record, if there was one.
@@ -40,6 +42,7 @@ impl Default for LogBuilder {
             hard_state: HardState::default(),
             first_index: LogIndex(1),
             entries: Vec::new(),
+            is_outline: false,
             evicted: Evicted::default(),
             snapshots: Vec::new(),
             last_entry: None,
@@ -132,7 +135,7 @@ impl LogBuilder {
     }
 
     /// Adds an entry. One at an existing index overwrites that entry and all later ones.
-    fn take_entry(&mut self, entry: Entry, location: RecordLocation<'_>) -> Result<(), HaltReason> {
+    fn take_entry(&mut self, mut entry: Entry, location: RecordLocation<'_>) -> Result<(), HaltReason> {
         let next = self.last_index().next();
         if entry.index > next || entry.index == LogIndex(0) {
             let what = format!("found entry {}, expected entry {next}", entry.index);
@@ -148,6 +151,10 @@ impl LogBuilder {
         }
         self.last_entry = Some((entry.index, entry.term));
         self.trailing_snapshot = None;
+        if self.is_outline {
+            // The data is a part of the whole read, which it would keep in memory.
+            entry.data = if entry.kind == EntryKind::Normal { Bytes::new() } else { entry.data.to_vec().into() };
+        }
         self.entries.push(entry);
         Ok(())
     }
