@@ -35,6 +35,7 @@ storage:
   className: ""
 
 # A memory limit also becomes --memory-limit-bytes: near it, writes are rejected instead of the pod being killed.
+# The rule for its size is in docs/server/operating.md, "Memory".
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 
