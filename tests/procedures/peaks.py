@@ -17,9 +17,8 @@ from cluster import FAILURES, TIMEOUT_S, Cluster, Process, arguments, encode, fr
 
 MIB = 1 << 20
 STORE_SHARE = 0.75
-# The writer overwrites this share of the store each second, and compacts as often.
-WRITTEN_SHARE = 0.02
-WRITES_PER_S_MAX = 2000
+# For the rate of the writer, a store counts as having at most this many objects.
+WRITTEN_OBJECTS_MAX = 50_000
 # A running member has up to this much of its log in memory.
 LOG_BYTES = 32 * MIB
 SAMPLE_INTERVAL_S = 0.005
@@ -38,6 +37,8 @@ class Options:
     etcdctl: Path
     megabytes: int
     has_limit: bool
+    # The writer overwrites this share of the store each second, and compacts as often.
+    written_share: float
 
 
 def anonymous_bytes(pid: int) -> int:
@@ -124,7 +125,7 @@ class Store:
     def measure_under_writer(self, name: str, work: Callable[[], object] | None, seconds: int = 6) -> None:
         """Repeats `work` beside a writer, in a new process, whose heap no earlier operation has grown."""
         self.restart()
-        rate = min(int(self.objects * WRITTEN_SHARE), WRITES_PER_S_MAX)
+        rate = int(min(self.objects, WRITTEN_OBJECTS_MAX) * self.options.written_share)
         command = self.load_command("steady", "--rate", rate, "--compact-every", 1, "--seconds", seconds)
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as writer:
 
@@ -209,11 +210,16 @@ def offline_operations(store: Store) -> None:
     folder = store.cluster.folder
     data = folder / "m0.detcd"
     earlier = ["--revision", store.revision() - 1]
+    store.etcdctl("snapshot", "save", folder / "backup.db")
     store.member.stop()
     store.measure_tool("verify", "verify", data)
     store.measure_tool("verify of two directories", "verify", data, data)
     store.measure_tool("verify --save --revision", "verify", data, "--save", folder / "saved.db", *earlier)
-    for name, source in [("a backup", [folder / "backup.db"]), ("a directory", [data]), ("--revision", [data, *earlier])]:
+    for name, source in [
+        ("a backup", [folder / "backup.db"]),
+        ("a directory", [data]),
+        ("--revision", [data, *earlier]),
+    ]:
         with tempfile.TemporaryDirectory(dir=folder) as target:
             store.measure_tool(f"restore of {name}", "restore", *source, "--data-dir", Path(target) / "data")
     store.member.command.append("--force-new-cluster")
@@ -223,7 +229,7 @@ def offline_operations(store: Store) -> None:
 
 def large_values(store: Store) -> None:
     # That is long enough for a checkpoint, and for repacking.
-    store.measure_under_writer("overwriting and compacting", None, seconds=int(1.2 / WRITTEN_SHARE))
+    store.measure_under_writer("overwriting and compacting", None, seconds=int(1.2 / store.options.written_share))
     online_operations(store)
     offline_operations(store)
     archive = f"file://{store.cluster.folder}/archive"
@@ -270,6 +276,7 @@ if __name__ == "__main__":
     parser.add_argument("programs", nargs=3, metavar="PROGRAM", help="detcd, detcd-load and etcdctl")
     parser.add_argument("--megabytes", type=int, default=400, help="the size of each store")
     parser.add_argument("--no-limit", action="store_true", help="do not tell the member its limit")
+    parser.add_argument("--written-percent", type=float, default=2, help="how much of it is overwritten each second")
     given = parser.parse_args()
     detcd, load, etcdctl = arguments(given.programs)
-    main(Options(detcd, load, etcdctl, given.megabytes, not given.no_limit))
+    main(Options(detcd, load, etcdctl, given.megabytes, not given.no_limit, given.written_percent / 100))
