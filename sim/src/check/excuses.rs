@@ -121,6 +121,9 @@ excuses! {
     /// Files and due checkpoints are checked only while the disk is idle and has space, and no snapshot is arriving.
     /// A step that only adds a call to a batch leaves them to the next.
     Skips StorageNotAtRest = "storage: not at rest",
+    /// From 87 % of its memory limit, a leader may end a transfer during which it has swept records, and drop a log
+    /// that exceeds its budget by 1 % of the limit.
+    Excuses TransferNearAlarm = "storage: transfer near the alarm",
     /// A member reports where its in-memory log begins, when a checkpoint starts, and when snapshot transfers start and
     /// end.
     Trusts ReportedLogBase = "storage: reported log",

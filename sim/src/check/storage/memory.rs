@@ -6,12 +6,14 @@
 //! * Half of `log_bytes_max` stays in the first case, and `catchup_entries` in the second.
 //! * Within the larger limits, a leader keeps the entries after a snapshot until its recipient has caught up.
 //! * A leader does not give up a transfer before its timeout.
+//! * From 87 % of its memory limit, it may give up a transfer whose view keeps swept records, and a log that exceeds
+//!   `log_bytes_max` by a hundredth of the limit.
 
 use std::collections::VecDeque;
 
 use detcd_core::activity::Event;
 use detcd_core::types::{LogIndex, NodeId};
-use detcd_core::{Instant, Mark, NodeConfig, Note, Phase, Role};
+use detcd_core::{Instant, Mark, MemoryUse, NodeConfig, Note, Phase, Role};
 
 use crate::check::{Finding, Topic};
 use crate::observe::StepEnd;
@@ -23,6 +25,9 @@ const SENDING_FACTOR: u64 = 8;
 /// A leader waits this many election timeouts for the recipient of a snapshot.
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 
+/// The share of the memory limit from which a leader may give up what it keeps for a snapshot.
+const NEAR_ALARM_PERCENT: u64 = 87;
+
 /// A follower that is receiving a snapshot, or is catching up after it.
 #[derive(Debug)]
 struct Transfer {
@@ -31,6 +36,8 @@ struct Transfer {
     /// The earliest time, by the leader's clock, at which the current stage can time out.
     until: Instant,
     is_acknowledged: bool,
+    /// How many records the leader had swept at the start.
+    swept_records: u64,
 }
 
 /// The in-memory log of one incarnation of a member.
@@ -45,6 +52,14 @@ pub(super) struct Memory {
     commit: LogIndex,
     transfers: SortedMap<NodeId, Transfer>,
     has_sent_snapshot: bool,
+    /// The last measurement, with the reserve for deleting the keys that the member had then.
+    measured: MemoryUse,
+    /// The size of that reserve after the last step.
+    deletion_bytes: u64,
+    /// The number of swept records after the last step.
+    swept_records: u64,
+    /// Whether the member has given up something for lack of memory. The checker takes and counts that.
+    pub(super) has_given_up: bool,
 }
 
 /// Returns whether a log has reached `factor` times one of its limits.
@@ -65,7 +80,11 @@ impl Memory {
 
     /// Starts over after the snapshot at `index`.
     pub(super) fn replace(&mut self, index: LogIndex) {
-        *self = Memory { has_sent_snapshot: self.has_sent_snapshot, ..Memory::new(index) };
+        *self = Memory { has_sent_snapshot: self.has_sent_snapshot, measured: self.measured, ..Memory::new(index) };
+    }
+
+    pub(super) fn measured(&mut self, memory: MemoryUse) {
+        self.measured = memory.with_reserve(self.deletion_bytes);
     }
 
     pub(super) fn applied(&mut self, data_bytes: u64) {
@@ -85,6 +104,8 @@ impl Memory {
             self.follow_transfers(config, step)?;
         }
         self.commit = step.status.commit;
+        self.swept_records = step.view.swept_records();
+        self.deletion_bytes = step.view.deletion_bytes();
         if step.log_base == self.base { self.check_kept(config, step) } else { self.trim(config, step) }
     }
 
@@ -96,7 +117,9 @@ impl Memory {
             match *event {
                 Event::SnapshotSendStarted { to, index } => {
                     self.has_sent_snapshot = true;
-                    self.transfers.insert(to, Transfer { needs_after: index, until, is_acknowledged: false });
+                    let swept_records = self.swept_records;
+                    self.transfers
+                        .insert(to, Transfer { needs_after: index, until, is_acknowledged: false, swept_records });
                 }
                 Event::SnapshotSendEnded { to, is_acknowledged: true } => {
                     if let Some(transfer) = self.transfers.get_mut(&to) {
@@ -108,8 +131,12 @@ impl Memory {
                         |event: &Event| matches!(event, Event::SnapshotSendStarted { to: it, .. } if *it == to);
                     let is_restarted = step.events.iter().any(restarts)
                         || step.notes.contains(&Note::Mark(Mark::SnapshotAttemptOutdated.text()));
-                    let is_early = self.transfers.remove(&to).is_some_and(|transfer| step.now < transfer.until);
-                    if is_early && is_steady && !is_restarted {
+                    let Some(transfer) = self.transfers.remove(&to) else { continue };
+                    let is_early = step.now < transfer.until && is_steady && !is_restarted;
+                    let has_swept = step.view.swept_records() > transfer.swept_records;
+                    if is_early && has_swept && self.measured.reaches(NEAR_ALARM_PERCENT) {
+                        self.has_given_up = true;
+                    } else if is_early {
                         return Err(finding!("gives up a snapshot transfer before its timeout").about(Topic::Snapshots));
                     }
                 }
@@ -161,6 +188,11 @@ impl Memory {
         }
         let is_small = size_bytes(entries_before, bytes_before) < step.view.stored_bytes() / 4;
         if is_full(config, SENDING_FACTOR, entries_before, bytes_before) && !is_small {
+            self.transfers.clear();
+        }
+        let excess_bytes = bytes_before.saturating_sub(config.log_bytes_max);
+        if self.measured.reaches(NEAR_ALARM_PERCENT) && excess_bytes > self.measured.share_bytes(1) {
+            self.has_given_up |= !self.transfers.is_empty();
             self.transfers.clear();
         }
         match self.transfers.values().find(|transfer| transfer.needs_after < self.base) {

@@ -278,6 +278,7 @@ impl Storage {
             return Err(finding!("reports a full disk").but(Source::Disk, "no allocation has failed"));
         }
         running.step_ended(step, &self.sizes, &mut self.states)?;
+        self.excuses.count_if(std::mem::take(&mut running.memory.has_given_up), Excuse::TransferNearAlarm);
         // Such a step may compress values, and leaves the consequences to the end of its batch.
         let is_batching = is_called && running.config.batches_calls && step.wakeup <= step.now;
         if member.in_flight == 0 && !is_batching {
@@ -310,6 +311,7 @@ impl Storage {
                 }
             }
             (IoEvent::Called { .. }, _) => member.is_called = true,
+            (IoEvent::MemoryMeasured(memory), Some(running)) => running.memory.measured(memory),
             (IoEvent::JobStarted, _) => member.in_flight += 1,
             (IoEvent::JobDone, _) => member.in_flight -= 1,
             (IoEvent::StepEnded(step), _) => return self.step_ended(machine, step),
