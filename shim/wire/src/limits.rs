@@ -32,7 +32,9 @@ pub const SHARED_BYTES_MIN: usize = 32 << 10;
 /// cancels many at once, and its connection, with all its watches, must survive that. Streams that have been open for
 /// a second do not count.
 pub const RESETS: RateLimit = RateLimit::new(16_384, 10_000);
-/// The rate limit on frames that make no progress: SETTINGS, PRIORITY, frames of unknown types, and empty DATA frames.
+/// The rate limit on frames that make no progress: SETTINGS, PRIORITY, GOAWAY, frames of unknown types, empty DATA and
+/// CONTINUATION frames, and acknowledgements of pings. WINDOW_UPDATE and the frames of a closed stream count once they
+/// outnumber what the client had cause to send. DATA with a payload never counts: a whole window may be in flight.
 pub const IDLE_FRAMES: RateLimit = RateLimit::new(2_000, 200);
 
 /// The connection settings that an operator can configure. The defaults are etcd's.

@@ -34,6 +34,12 @@ const STREAM_ID_MAX: u32 = (1 << 31) - 1;
 /// How many closed streams are remembered, so that frames that were in flight when the server reset one are ignored
 /// instead of being treated as errors.
 const CLOSED_STREAMS_MAX: usize = 256;
+/// How many frames a client may send in reply to one DATA frame: WINDOW_UPDATEs for the stream and the connection, and
+/// more of them if it reads in small pieces.
+const REPLIES_PER_DATA: u64 = 4;
+const DATA_BYTES_PER_REPLY: usize = 64;
+/// The same for each stream: the first WINDOW_UPDATEs, and the frames that end it after the server has.
+const REPLIES_PER_STREAM: u64 = 8;
 /// The payload of the PING that follows the first GOAWAY. Its acknowledgement shows that the client has seen the
 /// GOAWAY.
 const DRAIN_PING: [u8; 8] = *b"draining";
@@ -125,6 +131,8 @@ pub struct Connection {
     draining: Draining,
     resets: RateLimit,
     idle_frames: RateLimit,
+    /// How many more frames may follow what the server has sent, without counting as idle.
+    replies_due: u64,
     pings: Pings,
     /// The total number of response body bytes that were put into the write buffer.
     sent_body_bytes: u64,
@@ -193,6 +201,7 @@ impl Connection {
             draining: Draining::No,
             resets: RESETS,
             idle_frames: IDLE_FRAMES,
+            replies_due: 0,
             pings: Pings::default(),
             sent_body_bytes: 0,
         };
@@ -354,6 +363,13 @@ impl Connection {
             let taken = std::mem::take(&mut stream.taken);
             frame::write(self.out.buffer(), kind::WINDOW_UPDATE, 0, number, &taken.to_be_bytes());
         }
+    }
+
+    /// Notes a DATA frame with a payload of `bytes` in the write buffer.
+    fn count_data(&mut self, bytes: usize) {
+        self.sent_body_bytes += bytes as u64;
+        self.replies_due += REPLIES_PER_DATA + (bytes / DATA_BYTES_PER_REPLY) as u64;
+        self.pings.is_excused = true;
     }
 
     fn acknowledge(&mut self, kind: u8, payload: &[u8]) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::sending::AfterBody;
-use super::{Connection, Draining, Failure, Stream, WINDOW_BYTES_MAX, protocol_error};
+use super::{Connection, Draining, Failure, REPLIES_PER_STREAM, Stream, WINDOW_BYTES_MAX, protocol_error};
 use crate::frame::{self, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, PREFACE, Reason, flag, kind, setting};
 use crate::hpack::Field;
 use crate::limits::{CONNECTION_WINDOW_BYTES, FIELDS_BYTES_MAX, FIELDS_FRAMES_MAX, STREAM_WINDOW_BYTES};
@@ -164,6 +164,9 @@ impl Connection {
                 self.expected = Expected::ContinuationPayload(fields, head);
             }
             Expected::ContinuationPayload(mut fields, head) => {
+                if whole.is_empty() && !head.has(flag::END_HEADERS) {
+                    self.idle_frame(now)?;
+                }
                 fields.block.extend_from_slice(whole);
                 fields.frames += 1;
                 return self.gather(now, fields, head.has(flag::END_HEADERS));
@@ -182,16 +185,27 @@ impl Connection {
 
     /// Resets a stream because of a stream error. Too many of these are a connection error.
     fn refuse(&mut self, now: Duration, stream: u32, reason: Reason) -> ReceiveResult<'static> {
-        if !self.resets.take(now) {
-            return Err(enhance_your_calm("too many stream errors"));
-        }
+        self.count_reset(now)?;
         let was_open = self.streams.contains_key(&stream);
         self.reset(stream, reason);
         Ok(was_open.then_some(Event::Canceled { stream }))
     }
 
+    fn count_reset(&mut self, now: Duration) -> Result<(), Failure> {
+        self.resets.take(now).then_some(()).ok_or(enhance_your_calm("too many stream errors"))
+    }
+
     fn idle_frame(&mut self, now: Duration) -> Result<(), Failure> {
         self.idle_frames.take(now).then_some(()).ok_or(enhance_your_calm("too many control or empty frames"))
+    }
+
+    /// Counts a frame that is normal in reply to the server's, at any rate, and otherwise makes no progress.
+    fn reply_frame(&mut self, now: Duration) -> Result<(), Failure> {
+        match self.replies_due.checked_sub(1) {
+            Some(left) => self.replies_due = left,
+            None => self.idle_frame(now)?,
+        }
+        Ok(())
     }
 
     fn begin_body(&mut self, now: Duration, head: Head, padding: Option<u8>) -> ReceiveResult<'static> {
@@ -216,10 +230,16 @@ impl Connection {
         }
         let is_last = head.has(flag::END_STREAM);
         self.expected = Expected::Body { stream: number, left, padding: padding_bytes, is_last };
+        if left == 0 && !is_last {
+            self.idle_frame(now)?;
+        }
         let Some(stream) = self.streams.get_mut(&number) else {
             if is_last {
+                self.reply_frame(now)?;
                 self.stop_lingering(number);
-            } else if let Some(reset_at) = self.lingering.get_mut(&number) {
+            } else if left > 0
+                && let Some(reset_at) = self.lingering.get_mut(&number)
+            {
                 *reset_at = None;
             }
             return match self.is_late(number) {
@@ -246,9 +266,6 @@ impl Connection {
         }
         stream.is_request_complete = is_last;
         self.taken(number, padding_bytes + before);
-        if left == 0 && !is_last {
-            self.idle_frame(now)?;
-        }
         Ok(None)
     }
 
@@ -302,11 +319,13 @@ impl Connection {
                     return Err(size_error("PING must have 8 bytes"));
                 }
                 if head.has(flag::ACK) {
+                    self.idle_frame(now)?;
                     self.on_ping_ack(payload);
                 } else if self.pings.is_violation(now, self.ping_pause_min()) {
                     // gRPC clients recognize this exact text, and then ping less often.
                     return Err(enhance_your_calm("too_many_pings"));
                 } else {
+                    self.reply_frame(now)?;
                     self.acknowledge(kind::PING, payload);
                 }
             }
@@ -335,7 +354,9 @@ impl Connection {
             return Err(protocol_error("RST_STREAM on an idle stream"));
         }
         self.stop_lingering(stream);
-        let Some(Stream { opened_at, .. }) = self.remove(stream) else { return Ok(None) };
+        let Some(Stream { opened_at, .. }) = self.remove(stream) else {
+            return self.reply_frame(now).map(|()| None);
+        };
         self.remember_closed(stream, false);
         if now < opened_at + Duration::from_secs(1) && !self.resets.take(now) {
             return Err(enhance_your_calm("too many requests were canceled"));
@@ -357,7 +378,11 @@ impl Connection {
             match u16::from_be_bytes([*n1, *n2]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.table(value.try_into().unwrap_or(usize::MAX)),
                 setting::ENABLE_PUSH if value > 1 => return Err(protocol_error("ENABLE_PUSH must be 0 or 1")),
-                setting::INITIAL_WINDOW_SIZE => self.set_initial_window(value.into())?,
+                setting::INITIAL_WINDOW_SIZE => {
+                    // This visits every stream, and one frame can ask for it thousands of times.
+                    self.idle_frame(now)?;
+                    self.set_initial_window(value.into())?;
+                }
                 setting::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                     return Err(protocol_error("MAX_FRAME_SIZE is out of range"));
                 }
@@ -387,6 +412,7 @@ impl Connection {
     fn window(&mut self, now: Duration, number: u32, payload: &[u8]) -> ReceiveResult<'static> {
         let more = frame::number(payload).filter(|_| payload.len() == 4);
         let more = i64::from(more.ok_or(size_error("WINDOW_UPDATE must have 4 bytes"))? & 0x7fff_ffff);
+        self.reply_frame(now)?;
         if number == 0 {
             self.send_window += more;
             return match more {
@@ -470,6 +496,7 @@ impl Connection {
         }
         if number <= self.last {
             // Only trailers can follow on a lingering stream, and they end its request.
+            self.reply_frame(now)?;
             self.stop_lingering(number);
             return match self.ended.iter().find(|(other, _)| *other == number) {
                 Some((_, true)) => Ok(None),
@@ -478,7 +505,9 @@ impl Connection {
             };
         }
         self.last = number;
+        self.replies_due += REPLIES_PER_STREAM;
         if self.draining == Draining::Acknowledged {
+            self.count_reset(now)?;
             self.remember_closed(number, true);
             return Ok(None);
         }
@@ -519,6 +548,7 @@ impl Connection {
         self.streams.insert(number, stream);
         match request {
             None => {
+                self.count_reset(now)?;
                 self.head(number, 431, &[], true);
                 Ok(None)
             }

@@ -103,8 +103,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         let length = i64::try_from(bytes).expect("it fits the send window");
         (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
-        self.sent_body_bytes += bytes as u64;
-        self.pings.is_excused = true;
+        self.count_data(bytes);
         let out = self.out.buffer();
         Head { length: bytes, kind: kind::DATA, flags: 0, stream: number }.write(out);
         let begin = out.len();
@@ -173,19 +172,18 @@ impl Connection {
             // The address is free for reuse once the last bytes are written, or copied into the buffer.
             first.charge.take_if(|_| is_whole);
             self.out.body(first.bytes.split_to(length));
-            self.pings.is_excused = true;
             self.waiting_bytes -= length;
-            self.sent_body_bytes += length as u64;
             if is_whole {
                 stream.waiting.pop_front();
             }
-            let length = i64::try_from(length).expect("short");
-            (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
+            let used = i64::try_from(length).expect("short");
+            stream.send_window -= used;
+            self.send_window -= used;
             stream.queue(number, &mut self.queue);
-            if !stream.waiting.is_empty() {
-                continue;
-            }
-            match std::mem::replace(&mut stream.rest, AfterBody::Unknown) {
+            let rest = stream.waiting.is_empty().then(|| std::mem::replace(&mut stream.rest, AfterBody::Unknown));
+            self.count_data(length);
+            let Some(rest) = rest else { continue };
+            match rest {
                 AfterBody::Unknown => {}
                 AfterBody::Nothing => self.finish(number),
                 AfterBody::Fields(fields) => {

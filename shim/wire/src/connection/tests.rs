@@ -386,6 +386,69 @@ fn a_client_that_exceeds_a_limit_is_disconnected() {
 }
 
 #[test]
+fn frames_without_progress_are_limited_whatever_the_state_of_their_stream() {
+    let window = [&[0, 4][..], &65_535_u32.to_be_bytes()].concat();
+    let table = [
+        ("empty data", frame(kind::DATA, 0, 1, &[])),
+        ("only padding", frame(kind::DATA, flag::PADDED, 1, &[1, 0])),
+        ("ends", frame(kind::DATA, flag::END_STREAM, 1, &[])),
+        ("trailers", frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &[])),
+        ("resets", frame(kind::RST_STREAM, 0, 1, &[0; 4])),
+        ("windows of the stream", frame(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1])),
+        ("windows of the connection", frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1])),
+        ("acknowledgements", frame(kind::PING, flag::ACK, 0, &[0; 8])),
+        ("pings", frame(kind::PING, 0, 0, &[0; 8])),
+        ("initial windows", frame(kind::SETTINGS, 0, 0, &window.repeat(2_700))),
+    ];
+    for (what, bytes) in table {
+        for state in ["open", "lingering", "reset"] {
+            let mut client = ScriptedClient::new();
+            client.connection.allow_all_pings();
+            client.send(&request(1, 0)).expect("a request");
+            if state == "lingering" {
+                client.connection.allow_lingering(1);
+            }
+            if state != "open" {
+                client.connection.head(1, 404, &[], true);
+            }
+            let failure = (0..=30_000 / bytes.len() * 2).find_map(|_| client.send(&bytes).err());
+            assert_eq!(failure, Some(Reason::EnhanceYourCalm), "{what}, {state}");
+        }
+    }
+}
+
+#[test]
+fn a_client_may_reply_to_each_response_with_windows_a_ping_and_a_reset() {
+    let mut client = ScriptedClient::new();
+    for stream in (1..20_000).step_by(2) {
+        client.send(&request(stream, 0)).expect("a request");
+        client.connection.body(stream, "x".into());
+        client.connection.end(stream, None);
+        client.frames();
+        let replies = [
+            frame(kind::WINDOW_UPDATE, 0, stream, &[0, 0, 0, 1]),
+            frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]),
+            frame(kind::PING, 0, 0, &[0; 8]),
+            frame(kind::DATA, flag::END_STREAM, stream, &[]),
+            frame(kind::RST_STREAM, 0, stream, &[0; 4]),
+        ];
+        client.send(&replies.concat()).expect("they are no flood");
+    }
+}
+
+#[test]
+fn empty_data_does_not_keep_a_stream_lingering() {
+    let mut client = ScriptedClient::new();
+    client.send(&request(1, 0)).expect("a request");
+    client.connection.allow_lingering(1);
+    client.connection.head(1, 404, &[], true);
+    let due = client.connection.reset_lingering(NOW).expect("it lingers");
+    client.send(&frame(kind::DATA, 0, 1, &[])).expect("it is ignored");
+    assert_eq!(client.connection.reset_lingering(due), None);
+    assert_eq!(client.resets(), [(1, Reason::NoError as u32)]);
+}
+
+#[test]
 fn fields_that_are_too_large_are_refused_and_the_connection_goes_on() {
     let mut client = ScriptedClient::new();
     let long = "v".repeat(10_000);
