@@ -212,9 +212,9 @@ pub(super) struct EtcdMeta {
     alarms: Vec<(i32, NodeId)>,
     auth_revision: u64,
     /// The current and the removed members.
-    members: Vec<NodeId>,
+    pub(super) members: Vec<NodeId>,
     /// The minor number of the cluster version, such as 5 for 3.5.0. The patch number is always 0.
-    minor_version: Option<u32>,
+    pub(super) minor_version: Option<u32>,
 }
 
 impl EtcdMeta {

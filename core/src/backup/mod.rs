@@ -3,6 +3,7 @@
 
 mod bolt;
 mod etcd_hash;
+mod etcd_members;
 pub mod etcdutl;
 mod from_etcd;
 mod from_view;
@@ -31,6 +32,7 @@ use crate::types::{LeaseId, NodeId, Revision, Term};
 use self::bolt::{PAGE_BYTES, Shape, Tree};
 #[doc(hidden)]
 pub use self::etcd_hash::hash_kv_in_etcd;
+pub use self::etcd_members::members_of_backup;
 pub use self::from_etcd::{
     BroughtIn, HashPassword, StoppedEtcd, StoppedEtcdError, restore_stopped_etcd, restore_stopped_etcd_with_passwords,
 };
@@ -42,7 +44,7 @@ pub use self::inspect::{CheckpointFile, Inspected, Newest, inspect, inspect_revi
 pub use self::inspect::{Lineage, inspect_outline};
 pub use self::read::ReadAt;
 pub use self::restore::{RestoreError, RestoreWarning, Restored, Revisions, restore, restore_with_warnings};
-pub use self::source::{Source, is_unused_database, members_of_backup, term_of_backup};
+pub use self::source::{Source, is_unused_database, term_of_backup};
 pub use self::survivor::Survivor;
 pub use self::write::{Perform, write_member, write_member_after};
 #[doc(hidden)]

@@ -3,17 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
+use super::etcd_members::members_of_directory;
 use super::from_etcd::{EtcdMeta, StoppedEtcd, StoppedEtcdError};
 use super::inspect::{Inspected, Lineage};
 use super::read::{ReadAt, Reader};
 use super::restore::{RestoreError, auth_scalars, each};
 use crate::digest::Digest;
 use crate::input::Listing;
-use crate::log::EntryKind;
 use crate::proto::etcdserverpb as pb;
-use crate::state_machine::{MemberAction, MemberChange};
 use crate::types::{ClusterId, LogIndex, NodeId, Revision, Term};
 use crate::voters::Binding;
 use crate::wal::{ABSTENTION_FILE, ReadFile, Recovery};
@@ -118,38 +115,10 @@ impl Source {
     /// # Errors
     /// Fails if its files are corrupt or do not match each other.
     pub fn of_etcd(etcd: &StoppedEtcd<'_>) -> Result<Source, StoppedEtcdError> {
-        let listed = members_of_backup(etcd.store).map_err(StoppedEtcdError::Store)?;
-        let (_, log) = etcd.read_log()?;
-        let mut members: BTreeMap<u64, pb::Member> = listed.into_iter().map(|member| (member.id, member)).collect();
-        let conf_changes = log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange);
-        for change in conf_changes.filter_map(|entry| MemberChange::decode(&entry.data).ok()) {
-            let (id, is_learner) = (change.node_id.0, matches!(change.action, MemberAction::AddLearner(_)));
-            match change.action {
-                MemberAction::AddVoter(added) | MemberAction::AddLearner(added) => {
-                    members.entry(id).or_insert(pb::Member { id, name: added.name, is_learner, ..Default::default() });
-                }
-                MemberAction::Promote => members.get_mut(&id).into_iter().for_each(|it| it.is_learner = false),
-                MemberAction::Remove => drop(members.remove(&id)),
-                MemberAction::Update { .. } | MemberAction::Bind { .. } | MemberAction::Unbind => {}
-            }
-        }
-        Ok(Source { owner: log.owner, last: log.last, members: members.into_values().collect(), ..Source::default() })
+        let (known, log) = etcd.read_log()?;
+        let members = members_of_directory(etcd, &known, &log.entries).map_err(StoppedEtcdError::Store)?;
+        Ok(Source { owner: log.owner, last: log.last, members, ..Source::default() })
     }
-}
-
-/// Returns the members that a backup or etcd's database lists, with their IDs, names and whether they are learners.
-///
-/// # Errors
-/// Fails if the file is not a valid backup.
-pub fn members_of_backup(read: ReadAt<'_>) -> Result<Vec<pb::Member>, RestoreError> {
-    let mut members = Vec::new();
-    each(&Reader::open(read)?, "members", &mut |_, value| {
-        let member: Value = serde_json::from_slice(value).unwrap_or_default();
-        let (name, is_learner) = (member["name"].as_str().unwrap_or_default().into(), member["isLearner"] == true);
-        members.extend(member["id"].as_u64().map(|id| pb::Member { id, name, is_learner, ..Default::default() }));
-        Ok(())
-    })?;
-    Ok(members)
 }
 
 /// Returns the term that a backup records, if any. etcd 3.4 records none, and `etcdutl` and older releases of detcd

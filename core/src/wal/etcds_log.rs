@@ -41,6 +41,8 @@ struct Reader {
     /// The running checksum, once the first segment's CRC record has initialized it.
     crc: Option<u32>,
     entries: Vec<Entry>,
+    /// The conf changes, whether the database has applied them or not.
+    conf_changes: Vec<Entry>,
     commit: LogIndex,
     /// The index of the last entry in the WAL, even if it is not in `entries`.
     last: LogIndex,
@@ -59,14 +61,40 @@ pub(crate) fn read_etcds_log(
     after: (LogIndex, Term),
     read: ReadFile<'_>,
 ) -> Result<EtcdsLog, HaltReason> {
+    read_segments(listing, after.0, after, read)?.finish()
+}
+
+/// Reads the conf changes that follow a snapshot with this index and term. `applied` is as `after` above.
+///
+/// # Errors
+/// Fails if the WAL is corrupt or begins later.
+pub(crate) fn read_etcds_conf_changes(
+    listing: &Listing,
+    (index, term): (LogIndex, Term),
+    applied: (LogIndex, Term),
+    read: ReadFile<'_>,
+) -> Result<Vec<Entry>, HaltReason> {
+    let mut conf_changes = read_segments(listing, index, applied, read)?.conf_changes;
+    // One of an earlier term belongs to a log that a leader's snapshot has replaced.
+    conf_changes.retain(|entry| entry.index > index && entry.term >= term);
+    Ok(conf_changes)
+}
+
+/// Reads the WAL from entry `from`, and keeps the entries that follow `after`.
+fn read_segments(
+    listing: &Listing,
+    from: LogIndex,
+    after: (LogIndex, Term),
+    read: ReadFile<'_>,
+) -> Result<Reader, HaltReason> {
     let segments = segments_of(listing);
-    // Start at the segment with the last applied entry, to compare its term. If etcd has purged that segment, start at
-    // the next entry.
+    // Start at the segment with that entry, to compare its term. If etcd has purged that segment, start at the next
+    // entry.
     let begins_by = |last: LogIndex| segments.iter().rposition(|(name, _)| name.index <= last);
-    let Some(first) = begins_by(after.0).or_else(|| begins_by(after.0.next())) else {
+    let Some(first) = begins_by(from).or_else(|| begins_by(from.next())) else {
         let what = match segments.first() {
             Some((name, _)) => {
-                format!("the database ends at entry {}, but the WAL starts at entry {}", after.0, name.index)
+                format!("the database ends at entry {from}, but the WAL starts at entry {}", name.index)
             }
             None => format!("no WAL found in {WAL_DIR}"),
         };
@@ -83,7 +111,7 @@ pub(crate) fn read_etcds_log(
         let bytes = read(&file, 0, *size_bytes).map_err(|error| read_failed(&file, error))?;
         log.segment(&file, &bytes, at + 1 == segments.len())?;
     }
-    log.finish()
+    Ok(log)
 }
 
 /// Returns the member ID, the cluster ID and the entries of a WAL as `etcdutl snapshot restore` leaves it: entries of
@@ -172,6 +200,11 @@ impl Reader {
     fn take_entry(&mut self, entry: Entry) -> Result<(), String> {
         let (after, _) = self.after;
         self.last = entry.index;
+        self.conf_changes.truncate(self.conf_changes.partition_point(|earlier| earlier.index < entry.index));
+        if entry.kind == EntryKind::ConfChange {
+            // A slice would keep the whole segment in memory.
+            self.conf_changes.push(Entry { data: Bytes::copy_from_slice(&entry.data), ..entry.clone() });
+        }
         if entry.index <= after {
             self.entries.clear();
             if entry.index == after {

@@ -4,12 +4,13 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
-use crate::backup::{BackupWriter, Revisions, StoppedEtcd, restore_stopped_etcd};
+use crate::backup::{BackupWriter, Revisions, Source, StoppedEtcd, restore_stopped_etcd};
 use crate::config::{Member, NodeConfig};
+use crate::contract::Caller;
 use crate::input::Listing;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::{etcdserverpb as pb, raftpb};
-use crate::state_machine::{Command, StateMachine};
+use crate::state_machine::{Command, MemberAction, MemberAttributes, MemberChange, StateMachine};
 use crate::wal::etcds_log::{EtcdsLog, read_etcds_log};
 use crate::wal::record::{RecordKind, put_record};
 
@@ -233,4 +234,82 @@ fn a_snapshot_from_the_leader_discards_a_longer_log_that_conflicts_with_it() {
     }
     etcd.entry(2, 7);
     assert_eq!(indexes(&etcd.read(6, 2).expect("the log continues from the snapshot")), [(7, 2)]);
+}
+
+/// Returns the database of an etcd 3.`minor` that has applied `index` entries, and that lists `ids` as learners.
+fn stale_database(minor: u8, index: u64, ids: &[u64]) -> Vec<u8> {
+    let member =
+        |id: &u64| Member { id: NodeId(*id), name: format!("m{id}"), peer_urls: vec![format!("http://m{id}")] };
+    let mut state = StateMachine::genesis(ClusterId(3), &Vec::from_iter(ids.iter().map(member)));
+    (1..=index).for_each(|index| drop(state.apply(LogIndex(index), &Command::Empty)));
+    let mut writer = BackupWriter::new(state.view(), Term(2));
+    let mut store: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
+    let version = format!("clusterVersion3.{minor}");
+    for (old, new) in [("clusterVersion3.7", version.as_str()), (r#""isLearner":false"#, r#""isLearner":true "#)] {
+        while let Some(at) = store.windows(old.len()).position(|window| window == old.as_bytes()) {
+            store[at..at + old.len()].copy_from_slice(new.as_bytes());
+        }
+    }
+    store
+}
+
+impl Etcd {
+    fn conf_change(&mut self, index: u64, id: u64, action: MemberAction) {
+        let change =
+            MemberChange { proposer: NodeId(0), id: index, node_id: NodeId(id), action, caller: Caller::Nobody };
+        let entry = raftpb::Entry { r#type: Some(1), term: Some(2), index: Some(index), data: Some(change.encode()) };
+        self.put(RecordKind::Entry, &entry.encode_to_vec());
+    }
+
+    /// Returns the voters, as a restore finds them. `snap` is the content of a `.snap` file.
+    fn voters(&self, store: &[u8], snap: &[u8]) -> Vec<u64> {
+        let read_store = |offset: u64, len: usize| store.get(offset as usize..offset as usize + len).map(Vec::from);
+        let mut listing = self.listing();
+        listing.files.insert(0, ("member/snap/any.snap".into(), snap.len() as u64));
+        let read = |file: &str, _, _| Ok(if file.ends_with(".snap") { snap.to_vec().into() } else { self.file(file) });
+        let source = Source::of_etcd(&StoppedEtcd { store: &read_store, listing: &listing, read: &read });
+        source.expect("it is whole").voters().map(|member| member.id).collect()
+    }
+}
+
+fn at(host: &str) -> MemberAttributes {
+    MemberAttributes { peer_urls: vec![format!("http://{host}")], ..MemberAttributes::default() }
+}
+
+#[test]
+fn the_members_of_an_old_etcd_are_those_of_its_wal_whatever_its_database_lists() {
+    let mut etcd = Etcd::default();
+    etcd.cut(0);
+    etcd.conf_change(1, 1, MemberAction::AddVoter(at("m1")));
+    etcd.conf_change(2, 2, MemberAction::AddLearner(at("m2")));
+    etcd.conf_change(3, 2, MemberAction::Promote);
+    // etcd rejects the first for its URL, and overwrites the second.
+    etcd.conf_change(4, 7, MemberAction::AddVoter(at("m2")));
+    etcd.conf_change(5, 8, MemberAction::AddVoter(at("m8")));
+    etcd.entry_with(2, 5, None);
+    etcd.cut(6);
+    etcd.entry_with(2, 6, None);
+    etcd.conf_change(7, 3, MemberAction::AddVoter(at("m3")));
+    assert_eq!(etcd.voters(&stale_database(5, 6, &[1, 2, 9]), &[]), [1, 2, 3]);
+    assert_eq!(etcd.voters(&stale_database(6, 6, &[1, 2, 9]), &[]), [1, 2, 3, 9], "3.6 starts from its database");
+    etcd.files.remove(0);
+    assert_eq!(etcd.voters(&stale_database(5, 6, &[1, 2, 9]), &[]), [1, 2, 3, 9], "nothing else is left");
+}
+
+#[test]
+fn the_members_of_an_old_etcd_begin_with_those_of_its_snap_file() {
+    // The voters 1 and 4 and the learner 5, at index 6 and term 2.
+    let snapshot = b"\x12\x0c\x0a\x06\x08\x01\x08\x04\x10\x05\x10\x06\x18\x02";
+    let mut snap = Vec::new();
+    prost::encoding::uint32::encode(1, &crc32c::crc32c(snapshot), &mut snap);
+    prost::encoding::bytes::encode(2, &snapshot.to_vec(), &mut snap);
+    let mut etcd = Etcd::default();
+    etcd.cut(6);
+    etcd.conf_change(6, 2, MemberAction::AddVoter(at("m2")));
+    etcd.conf_change(7, 5, MemberAction::Promote);
+    etcd.entry_with(2, 8, None);
+    let store = stale_database(4, 8, &[1, 9]);
+    assert_eq!(etcd.voters(&store, &snap), [1, 4, 5]);
+    snap[1] ^= 1;
+    assert_eq!(etcd.voters(&store, &snap), [1, 9]);
 }
