@@ -83,6 +83,10 @@ detcd_core::marks! {
         ArchiveBaseAbandoned = "archive: a base was abandoned",
         /// An object was deleted because of its age.
         ArchiveObjectExpired = "archive: an object expired",
+        /// The object store refused an upload, because it was full.
+        ArchiveFull = "archive: the store was full",
+        /// An object was deleted from such a store.
+        ArchiveSpaceFreed = "archive: space was freed in a full store",
         /// The object store lost an object.
         ArchiveObjectLost = "archive: an object was lost",
         /// A member has read an object that the store has damaged.

@@ -149,10 +149,13 @@ excuses! {
     /// their errors about revisions.
     Skips ReadOfPreviousRelease = "errors: previous release",
     /// After an object is lost or a clone has written, a running member may report a revision that cannot be restored,
-    /// until it has listed the bases three times.
+    /// until it has begun three audits.
     Excuses ArchiveNotAudited = "archive: not audited yet",
     /// In a history that a clone has written to, only shared revisions and new reports are restored.
     Skips ArchiveOfClone = "archive: clone",
+    /// A full store need not shrink while a wall clock is wrong, or if the base that would stay was read and may be
+    /// damaged or have another key.
+    Excuses ArchiveCannotExpire = "archive: no proof of expiry",
     /// A read-through is not judged if the member reports at the same time that the archive cannot be restored.
     Skips ArchiveUnhealthy = "archive: reported as unhealthy",
     /// Latencies are not judged at a member that is not ready or has no leader, behind 1,024 pending requests or one of

@@ -120,6 +120,10 @@ pub enum ArchiveChange<'a> {
     Stored(&'a str),
     /// This object was deleted.
     Deleted(&'a str),
+    /// The store has refused an upload of this member, because it is full.
+    Full(MachineId),
+    /// Another request of this member has failed.
+    Failed(MachineId),
     /// From now on the store serves these bytes for this object. It is still shown intact.
     Damaged(&'a str, &'a Bytes),
     /// The store has served this object to a member.

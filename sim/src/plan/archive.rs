@@ -26,6 +26,7 @@ pub struct ArchivePlan {
     pub(crate) denies_gets: bool,
     pub(crate) losses_per_minute: u64,
     pub(crate) damages_per_minute: u64,
+    pub(crate) fills_per_minute: u64,
     pub(crate) clones_per_minute: u64,
     clock_jump_permille: u64,
     clock_draw: u64,
@@ -53,6 +54,7 @@ impl ArchivePlan {
             denies_gets: permille(draw(13), 400),
             losses_per_minute: pick(14, spec.losses_per_minute),
             damages_per_minute: pick(18, spec.damages_per_minute),
+            fills_per_minute: pick(19, spec.fills_per_minute),
             clones_per_minute: pick(15, spec.clones_per_minute),
             clock_jump_permille: pick(16, spec.clock_jump_permille),
             clock_draw: draw(17),
@@ -61,6 +63,12 @@ impl ArchivePlan {
 
     pub(crate) fn true_unix_ms(now: Nanos) -> u64 {
         START_UNIX_MS + now / MS
+    }
+
+    /// Returns whether all wall clocks are right between these times.
+    pub(crate) fn are_clocks_right(&self, from: Nanos, to: Nanos) -> bool {
+        let mut periods = from / CLOCK_PERIOD_NS..=to / CLOCK_PERIOD_NS;
+        !periods.any(|period| permille(nth(self.clock_draw, period), self.clock_jump_permille))
     }
 
     /// Returns a machine's wall clock. That of one among the first three jumps by up to two hours, and back.
@@ -86,6 +94,7 @@ pub(super) fn of_swarm(prng: Prng) -> Option<ArchiveSpec> {
         clock_jump_permille: sometimes(2, Span::new(300, 1_000), usual.clock_jump_permille),
         losses_per_minute: sometimes(3, Span::new(4, 20), usual.losses_per_minute),
         damages_per_minute: sometimes(6, Span::new(2, 10), usual.damages_per_minute),
+        fills_per_minute: sometimes(7, Span::new(1, 4), usual.fills_per_minute),
         clones_per_minute: sometimes(4, Span::new(1, 4), usual.clones_per_minute),
         // An outage of six times the lag makes a member abandon its base.
         max_lag_ms: sometimes(5, Span::new(400, 900), usual.max_lag_ms),

@@ -33,6 +33,8 @@ section! {
         losses_per_minute: Span = Span::fixed(0), 0..=60;
         /// How many recent objects the store damages in a minute: it flips a bit, truncates one, or serves another.
         damages_per_minute: Span = Span::fixed(0), 0..=60;
+        /// How often in a minute the store is full. It refuses what exceeds its size then, for up to 30 s.
+        fills_per_minute: Span = Span::fixed(0), 0..=60;
         /// How many clones of the cluster start to write to the store in a minute. The operator follows the manual.
         clones_per_minute: Span = Span::fixed(0), 0..=60;
     }

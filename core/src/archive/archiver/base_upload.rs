@@ -47,6 +47,14 @@ impl BaseUpload {
         (if *is_last { self.base.name() } else { self.base.part_name(self.base.parts) }, plain)
     }
 
+    /// Returns the parts that nothing will refer to. A failed upload of the base itself may have taken effect.
+    pub fn abandon(self) -> Vec<String> {
+        match self.part {
+            Some((_, true)) => Vec::new(),
+            _ => (0..self.base.parts).map(|number| self.base.part_name(number)).collect(),
+        }
+    }
+
     /// Notes that the part is stored. Returns whether the base is complete.
     pub fn part_stored(&mut self, now: Instant) -> bool {
         let (_, is_last) = self.part.take().expect("a part was requested");

@@ -9,6 +9,7 @@
 mod audit;
 mod backoff;
 mod base_upload;
+mod full_store;
 mod keys;
 mod read_through;
 mod retention;
@@ -144,11 +145,20 @@ enum Job {
     PutPart,
     /// A failure of the following delays nothing else, because a policy may forbid them.
     CopyKeyLink(History, KeyLink),
+    Inventory,
     ReadPeerClock,
     Delete,
+    DeleteAbandoned(String),
     Get,
     Probe,
     Compare(Segment),
+}
+
+impl Job {
+    /// Returns whether archiving waits for this upload.
+    fn is_upload(&self) -> bool {
+        matches!(self, Job::PutKeyLink(_) | Job::PutKeyUse(_) | Job::PutSegment(..) | Job::PutPart)
+    }
 }
 
 /// The archiver of one member. A driver calls [`Archiver::plan`], [`Archiver::request`] and [`Archiver::complete`] in
@@ -266,6 +276,12 @@ impl Archiver {
         self.failures.is_some()
     }
 
+    /// Returns whether the request in flight is an audit's. Retention makes the same listings.
+    #[doc(hidden)]
+    pub fn is_auditing(&self) -> bool {
+        matches!(self.job, Some(Job::Audit))
+    }
+
     /// Returns the events since the last call.
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
@@ -282,7 +298,10 @@ impl Archiver {
         assert_eq!(self.history.get_or_insert(history).trunk(), history, "a running member has one identity");
         self.advance_log(member, backlog);
         self.advance_upkeep(member, backlog);
-        if !self.is_paused(member.now, backlog) {
+        if self.is_paused(member.now, backlog) {
+            // The failed request may need the space that a deletion frees.
+            self.job = self.next_expiry();
+        } else {
             self.job = self.next_job(member, backlog);
             self.failures.take_if(|_| self.job.is_none());
         }
@@ -408,7 +427,9 @@ impl Archiver {
                 let (name, plain) = self.upkeep.upload.as_mut().expect(PLANNED).next_part(self.config.object_bytes);
                 put(history.join(&name), plain)
             }
+            Job::Inventory => self.upkeep.full_store.listing.as_ref().expect(PLANNED).request(history),
             Job::ReadPeerClock => Request::ReadPeerClock,
+            Job::DeleteAbandoned(name) => Request::Delete { name: history.join(name) },
             Job::Delete => self.upkeep.deletion.as_mut().expect(PLANNED).request(history),
             Job::Probe => Request::Get { name: history.join(&self.upkeep.probe.as_ref().expect(PLANNED).names[0]) },
             Job::Get => Request::Get { name: history.join(self.upkeep.reading.as_ref().expect(PLANNED).next()) },
@@ -426,12 +447,18 @@ impl Archiver {
         self.failures.take_if(|(failed, _)| *failed == kind && reply.is_some());
         match (job, reply) {
             (Job::CopyKeyLink(history, link), reply) => self.upkeep.link_copied(history, link, reply.is_some()),
+            (Job::Inventory, Some(Reply::Page(page))) => self.upkeep.full_store.add(page, now, &self.config),
+            (Job::Inventory, None) => self.upkeep.full_store.listing = None,
             (Job::ReadPeerClock, reply) => self.peer_clock_read(reply),
+            (Job::DeleteAbandoned(_), reply) => self.upkeep.abandoned_part_deleted(reply.is_some()),
             (Job::Delete, reply) => self.continue_deletion(reply),
             (Job::Get, reply) => self.object_read(now, reply),
             (Job::Probe, reply) => self.probed(reply),
             (Job::Compare(segment), reply) => self.segment_read(segment, reply),
-            (_, None) => {
+            (job, None) => {
+                if job.is_upload() {
+                    self.upkeep.full_store.upload_failed(now, &self.config);
+                }
                 let (_, mut backoff) = self.failures.unwrap_or((kind, Backoff::default()));
                 backoff.count(now);
                 self.failures = Some((kind, backoff));

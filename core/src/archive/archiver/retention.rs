@@ -17,8 +17,9 @@ pub(super) enum Witness {
     /// A peer's. The files of a directory may have the member's own time.
     Peer(u64),
     /// The modification time of the newest file, for a sole member with a directory. The longest interval between two
-    /// files does not count, because it may be a jump of the only clock.
-    Files(u64),
+    /// files does not count, because it may be a jump of the only clock. The second number is the time that has passed
+    /// at least since that file.
+    Files(u64, u64),
 }
 
 /// Returns the newest base that is old by the member's clock and by `witness`, which is not the newest of all. It
@@ -43,10 +44,10 @@ pub(super) fn newest_old_base(
             Witness::Store(now) => is_old(*modified_ms, now),
             // That peer may have stamped the base, so the member's clock must agree with the file's time, too.
             Witness::Peer(now) => is_old(taken_ms.max(*modified_ms), now.min(unix_ms)),
-            Witness::Files(now) => {
+            Witness::Files(now, waited_ms) => {
                 let times = bases[number..].iter().map(|(_, modified_ms)| *modified_ms).chain([now]);
                 let longest = times.clone().zip(times.skip(1)).map(|(from, to)| to.saturating_sub(from)).max();
-                is_old(*modified_ms, now.saturating_sub(longest.unwrap_or(0)))
+                is_old(*modified_ms, now.saturating_sub(longest.unwrap_or(0)).saturating_add(waited_ms))
             }
         };
         if is_old(taken_ms, unix_ms) && agrees {
@@ -143,8 +144,13 @@ mod tests {
 
     #[test]
     fn a_jump_of_the_only_clock_expires_nothing_early() {
-        assert_eq!(kept(&regular(), 200, Witness::Files(200)), Some(2));
-        assert_eq!(kept(&[regular(), vec![(9_000, 9_000)]].concat(), 9_005, Witness::Files(9_005)), Some(3));
+        assert_eq!(kept(&regular(), 200, Witness::Files(200, 0)), Some(2));
+        assert_eq!(kept(&[regular(), vec![(9_000, 9_000)]].concat(), 9_005, Witness::Files(9_005, 0)), Some(3));
+    }
+
+    #[test]
+    fn the_time_since_the_newest_file_counts_in_full() {
+        assert_eq!(kept(&regular(), 9_000, Witness::Files(200, 40)), Some(6));
     }
 
     #[test]

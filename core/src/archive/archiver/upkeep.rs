@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::audit::Audit;
 use super::backoff::Backoff;
 use super::base_upload::BaseUpload;
+use super::full_store::{FullStore, Inventory};
 use super::read_through::ReadThrough;
 use super::retention::{Deletion, Witness, newest_old_base};
 use super::{Archiver, Event, Health, Job, PAUSE_PERCENT};
@@ -19,7 +20,7 @@ use crate::input::MemoryUse;
 use crate::pinned::Pinned;
 use crate::seed;
 use crate::state_machine::StoreView;
-use crate::time::Instant;
+use crate::time::{Instant, nanos};
 use crate::types::LogIndex;
 
 /// The longest time between two bases. A short retention shortens it.
@@ -67,12 +68,15 @@ pub(super) struct Upkeep {
     rounds: u32,
     /// What the last audit has missed, and whether that has been reported.
     lost: Option<(String, bool)>,
-    /// The bases of the last audit with their modification times, and the wall clock at its end.
+    /// The bases of the last audit or inventory with their modification times, and the wall clock at its end.
     bases: Vec<(Base, u64)>,
     audited_ms: u64,
     /// The newest base that has existed, and the backlog's total size when an audit first listed it.
     newest_base: Option<(Base, Option<u64>)>,
     pub upload: Option<BaseUpload>,
+    /// The parts of abandoned bases. They would expire only after later bases, for which they may leave no space.
+    abandoned_parts: Vec<String>,
+    pub full_store: FullStore,
     repairs: Backoff,
     /// The links that other histories lack: those to store now, and those to try again after the next audit.
     link_copies: Vec<(History, KeyLink)>,
@@ -166,6 +170,13 @@ impl Upkeep {
         self.failed_copies.extend((!is_stored).then_some((history, link)));
     }
 
+    /// If the store denies deletions, the other parts are left to retention.
+    pub fn abandoned_part_deleted(&mut self, is_deleted: bool) {
+        if !is_deleted {
+            self.abandoned_parts.clear();
+        }
+    }
+
     fn note_base(&mut self, base: Base) {
         if self.newest_base.is_none_or(|(newest, _)| newest.at.index < base.at.index) {
             self.newest_base = Some((base, None));
@@ -180,7 +191,8 @@ impl Archiver {
         let stall = self.config.lag_max * if member.is_memory_scarce { 1 } else { STALL_FACTOR };
         let is_in_vain =
             |upload: &mut BaseUpload| member.now.since(upload.progressed_at) > stall || member.view.is_unloaded();
-        if self.upkeep.upload.take_if(is_in_vain).is_some() {
+        if let Some(upload) = self.upkeep.upload.take_if(is_in_vain) {
+            self.upkeep.abandoned_parts.extend(upload.abandon());
             self.events.push(Event::BaseAbandoned);
         }
     }
@@ -229,7 +241,7 @@ impl Archiver {
         self.lists_keys |= audit.listing.is_none();
     }
 
-    /// Acts on a complete audit, and reports a demand that has been met.
+    /// Acts on a complete audit or inventory, and reports a demand that has been met.
     pub(super) fn advance_upkeep(&mut self, member: &MemberState<'_>, backlog: &Backlog) {
         if !self.writes_log(member) {
             self.upkeep.stop_reading();
@@ -240,6 +252,9 @@ impl Archiver {
         let knows_keys = !self.lists_keys && self.unstored_link().is_none();
         if let Some(audit) = self.upkeep.audit.take_if(|audit| knows_keys && audit.listing.is_none()) {
             self.conclude(audit, member, backlog);
+        }
+        if let Some(inventory) = self.upkeep.full_store.complete.take() {
+            self.expire_inventory(inventory, member);
         }
         if let Verdict::Restorable(base) = self.upkeep.verdict
             && (self.upkeep.read_at.is_some() || self.upkeep.is_unverified())
@@ -357,9 +372,24 @@ impl Archiver {
         if self.config.has_store_clock {
             self.begin_deletion(Witness::Store(newest_ms));
         } else if member.view.members().count() == 1 {
-            self.begin_deletion(Witness::Files(newest_ms));
+            self.begin_deletion(Witness::Files(newest_ms, 0));
         } else {
             self.upkeep.reads_peer_clock = self.expired_before(Witness::Peer(u64::MAX)).is_some();
+        }
+    }
+
+    /// The time of a full store stands still, so it is no witness by itself.
+    fn expire_inventory(&mut self, inventory: Inventory, member: &MemberState<'_>) {
+        let Inventory { bases, newest_ms, waited } = inventory;
+        let waited_ms = nanos(waited) / 1_000_000;
+        self.upkeep.bases = bases;
+        self.upkeep.audited_ms = member.unix_ms;
+        if member.view.members().count() > 1 {
+            self.upkeep.reads_peer_clock = self.expired_before(Witness::Peer(u64::MAX)).is_some();
+        } else if self.config.has_store_clock {
+            self.begin_deletion(Witness::Store(newest_ms.saturating_add(waited_ms)));
+        } else {
+            self.begin_deletion(Witness::Files(newest_ms, waited_ms));
         }
     }
 
@@ -381,7 +411,9 @@ impl Archiver {
             let chain = Chain { base: kept, segments: Vec::new() };
             let (oldest, _) = self.upkeep.bases[0];
             let is_needed = kept.at.index > oldest.at.index.max(self.upkeep.cleared_before);
-            let reading = (is_needed && !self.upkeep.is_unverified()).then(|| self.read_through(&chain));
+            // Without a good audit, that base may be the only one that restores.
+            let may_skip = self.upkeep.health() == Health::Unverified;
+            let reading = (is_needed && !may_skip).then(|| self.read_through(&chain));
             self.upkeep.deletion = Some(Deletion::new(oldest.at.index, kept.at, reading));
         }
     }
@@ -483,10 +515,24 @@ impl Archiver {
             Some(Job::Get)
         } else if upkeep.probe.is_some() {
             Some(Job::Probe)
+        } else {
+            self.next_expiry()
+        }
+    }
+
+    /// Returns the next request that leads to a deletion. These go on while uploads fail.
+    pub(super) fn next_expiry(&mut self) -> Option<Job> {
+        let upkeep = &mut self.upkeep;
+        if self.is_flushing {
+            None
+        } else if let Some(name) = upkeep.abandoned_parts.pop() {
+            Some(Job::DeleteAbandoned(name))
         } else if upkeep.reads_peer_clock {
             Some(Job::ReadPeerClock)
+        } else if upkeep.deletion.is_some() {
+            Some(Job::Delete)
         } else {
-            upkeep.deletion.as_ref().map(|_| Job::Delete)
+            upkeep.full_store.listing.as_ref().map(|_| Job::Inventory)
         }
     }
 }

@@ -2,6 +2,7 @@
 //! keys and divergence.
 
 mod clones;
+mod full_store;
 mod health;
 mod keys;
 mod listings;

@@ -3,6 +3,7 @@
 use detcd_core::encryption::EncryptionState;
 use detcd_core::{DiskAction, Phase, Role};
 use detcd_sim::disk::WalRecord;
+use detcd_sim::machine::MachineId;
 use detcd_sim::observe::{ArchiveChange, IoEvent, KernelEvent, Observation, PeerFrame, RaftHeader};
 
 use super::claim::{Part, Table, only, set};
@@ -31,6 +32,13 @@ phases = { faults_ms = 3000 }
 archive = { max_lag_ms = 500, failure_permille = 0, outage_permille = 0 }
 workload = { ops_per_second = 20, mix = { put = 1, others = 0 } }
 faults = [{ kind = "key-change", at_ms = 2000 }]
+"#;
+
+const SHORT_RETENTION: &str = r#"
+nodes = 3
+phases = { faults_ms = 5000 }
+archive = { max_lag_ms = 200, retention_ms = 1000, latency_ms = 1, failure_permille = 0, outage_permille = 0 }
+workload = { ops_per_second = 20, mix = { put = 1, others = 0 } }
 "#;
 
 fn durability(table: &mut Table) {
@@ -141,5 +149,15 @@ fn archives(table: &mut Table) {
         point.revision += 1;
         only(point.revision <= facts.view.revision())?;
         show(Observation::Kernel(KernelEvent::Archive(objects, change)))
+    });
+    table.select("archive", SHORT_RETENTION);
+    table.requires(rule, "A member leaves an expired base in a full store.").observation(|_, what, show| {
+        let Observation::Kernel(KernelEvent::Archive(objects, change)) = *what else { return None };
+        let name = variant!(ArchiveChange::Deleted, change);
+        only(name.contains("/bases/"))?;
+        let mut objects = objects.clone();
+        objects.insert(name.into(), Default::default());
+        let refusal = ArchiveChange::Full(MachineId::first(1).next()?);
+        (0..100).try_for_each(|_| show(Observation::Kernel(KernelEvent::Archive(&objects, refusal))))
     });
 }

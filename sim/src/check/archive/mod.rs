@@ -10,6 +10,7 @@
 //! * A member uploads nothing that was archived before it started, and with a key no plaintext. None takes its own
 //!   cluster's objects for foreign.
 //! * An encrypted archive stays so until encryption is turned off.
+//! * A member that a full store keeps refusing deletes what has expired.
 //! * A restore never uses a damaged object, does without it if it can, and otherwise names it.
 //! * What a member reports as read through restores, despite the damage that it was served or that is older.
 //!
@@ -20,6 +21,7 @@
 // `archive` forbids: 7 An archive restores every revision
 
 mod damage;
+mod expiry;
 mod listings;
 mod names;
 mod restores;
@@ -35,6 +37,7 @@ use detcd_core::time::nanos;
 use detcd_core::types::{LogIndex, Revision};
 use detcd_core::{NodeStatus, Note, Role, StoreView};
 
+use self::expiry::Refusals;
 use self::names::{Object, history_of};
 use self::times::Step;
 use super::{CheckConfig, Checker, Detail, Excuse, Excuses, Finding, Interest, Source, Violation};
@@ -82,6 +85,11 @@ struct Process {
     /// The objects that it has been served since, and whether each was damaged the first time. A member may fetch one
     /// again only to see whether the store works.
     served: BTreeMap<String, bool>,
+    /// The newest base of which it has been served an object, while there was a later one.
+    tried_base: LogIndex,
+    refusals: Option<Refusals>,
+    /// Whether it has no peer, whose clock it could read.
+    is_sole: bool,
 }
 
 /// What is expected of one history.
@@ -115,6 +123,7 @@ pub(super) struct Archived {
     /// The steps in which the uploader of each segment has applied its entries.
     uploads: BTreeMap<Bytes, Vec<Step>>,
     has_had_plaintext: bool,
+    has_had_keys: bool,
     changes: u64,
     excuses: Excuses,
 }
@@ -134,6 +143,7 @@ impl Archived {
             stored_at: BTreeMap::new(),
             uploads: BTreeMap::new(),
             has_had_plaintext: false,
+            has_had_keys: false,
             changes: 0,
             excuses: Excuses::default(),
         })
@@ -146,6 +156,7 @@ impl Archived {
 
     fn stepped(&mut self, now: Nanos, machine: MachineId, notes: &[Note], status: &NodeStatus, view: &StoreView) {
         let process = self.processes.entry(machine).or_default();
+        process.is_sole = view.members().count() == 1;
         let mut first = None;
         for note in notes {
             match note {
@@ -175,7 +186,9 @@ impl Archived {
     }
 
     fn changed(&mut self, now: Nanos, objects: &Store, change: ArchiveChange<'_>) -> Result<(), Finding> {
+        self.check_expiry(now, objects, change)?;
         let history = match change {
+            ArchiveChange::Full(_) | ArchiveChange::Failed(_) => return Ok(()),
             ArchiveChange::Sent { name, body, has_key: true, .. } if is_plaintext(name, body) => {
                 return Err(finding!("{name} is plaintext").although(Source::Archive, "its member has a key"));
             }
@@ -190,6 +203,7 @@ impl Archived {
                 self.damaged.remove(name);
                 self.stored_at.insert(name.into(), now);
                 self.has_had_plaintext |= is_plaintext(name, &objects[name]);
+                self.has_had_keys |= !is_plaintext(name, &objects[name]);
                 self.history_of(name)?
             }
             ArchiveChange::Deleted(name) => {
@@ -296,11 +310,14 @@ impl Archived {
     fn deleted(&mut self, name: &str, objects: &Store) {
         self.lossless.remove(name);
         self.damaged.remove(name);
-        let index = Object::parse(name).map(|object| object.index());
+        let Some(object) = Object::parse(name) else { return };
+        // The parts of an abandoned base are deleted before their time, and so say nothing of other bases.
+        let oldest = if let Object::Part(index) = object { index } else { LogIndex(0) };
+        let earlier = oldest..=object.index();
         self.lossless.retain(|other, _| {
             objects.contains_key(other)
                 || history_of(other) != history_of(name)
-                || !matches!(Object::parse(other), Some(Object::Base(at)) if Some(at.index) <= index)
+                || !matches!(Object::parse(other), Some(Object::Base(at)) if earlier.contains(&at.index))
         });
     }
 

@@ -1,4 +1,4 @@
-//! What happens to an archive from outside: lost and damaged objects, a clone of the cluster, and the
+//! What happens to an archive from outside: lost and damaged objects, a full store, a clone of the cluster, and the
 //! operator's remedy for that.
 
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use crate::world::event::Event;
 
 const TICK_NS: u64 = 200 * MS;
 const TICKS_PER_MINUTE: u64 = 300;
+/// The longest time until the operator enlarges a full store.
+const FULL_NS_MAX: u64 = 30_000 * MS;
 
 /// A copy of one member that runs as a cluster of its own, with the same archive.
 pub(super) struct ClonedCluster {
@@ -40,7 +42,9 @@ pub(super) struct ClonedCluster {
 impl World<'_> {
     /// Schedules the next tick, if the run has accidents.
     pub(in crate::world) fn schedule_archive_tick(&mut self) {
-        let accidents = |plan: ArchivePlan| plan.losses_per_minute + plan.damages_per_minute + plan.clones_per_minute;
+        let accidents = |plan: ArchivePlan| {
+            plan.losses_per_minute + plan.damages_per_minute + plan.fills_per_minute + plan.clones_per_minute
+        };
         if self.run.plan.archive.map_or(0, accidents) > 0 {
             self.run.after(TICK_NS, Event::ArchiveTick);
         }
@@ -58,6 +62,12 @@ impl World<'_> {
         }
         if happens(5, plan.damages_per_minute) {
             self.damage_object(nth(draw, 6));
+        }
+        let store = &mut self.archiving.store;
+        store.limit.take_if(|(_, until)| !has_faults || now >= *until);
+        if store.limit.is_none() && happens(7, plan.fills_per_minute) {
+            let full_ns = below(nth(draw, 8), FULL_NS_MAX);
+            store.limit = Some((store.bytes(), now + full_ns));
         }
         let clone = self.archiving.clone.take().filter(|clone| has_faults && now < clone.ends_at);
         if let Some(mut clone) =

@@ -182,6 +182,7 @@ impl World<'_> {
         let mut latency_ns = 1 + below(nth(draw, 0), plan.latency_ns);
         let lag_ns = nanos(plan.config.lag_max);
         if fails {
+            self.show_archive(ArchiveChange::Failed(machine));
             let error_ns = 1 + below(nth(draw, 1), lag_ns / 2);
             self.run.after(error_ns, Event::Archiver { machine, boot, step: ArchiveStep::Reply(None) });
             match below(nth(draw, 2), 3) {
@@ -197,7 +198,7 @@ impl World<'_> {
     /// Executes a request, even if its member has crashed since.
     pub(super) fn serve_archiver(&mut self, machine: MachineId, reply_to: Option<u32>, request: Request) {
         self.run.begin(tag::ARCHIVE, Some(machine));
-        let begins_audit = matches!(&request, Request::List { after, .. } if after.ends_with("/bases"));
+        let lists_bases = matches!(&request, Request::List { after, .. } if after.ends_with("/bases"));
         if let Request::Get { name } = &request
             && reply_to == Some(self.cluster[machine].process.boot)
             && !self.archive_plan().denies_gets
@@ -207,6 +208,7 @@ impl World<'_> {
             }
             self.show_archive(ArchiveChange::Served(machine, name));
         }
+        let is_full = self.archiving.store.lacks_space_for(&request);
         let reply = match request {
             Request::CatchUp => {
                 (self.cluster[machine].process.status.applied >= self.cluster.commit).then_some(Reply::Done)
@@ -218,7 +220,13 @@ impl World<'_> {
             request => self.execute_in_store(request),
         };
         if let Some(boot) = reply_to.filter(|boot| *boot == self.cluster[machine].process.boot) {
+            if is_full {
+                self.show_archive(ArchiveChange::Full(machine));
+            } else if reply.is_none() {
+                self.show_archive(ArchiveChange::Failed(machine));
+            }
             let member = self.archiving.members.get_mut(&machine).expect("it starts with its member");
+            let begins_audit = lists_bases && member.archiver.is_auditing();
             member.audits_to_notice = member.audits_to_notice.saturating_sub(begins_audit.into());
             self.run.after(MS, Event::Archiver { machine, boot, step: ArchiveStep::Reply(reply.map(Box::new)) });
         }

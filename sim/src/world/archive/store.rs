@@ -6,6 +6,7 @@ use std::ops::Bound::Excluded;
 use bytes::Bytes;
 use detcd_core::archive::{MISSING, Objects as _, Page, Reply, Request};
 
+use crate::history::Nanos;
 use crate::mark::Mark;
 use crate::observe::{ArchiveChange, KernelEvent};
 use crate::plan::ArchivePlan;
@@ -18,13 +19,31 @@ pub(super) struct Store {
     /// What is served in place of some of them.
     pub damaged: BTreeMap<String, Bytes>,
     modified_ms: BTreeMap<String, u64>,
+    /// While it has a limit: its size, and when the operator enlarges it.
+    pub limit: Option<(usize, Nanos)>,
+}
+
+impl Store {
+    pub fn bytes(&self) -> usize {
+        self.objects.values().map(Bytes::len).sum()
+    }
+
+    pub fn lacks_space_for(&self, request: &Request) -> bool {
+        let Request::Put { body, .. } = request else { return false };
+        self.limit.is_some_and(|(bytes_max, _)| self.bytes() + body.len() > bytes_max)
+    }
 }
 
 impl World<'_> {
     /// Executes a request to the store. Returns `None` if it is denied, or is one to the cluster.
     pub(super) fn execute_in_store(&mut self, request: Request) -> Option<Reply> {
         let plan = self.archive_plan();
-        let Store { objects, damaged, modified_ms } = &mut self.archiving.store;
+        if self.archiving.store.lacks_space_for(&request) {
+            self.run.record.say(|| "the archive is full".into());
+            self.run.mark(Mark::ArchiveFull);
+            return None;
+        }
+        let Store { objects, damaged, modified_ms, limit } = &mut self.archiving.store;
         Some(match request {
             Request::ListHistories => Reply::Histories(objects.histories()),
             Request::List { dir, after } => {
@@ -50,6 +69,9 @@ impl World<'_> {
                 self.run.record.say(|| format!("deletes {name} from the archive"));
                 self.run.record.bytes(name.as_bytes());
                 self.run.mark(Mark::ArchiveObjectExpired);
+                if limit.is_some() {
+                    self.run.mark(Mark::ArchiveSpaceFreed);
+                }
                 objects.remove(&name);
                 damaged.remove(&name);
                 modified_ms.remove(&name);
