@@ -126,7 +126,7 @@ impl ProfileBuilder {
     }
 
     /// Adds a stack, innermost frame first.
-    pub fn add(&mut self, frames: Vec<Frame>, thread: Option<&str>, values: Vec<i64>) {
+    pub fn add<'a>(&mut self, frames: impl IntoIterator<Item = &'a Frame>, thread: Option<&str>, values: Vec<i64>) {
         let locations = frames.into_iter().map(|frame| self.location_of(frame)).collect();
         let label = thread.map(|name| Label { key: self.index_of("thread"), text: self.index_of(name) });
         self.profile.samples.push(Sample { locations, values, labels: label.into_iter().collect() });
@@ -146,15 +146,15 @@ impl ProfileBuilder {
         })
     }
 
-    fn location_of(&mut self, frame: Frame) -> u64 {
-        if let Some(id) = self.locations.get(&frame) {
+    fn location_of(&mut self, frame: &Frame) -> u64 {
+        if let Some(id) = self.locations.get(frame) {
             return *id;
         }
         let id = self.locations.len() as u64 + 1;
         let function = Function { id, name: self.index_of(&frame.function), file: self.index_of(&frame.file) };
         self.profile.functions.push(function);
         self.profile.locations.push(Location { id, mapping: 1, line: Some(Line { function: id, number: frame.line }) });
-        self.locations.insert(frame, id);
+        self.locations.insert(frame.clone(), id);
         id
     }
 }

@@ -18,7 +18,7 @@ use super::http::parameters;
 use crate::metrics::MemoryMetrics;
 use crate::net::http::answer;
 use crate::os::host::Host;
-use crate::os::profiler::{Frame, PEAK_BYTES, SAMPLES_PER_S, Stack};
+use crate::os::profiler::{Frame, PEAK_BYTES, SAMPLES_PER_S, Samples};
 
 const INDEX: &str = "\
 /debug/pprof/profile?seconds=30   CPU time by stack
@@ -33,7 +33,7 @@ const GO_PATHS: [&str; 8] = ["allocs", "block", "cmdline", "goroutine", "mutex",
 
 /// Go's default, which it also takes for an invalid value.
 const SECONDS_DEFAULT: u64 = 30;
-/// Stacks that do not fit into the profiler's table go to a file, which grows with the duration.
+/// A client that needs no user must not keep others from the profiler for longer.
 const SECONDS_MAX: u64 = 600;
 
 /// Adds the routes.
@@ -66,26 +66,20 @@ async fn cpu(host: &Host, memory: &MemoryMetrics, query: &str) -> Response {
     }
     let duration = Duration::from_secs(seconds);
     let time_ns = host.calendar_nanos() as u64;
-    let stacks = match host.start_profile(duration).await {
-        Ok(stacks) => stacks,
-        Err(why) => {
-            return refusal(StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n"));
-        }
-    };
-    let encode = move |stacks: Vec<Stack>| {
+    let encode = move |Samples { counts, frames }| {
         let period_ns = 1_000_000_000 / i64::from(SAMPLES_PER_S);
         let mut profile = ProfileBuilder::new(&[("samples", "count"), ("cpu", "nanoseconds")], period_ns);
-        for stack in stacks {
-            profile.add(stack.frames, Some(&stack.thread), vec![stack.samples, stack.samples * period_ns]);
+        for (stack, count) in counts {
+            let frames = stack.addresses.iter().flat_map(|address| &frames[address]);
+            profile.add(frames, Some(&stack.thread), vec![count, count * period_ns]);
         }
         profile.finish(time_ns, duration)
     };
-    let host = host.clone();
-    // The headers go first, because only then does an HTTP/1 connection notice that its client has left.
-    file(Body::from_stream(stream::once(async move {
-        let stacks = stacks.await?;
-        Ok::<_, String>(host.spawn_blocking(move || encode(stacks)).await)
-    })))
+    match host.start_profile(duration, encode).await {
+        // The headers go first, because only then does an HTTP/1 connection notice that its client has left.
+        Ok(profile) => file("profile", Body::from_stream(stream::once(profile))),
+        Err(why) => refusal(StatusCode::INTERNAL_SERVER_ERROR, format!("Could not enable CPU profiling: {why}\n")),
+    }
 }
 
 fn heap(host: &Host, memory: &MemoryMetrics) -> Response {
@@ -93,13 +87,19 @@ fn heap(host: &Host, memory: &MemoryMetrics) -> Response {
     let other_bytes = memory.used.get() - parts.iter().map(|(_, bytes)| bytes).sum::<i64>();
     let mut profile = ProfileBuilder::new(&[("inuse_space", "bytes")], 1);
     for (name, bytes) in parts.into_iter().chain([("other", other_bytes.max(0))]) {
-        profile.add(vec![Frame { function: name.into(), ..Frame::default() }], None, vec![bytes]);
+        profile.add(&[Frame { function: name.into(), ..Frame::default() }], None, vec![bytes]);
     }
-    file(profile.finish(host.calendar_nanos() as u64, Duration::ZERO).into())
+    file("heap", profile.finish(host.calendar_nanos() as u64, Duration::ZERO).into())
 }
 
-fn file(profile: Body) -> Response {
-    ([(header::CONTENT_TYPE, "application/octet-stream")], profile).into_response()
+fn file(name: &str, profile: Body) -> Response {
+    let disposition = format!("attachment; filename=\"{name}\"");
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CONTENT_DISPOSITION, &disposition),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, profile).into_response()
 }
 
 /// The header makes `go tool pprof` print the text.
