@@ -7,10 +7,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use detcd_core::api::Status;
 use detcd_core::archive::History;
 use detcd_core::proto::etcdserverpb as pb;
+use detcd_wire::grpc::Code;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -131,11 +134,19 @@ pub(crate) struct CallError {
     url: Url,
     /// The server's message, or the transport's.
     pub message: String,
+    /// The server's code, or the one that gRPC's clients give to such a failure.
+    pub code: Code,
+    /// The encoded `google.rpc.Status`, if the server has sent one.
+    pub details: Box<[u8]>,
 }
 
 impl CallError {
     fn new(url: &Url, message: impl ToString) -> CallError {
-        CallError { url: url.clone(), message: message.to_string() }
+        CallError { url: url.clone(), message: message.to_string(), code: Code::Unavailable, details: Box::default() }
+    }
+
+    fn with_code(self, code: Code) -> CallError {
+        CallError { code, ..self }
     }
 
     /// Returns whether the server has returned this error.
@@ -251,21 +262,23 @@ impl Client {
         let exchange = async {
             let request = request.body(StreamBody::new(requests.map(frame).boxed())).map_err(io::Error::other)?;
             let response = self.host.within(RESPONSE_TIMEOUT, self.sender.clone().send_request(request)).await;
-            let (head, body) = response.ok_or_else(timed_out)?.map_err(cause)?.into_parts();
-            match head.status.is_success() {
-                true => Ok((head.headers, body)),
-                false => Err(io::Error::other(format!("not an etcd server: HTTP status {}", head.status))),
-            }
+            response.ok_or_else(timed_out)?.map_err(cause)
         };
-        let (trailers, body) = exchange.await.map_err(|error: io::Error| CallError::new(&self.url, error))?;
-        let (host, url) = (self.host.clone(), self.url.clone());
+        let (head, body) = exchange.await.map_err(|error: io::Error| CallError::new(&self.url, error))?.into_parts();
+        if !head.status.is_success() {
+            let server = if path.starts_with("/etcdserverpb.") { "an etcd" } else { "a gRPC" };
+            let error = CallError::new(&self.url, format!("not {server} server: HTTP status {}", head.status));
+            // A proxy answers so while its backend is busy or down.
+            let is_passing = matches!(head.status.as_u16(), 429 | 502..=504);
+            return Err(if is_passing { error } else { error.with_code(Code::Unknown) });
+        }
         Ok(Responses {
-            host,
-            url,
+            host: self.host.clone(),
+            url: self.url.clone(),
             body,
             buffer: BytesMut::new(),
             bytes_max: usize::MAX,
-            trailers,
+            trailers: head.headers,
             message: PhantomData,
         })
     }
@@ -287,36 +300,44 @@ pub(crate) struct Responses<R> {
 impl<R: Message + Default> Responses<R> {
     /// Returns the next response, or `None` if the call has ended with OK.
     pub async fn next(&mut self) -> Result<Option<R>, CallError> {
-        let received = self.receive().await;
-        received.map_err(|error| CallError::new(&self.url, error))
-    }
-
-    async fn receive(&mut self) -> io::Result<Option<R>> {
+        let failure = |error: io::Error| CallError::new(&self.url, error);
         loop {
             if let Some([_, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>()
                 && let length = u32::from_be_bytes(*length) as usize
                 && self.buffer.len() >= PREFIX_BYTES + length
             {
                 self.buffer.advance(PREFIX_BYTES);
-                return R::decode(self.buffer.split_to(length).freeze()).map(Some).map_err(io::Error::other);
+                let response = R::decode(self.buffer.split_to(length).freeze());
+                return response.map(Some).map_err(|error| CallError::new(&self.url, error).with_code(Code::Internal));
             }
             if self.buffer.len() > self.bytes_max {
-                return Err(io::Error::other(format!("the response has more than {} bytes", self.bytes_max)));
+                let message = format!("the response has more than {} bytes", self.bytes_max);
+                return Err(CallError::new(&self.url, message).with_code(Code::ResourceExhausted));
             }
-            let Some(frame) = self.host.within(RESPONSE_TIMEOUT, self.body.frame()).await.ok_or_else(timed_out)? else {
-                break;
+            let frame = self.host.within(RESPONSE_TIMEOUT, self.body.frame()).await;
+            let Some(frame) = frame.ok_or_else(timed_out).map_err(failure)? else {
+                return self.status().map(|()| None);
             };
-            match frame.map_err(cause)?.into_data() {
+            match frame.map_err(cause).map_err(failure)?.into_data() {
                 Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => self.trailers = frame.into_trailers().unwrap_or_default(),
             }
         }
-        match (self.trailers.get("grpc-status"), self.trailers.get("grpc-message")) {
-            (Some(code), _) if code == "0" && self.buffer.is_empty() => Ok(None),
-            (_, Some(text)) => {
-                Err(io::Error::other(percent_encoding::percent_decode(text.as_bytes()).decode_utf8_lossy()))
-            }
-            (_, None) => Err(io::Error::other("the response is incomplete")),
-        }
+    }
+
+    /// Returns how the call has ended.
+    fn status(&self) -> Result<(), CallError> {
+        let field = |name| self.trailers.get(name).map(|value| value.as_bytes());
+        let code = Code::ALL.iter().copied().find(|code| Some(code.text().as_bytes()) == field("grpc-status"));
+        let message = match (code, field("grpc-message")) {
+            (Some(Code::Ok), _) if self.buffer.is_empty() => return Ok(()),
+            (_, Some(text)) => percent_encoding::percent_decode(text).decode_utf8_lossy(),
+            (Some(code), None) if code != Code::Ok => code.name().into(),
+            (_, None) => "the response is incomplete".into(),
+        };
+        // Base64 may come with padding or without.
+        let unpadded = field("grpc-status-details-bin").and_then(|text| text.split(|byte| *byte == b'=').next());
+        let details = unpadded.and_then(|text| BASE64_STANDARD_NO_PAD.decode(text).ok()).unwrap_or_default().into();
+        Err(CallError { details, ..CallError::new(&self.url, message).with_code(code.unwrap_or(Code::Internal)) })
     }
 }

@@ -59,7 +59,7 @@ fn tracing(given: &FlagValues, adjustments: &mut Vec<Adjustment>) -> Option<Trac
     Some(TracingConfig {
         collector,
         service_name: text(given, "distributed-tracing-service-name").into(),
-        instance_id: given.get("distributed-tracing-instance-id").map(String::from),
+        instance_id: given.get("distributed-tracing-instance-id").filter(|id| !id.is_empty()).map(String::from),
         sampling_ratio: rate as f64 / f64::from(MILLION),
     })
 }

@@ -141,6 +141,9 @@ impl Observed<'_> {
 
     /// Records the result of the request, and returns it.
     pub(super) fn finish(&mut self, result: Result<Response, Status>) -> Result<Response, Status> {
+        if let (Some(span), Ok(response)) = (&mut self.span, &result) {
+            span.set_response(response);
+        }
         self.record(Some(result.as_ref().map(Responded::Whole).map_err(|why| *why)));
         result
     }

@@ -51,7 +51,7 @@ use crate::os::environment::Limit;
 use crate::os::host::{Host, Task};
 use crate::os::urls::Url;
 use crate::peers::{Dialer, Links, Outboxes, probe_other_cluster};
-use crate::traces::Tracer;
+use crate::traces::{Exporting, Tracer};
 use crate::users::Users;
 use crate::users::declared::DeclaredUsers;
 
@@ -82,6 +82,7 @@ pub struct Member {
     client_addresses: Vec<SocketAddr>,
     tasks: Vec<Task>,
     archiving: Option<Archiving>,
+    exporting: Option<Exporting>,
     /// Set with `--statefulset`.
     pub(crate) scaling: Option<Arc<Scaling>>,
 }
@@ -151,7 +152,8 @@ impl Member {
         let services = Services::new(reads, users, stops.clone(), config.election_timeout, chunk_bytes);
         let counted = Arc::default();
         let keyring = start_monitors(&config, &keys, &calls, &memory, &counted, &metrics)?;
-        tasks.extend(start_diagnosis(&config, &host, &services, &metrics)?);
+        tasks.extend(watch_expiries(&host, &config, &metrics));
+        let exporting = start_tracing(&config, &host, &services, &metrics)?;
         let feed = archive.as_ref().map(archive::Prepared::feed);
         let archiving = archive.map(|it| it.start(&calls, &dialer, keyring, metrics.archive())).transpose()?;
         archiving.iter().for_each(|it| services.serve_archive(it.demands.clone()));
@@ -186,6 +188,7 @@ impl Member {
             client_addresses,
             tasks,
             archiving,
+            exporting,
             scaling,
         })
     }
@@ -261,6 +264,9 @@ impl Member {
         if let Some(archiving) = self.archiving {
             archiving.finish(&self.host).await;
         }
+        if let Some(exporting) = self.exporting {
+            exporting.finish(&self.host).await;
+        }
         if let Some(Launched { tasks, copier }) = self.node.take_launched() {
             self.tasks.extend(tasks);
             if let Some(copier) = copier.filter(|_| end == Some(End::Stopped)) {
@@ -326,15 +332,17 @@ fn start_peer_tasks(
     tasks
 }
 
-/// Starts tracing, and the metric of the certificates.
-fn start_diagnosis(config: &Config, host: &Host, services: &Services, metrics: &Metrics) -> io::Result<Vec<Task>> {
-    let mut tasks = Vec::from_iter(watch_expiries(host, config, metrics));
-    if let Some(tracing) = &config.diagnosis.tracing {
-        let (tracer, exporter) = Tracer::start(host, tracing, host.seed()?, metrics.traces());
-        services.trace_with(tracer);
-        tasks.push(exporter);
-    }
-    Ok(tasks)
+/// Starts tracing, if it is enabled.
+fn start_tracing(
+    config: &Config,
+    host: &Host,
+    services: &Services,
+    metrics: &Metrics,
+) -> io::Result<Option<Exporting>> {
+    let Some(tracing) = &config.diagnosis.tracing else { return Ok(None) };
+    let (tracer, exporting) = Tracer::start(host, tracing, host.seed()?, metrics.traces());
+    services.trace_with(tracer);
+    Ok(Some(exporting))
 }
 
 /// Adds the routes under `/debug/`, which only client ports serve.

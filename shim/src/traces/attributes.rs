@@ -1,6 +1,6 @@
 //! The spans that etcd has for each kind of request, with its names and attributes. They have keys, but no values.
 
-use detcd_core::api::{Request, validate};
+use detcd_core::api::{Request, Response, validate};
 use detcd_core::proto::etcdserverpb as pb;
 use detcd_core::proto::etcdserverpb::request_op::Request as Op;
 use detcd_wire::grpc::Code;
@@ -72,8 +72,9 @@ impl Parent {
     /// Starts the span of a watcher.
     pub fn watch(&self, request: &pb::WatchCreateRequest) -> Span {
         let attributes = vec![
-            key("key", &request.key),
-            key("range_end", &request.range_end),
+            // etcd has replaced these two by then.
+            key("key", if request.key.is_empty() { b"\0" } else { &request.key }),
+            key("range_end", if request.range_end[..] == [0] { b"" } else { &request.range_end }),
             number("start_rev", request.start_revision),
             switch("progress_notify", request.progress_notify),
             switch("prev_kv", request.prev_kv),
@@ -86,6 +87,16 @@ impl Parent {
         let mut span = self.child(name);
         span.message.attributes = attributes;
         span
+    }
+}
+
+impl Span {
+    /// Adds what the server has chosen for the request of this span.
+    pub fn set_response(&mut self, response: &Response) {
+        if let Response::LeaseGrant(granted) = response {
+            self.message.attributes.retain(|pair| pair.key != "id");
+            self.message.attributes.insert(0, number("id", granted.id));
+        }
     }
 }
 
@@ -103,8 +114,9 @@ fn txn(request: &pb::TxnRequest) -> Vec<KeyValue> {
     let success = || request.success.iter().flat_map(|op| &op.request);
     let first_key = success().map(kind_and_key).map(|(_, key)| key).find(|key| !key.is_empty());
     let first_lease = success().find_map(|op| if let Op::RequestPut(put) = op { Some(put.lease) } else { None });
+    let first_compared = request.compare.iter().map(|compare| &compare.key[..]).find(|key| !key.is_empty());
     vec![
-        key("compare_first_key", request.compare.first().map_or(&[], |compare| &compare.key)),
+        key("compare_first_key", first_compared.unwrap_or_default()),
         key("success_first_key", first_key.unwrap_or_default()),
         attribute("success_first_type", success().next().map_or("", |op| kind_and_key(op).0)),
         number("success_first_lease", first_lease.unwrap_or(-1)),

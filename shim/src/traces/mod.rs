@@ -3,9 +3,11 @@
 
 mod attributes;
 mod export;
+mod failures;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use detcd_core::{Instant, seed};
 use detcd_wire::grpc::{Code, Status};
@@ -15,7 +17,7 @@ use opentelemetry::{Context, TraceId};
 use opentelemetry_proto::tonic::trace::v1 as otlp;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample as _};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use self::attributes::attribute;
 use crate::config::diagnosis::TracingConfig;
@@ -27,6 +29,24 @@ use crate::os::host::{Host, Task};
 const SPANS_MAX: usize = 8_192;
 /// Longer headers are ignored. W3C requires this much of `tracestate` to be passed on.
 const HEADER_BYTES_MAX: usize = 512;
+/// How long a stopping member waits for the collector.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The task that sends the spans. Dropping it ends that at once.
+pub struct Exporting {
+    stop: oneshot::Sender<()>,
+    ended: oneshot::Receiver<()>,
+    task: Task,
+}
+
+impl Exporting {
+    /// Sends the spans that are left, if the collector takes them in time.
+    pub async fn finish(self, host: &Host) {
+        drop(self.stop);
+        host.within(FLUSH_TIMEOUT, self.ended).await;
+        self.task.end().await;
+    }
+}
 
 /// Starts the spans of a member, and queues those that have ended.
 pub struct Tracer {
@@ -44,6 +64,8 @@ pub struct Parent {
     trace_id: TraceId,
     /// Empty above the root of a trace.
     span_id: Vec<u8>,
+    /// Whether that span is the client's.
+    is_remote: bool,
     trace_state: String,
 }
 
@@ -70,11 +92,18 @@ impl Extractor for Headers<'_> {
 
 impl Tracer {
     /// Returns a tracer, and the task that sends its spans. `seed` makes the IDs.
-    pub fn start(host: &Host, config: &TracingConfig, seed: u64, metrics: TraceMetrics) -> (Arc<Tracer>, Task) {
+    pub fn start(host: &Host, config: &TracingConfig, seed: u64, metrics: TraceMetrics) -> (Arc<Tracer>, Exporting) {
         let (ended, queued) = mpsc::channel(SPANS_MAX);
-        let task = host.spawn(export::run(host.clone(), config.clone(), queued, metrics.clone()));
+        let (stop, stops) = oneshot::channel();
+        let (end, has_ended) = oneshot::channel();
+        let export = export::run(host.clone(), config.clone(), queued, metrics.clone(), stops);
+        let task = host.spawn(async move {
+            export.await;
+            drop(end);
+        });
         let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sampling_ratio)));
-        (Arc::new(Tracer { host: host.clone(), sampler, seed, draws: AtomicU64::new(0), ended, metrics }), task)
+        let tracer = Tracer { host: host.clone(), sampler, seed, draws: AtomicU64::new(0), ended, metrics };
+        (Arc::new(tracer), Exporting { stop, ended: has_ended, task })
     }
 
     /// Decides whether a call is traced, by etcd's rule: its client does if it sends a context, and otherwise the rate.
@@ -92,7 +121,7 @@ impl Tracer {
         let decision = self.sampler.should_sample(Some(&context), trace_id, "", &SpanKind::Server, &[], &[]).decision;
         (decision == SamplingDecision::RecordAndSample).then(|| {
             let trace_state = remote.trace_state().header();
-            Arc::new(Parent { tracer: Arc::clone(self), trace_id, span_id, trace_state })
+            Arc::new(Parent { tracer: Arc::clone(self), trace_id, span_id, is_remote: remote.is_valid(), trace_state })
         })
     }
 
@@ -137,12 +166,14 @@ impl Parent {
     }
 
     fn message(&self, name: &str) -> otlp::Span {
+        let is_remote = if self.is_remote { otlp::SpanFlags::ContextIsRemoteMask as u32 } else { 0 };
+        let sampled = u32::from(opentelemetry::TraceFlags::SAMPLED.to_u8());
         otlp::Span {
             trace_id: self.trace_id.to_bytes().into(),
             span_id: self.tracer.draw().to_be_bytes().into(),
             parent_span_id: self.span_id.clone(),
             trace_state: self.trace_state.clone(),
-            flags: opentelemetry::TraceFlags::SAMPLED.to_u8().into(),
+            flags: sampled | otlp::SpanFlags::ContextHasIsRemoteMask as u32 | is_remote,
             name: name.into(),
             kind: otlp::span::SpanKind::Internal.into(),
             ..Default::default()
@@ -161,6 +192,7 @@ impl Span {
             tracer: Arc::clone(&self.tracer),
             trace_id: self.trace_id,
             span_id: self.message.span_id.clone(),
+            is_remote: false,
             trace_state: self.message.trace_state.clone(),
         }
     }
@@ -212,6 +244,17 @@ mod tests {
         assert_eq!([count(0.0, &context("01")), count(1.0, &context("00"))], [1_000, 0]);
         assert_eq!([count(0.0, "damaged"), count(1.0, "damaged")], [0, 1_000]);
         assert!((200..300).contains(&count(0.25, "")));
+    }
+
+    #[test]
+    fn a_span_says_whether_its_parent_is_the_clients() {
+        let (tracer, mut queued) = tracer(0.0, 2);
+        let header = format!("00-{:032x}-{:016x}-01", 7, 9);
+        let client = tracer.sample(|name| (name == "traceparent").then_some(header.as_bytes())).expect("sampled");
+        let call = client.call("/etcdserverpb.KV/Put");
+        drop(call.as_parent().child("put"));
+        drop(call);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| queued.try_recv().ok()).map(|it| it.flags)), [0x101, 0x301]);
     }
 
     #[test]

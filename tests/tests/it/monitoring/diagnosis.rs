@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
+use std::sync::mpsc;
 
 use etcd_client::{DeleteOptions, GetOptions, SortOrder, SortTarget, Txn, TxnOp};
 
@@ -205,6 +206,76 @@ fn a_huge_response_of_a_collector_is_not_buffered() {
     let cluster = start_tracing(address);
     runtime.block_on(async { client(&cluster, 0).await.get("k", None).await }).expect("a get");
     logged(&cluster, 0, "failed to export spans", "the response has more than 65536 bytes");
+}
+
+/// Starts a collector that answers with `codes` in turn, and then with OK. Returns it with the requests that it gets.
+fn start_collector(runtime: &tokio::runtime::Runtime, codes: &[&'static str]) -> (SocketAddr, mpsc::Receiver<Vec<u8>>) {
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let codes = std::sync::Arc::new(std::sync::Mutex::new(Vec::from(codes).into_iter()));
+    let (sender, requests) = mpsc::channel();
+    let export = async move |request: bytes::Bytes| {
+        drop(sender.send(request.to_vec()));
+        let code = codes.lock().expect("no panic").next().unwrap_or("0");
+        ([("grpc-status", code)], vec![0_u8; if code == "0" { 5 } else { 0 }])
+    };
+    runtime.spawn(axum::serve(listener, axum::Router::new().fallback(export)).into_future());
+    (address, requests)
+}
+
+fn contains(request: &[u8], part: &[u8]) -> bool {
+    request.windows(part.len()).any(|window| window == part)
+}
+
+/// OTLP's specification, "Failures".
+#[test]
+fn a_batch_is_sent_again_after_unavailable_and_dropped_after_invalid_argument() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let (address, requests) = start_collector(&runtime, &["14", "3"]);
+    let cluster = start_tracing(address);
+    let mut client = runtime.block_on(client(&cluster, 0));
+    runtime.block_on(client.put("first", "", None)).expect("a put");
+    let next = || requests.recv_timeout(std::time::Duration::from_secs(60)).expect("an export");
+    let refused = next();
+    assert_eq!(next(), refused);
+    runtime.block_on(client.put("second", "", None)).expect("a put");
+    assert_ne!(next(), refused);
+    assert!(metric(&cluster, 0, "detcd_tracing_spans_dropped_total", &[]) > 0.0);
+    logged(&cluster, 0, "failed to export spans; not retrying", "InvalidArgument");
+}
+
+#[test]
+fn a_stopping_member_sends_its_last_spans_and_a_grant_has_the_id_that_it_chose() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let (address, requests) = start_collector(&runtime, &[]);
+    let mut cluster = start_tracing(address);
+    let lease = runtime.block_on(async { client(&cluster, 0).await.lease_grant(60, None).await }).expect("a lease");
+    cluster.terminate(0).expect("it stops");
+    // The `int_value` of an attribute.
+    let mut id = Vec::new();
+    prost::encoding::int64::encode(3, &lease.id(), &mut id);
+    assert!(requests.try_iter().any(|request| contains(&request, &id)));
+}
+
+#[test]
+fn requests_for_a_second_profile_start_no_thread() {
+    if detcd_tests::etcd::lacks_linux("the threads of a member") {
+        return;
+    }
+    let cluster = start(1, "--enable-pprof");
+    let port = cluster.members()[0].client_port();
+    let request = || Request::http10("GET /debug/pprof/profile?seconds=600").send_head(port);
+    let mut first = request();
+    first.read_exact(&mut [0; 12]).expect("a status");
+    let others = Vec::from_iter((0..200).map(|_| request()));
+    let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pids()[0])).expect("its threads").flatten();
+    let names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
+    assert_eq!(names.filter(|name| name == "profiler\n").count(), 1);
+    for mut other in others {
+        let mut response = String::new();
+        other.read_to_string(&mut response).expect("a response");
+        assert!(response.contains("cpu profiling already in use"), "{response}");
+    }
 }
 
 #[test]
