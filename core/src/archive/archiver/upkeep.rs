@@ -384,7 +384,7 @@ impl Archiver {
         let waited_ms = nanos(waited) / 1_000_000;
         self.upkeep.bases = bases;
         self.upkeep.audited_ms = member.unix_ms;
-        if member.view.members().count() > 1 {
+        if member.view.members().count() != 1 {
             self.upkeep.reads_peer_clock = self.expired_before(Witness::Peer(u64::MAX)).is_some();
         } else if self.config.has_store_clock {
             self.begin_deletion(Witness::Store(newest_ms.saturating_add(waited_ms)));

@@ -241,7 +241,7 @@ fn stale_database(minor: u8, index: u64, ids: &[u64]) -> Vec<u8> {
     let member =
         |id: &u64| Member { id: NodeId(*id), name: format!("m{id}"), peer_urls: vec![format!("http://m{id}")] };
     let mut state = StateMachine::genesis(ClusterId(3), &Vec::from_iter(ids.iter().map(member)));
-    (1..=index).for_each(|index| drop(state.apply(LogIndex(index), &Command::Empty)));
+    (state.applied().0 + 1..=index).for_each(|index| drop(state.apply(LogIndex(index), &Command::Empty)));
     let mut writer = BackupWriter::new(state.view(), Term(2));
     let mut store: Vec<u8> = std::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
     let version = format!("clusterVersion3.{minor}");

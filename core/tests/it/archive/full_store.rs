@@ -61,6 +61,22 @@ fn the_newest_two_bases_stay_however_long_uploads_fail() {
     assert_restores(&mut open(&store), revision);
 }
 
+/// The files of this store all have the same time.
+#[test]
+fn a_sole_member_counts_half_of_the_time_that_it_has_waited_and_no_jump() {
+    let own = detcd_core::Member { id: NodeId(1), name: "m".into(), peer_urls: vec!["http://m:1".into()] };
+    let mut sole = Member::among(HISTORY, true, &[own]);
+    let mut store = Store::new();
+    sole.write_for(350, &mut store, true);
+    let bases = names(&store, "bases");
+    sole.wait_if(50, &mut store, is_no_put);
+    sole.now_ms += 3_600_000;
+    sole.wait_if(700, &mut store, is_no_put);
+    assert_eq!(names(&store, "bases"), bases);
+    sole.wait_if(150, &mut store, is_no_put);
+    assert_eq!(names(&store, "bases"), bases[bases.len() - 2..]);
+}
+
 #[test]
 fn nothing_expires_if_the_base_that_stays_cannot_be_read_or_a_clone_has_written() {
     let (mut store, mut leader) = running(350);

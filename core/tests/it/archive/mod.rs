@@ -60,9 +60,13 @@ impl Member {
     }
 
     fn of(history: History, is_leader: bool) -> Member {
+        Member::among(history, is_leader, &[])
+    }
+
+    fn among(history: History, is_leader: bool, members: &[detcd_core::Member]) -> Member {
         let role = if is_leader { Role::Leader } else { Role::Follower };
         let mut member = Member {
-            state: StateMachine::genesis(history.cluster_id, &[]),
+            state: StateMachine::genesis(history.cluster_id, members),
             archiver: Archiver::new(CONFIG, is_leader.into(), Entropy::new([is_leader.into(); 32])),
             backlog: Backlog::new(BUFFER_BYTES),
             status: NodeStatus {
