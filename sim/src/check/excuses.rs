@@ -153,7 +153,7 @@ excuses! {
     Excuses ArchiveNotAudited = "archive: not audited yet",
     /// In a history that a clone has written to, only shared revisions and new reports are restored.
     Skips ArchiveOfClone = "archive: clone",
-    /// A full store need not shrink while a wall clock is wrong, or if the base that would stay was read and may be
+    /// A full store need not shrink while a wall clock is behind, or if the base that would stay was read and may be
     /// damaged or have another key.
     Excuses ArchiveCannotExpire = "archive: no proof of expiry",
     /// A read-through is not judged if the member reports at the same time that the archive cannot be restored.

@@ -122,7 +122,7 @@ pub enum ArchiveChange<'a> {
     Deleted(&'a str),
     /// The store has refused an upload of this member, because it is full.
     Full(MachineId),
-    /// Another request of this member has failed.
+    /// A request of this member has failed, and may have been on the way to a deletion.
     Failed(MachineId),
     /// From now on the store serves these bytes for this object. It is still shown intact.
     Damaged(&'a str, &'a Bytes),

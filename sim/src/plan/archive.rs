@@ -65,10 +65,10 @@ impl ArchivePlan {
         START_UNIX_MS + now / MS
     }
 
-    /// Returns whether all wall clocks are right between these times.
-    pub(crate) fn are_clocks_right(&self, from: Nanos, to: Nanos) -> bool {
-        let mut periods = from / CLOCK_PERIOD_NS..=to / CLOCK_PERIOD_NS;
-        !periods.any(|period| permille(nth(self.clock_draw, period), self.clock_jump_permille))
+    /// Returns whether a wall clock may be behind between these times.
+    pub(crate) fn has_slow_clock(&self, from: Nanos, to: Nanos) -> bool {
+        let mut periods = (from / CLOCK_PERIOD_NS..=to / CLOCK_PERIOD_NS).map(|number| nth(self.clock_draw, number));
+        periods.any(|period| permille(period, self.clock_jump_permille) && !jumps_ahead(period))
     }
 
     /// Returns a machine's wall clock. That of one among the first three jumps by up to two hours, and back.
@@ -79,8 +79,12 @@ impl ArchivePlan {
             && MachineId::first(3).nth(below(self.clock_draw, 3) as usize) == Some(machine)
             && now % CLOCK_PERIOD_NS < CLOCK_PERIOD_NS >> (2 * below(nth(period, 0), 4));
         let error_ms = if is_wrong { 7_200_000 >> below(nth(period, 1), 15) } else { 0 };
-        if permille(nth(period, 2), 700) { right + error_ms } else { right - error_ms }
+        if jumps_ahead(period) { right + error_ms } else { right - error_ms }
     }
+}
+
+fn jumps_ahead(period_draw: u64) -> bool {
+    permille(nth(period_draw, 2), 700)
 }
 
 /// Draws whether a swarm run has an archive. In some, the buffers overflow during an outage.

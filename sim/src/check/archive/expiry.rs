@@ -17,7 +17,8 @@ const REFUSALS_MIN: u64 = 8;
 /// A sole member has only its own clock, which may be slow, to tell how long the store has been full.
 const SOLE_RETENTIONS: u64 = 5;
 
-/// The uploads of a member that the store has refused, since it last changed, failed, or served it an object.
+/// The uploads of a member that the store has refused while it had expired objects, since it last changed, failed,
+/// or served that member an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusals {
     since: Nanos,
@@ -54,6 +55,9 @@ impl Archived {
     }
 
     fn refused(&mut self, now: Nanos, objects: &Store, machine: MachineId) -> Result<(), Finding> {
+        if self.expired_before(now, objects).is_none() {
+            return Ok(());
+        }
         let process = self.processes.entry(machine).or_default();
         let refusals = process.refusals.get_or_insert(Refusals { since: now, count: 0 });
         refusals.count += 1;
@@ -70,7 +74,7 @@ impl Archived {
         let may_be_unusable = self.has_had_keys || !self.damaged.is_empty() || self.lossless.len() > objects.len();
         if history_of(name).is_some_and(|history| self.is_cloned(history.trunk())) {
             self.excuses.count(Excuse::ArchiveOfClone);
-        } else if !self.plan.are_clocks_right(since, now) || tried_base >= index && may_be_unusable {
+        } else if self.plan.has_slow_clock(since, now) || tried_base >= index && may_be_unusable {
             self.excuses.count(Excuse::ArchiveCannotExpire);
         } else {
             return Err(finding!("the store has refused {count} uploads of {machine}, which has deleted nothing")

@@ -66,6 +66,15 @@ fn state_of<'a>(host: &'a Host, node: &Node, view: &'a StoreView, now: Nanos, un
     MemberState { now: host.clock.local(now), unix_ms, view, status, is_memory_scarce: node.is_memory_scarce() }
 }
 
+/// All requests may, except for uploads and the listings of recent segments that precede them.
+fn may_lead_to_deletion(request: &Request) -> bool {
+    match request {
+        Request::Put { .. } => false,
+        Request::List { after, .. } => !after.contains("/log/0"),
+        _ => true,
+    }
+}
+
 impl World<'_> {
     fn archive_plan(&self) -> ArchivePlan {
         self.run.plan.archive.expect("the run has an archive")
@@ -181,8 +190,10 @@ impl World<'_> {
         let fails = is_down || has_faults && permille(draw, plan.failure_permille);
         let mut latency_ns = 1 + below(nth(draw, 0), plan.latency_ns);
         let lag_ns = nanos(plan.config.lag_max);
-        if fails {
+        if fails && may_lead_to_deletion(&request) {
             self.show_archive(ArchiveChange::Failed(machine));
+        }
+        if fails {
             let error_ns = 1 + below(nth(draw, 1), lag_ns / 2);
             self.run.after(error_ns, Event::Archiver { machine, boot, step: ArchiveStep::Reply(None) });
             match below(nth(draw, 2), 3) {
