@@ -202,7 +202,8 @@ impl Archiver {
         let Some(upload) = &mut self.upkeep.upload else { return };
         let pinned = *upload.pinned.get_or_insert(Pinned::new(view, memory));
         if !pinned.may_keep(pinned.bytes(view), memory) {
-            self.upkeep.upload = None;
+            let parts = self.upkeep.upload.take().map(BaseUpload::abandon);
+            self.upkeep.abandoned_parts.extend(parts.unwrap_or_default());
             self.events.push(Event::BaseAbandoned);
         }
     }
