@@ -2,6 +2,7 @@
 
 use crate::incarnation;
 use crate::types::{ClusterId, NodeId};
+use crate::voters::quorum;
 
 /// The flags that bear on the start.
 #[derive(Clone, Debug, Default)]
@@ -160,6 +161,15 @@ impl Report {
     pub fn is_apart_from(&self, other: &Report) -> bool {
         let are_known = self.incarnation != 0 && other.incarnation != 0;
         self.cluster != other.cluster || are_known && self.incarnation != other.incarnation
+    }
+
+    /// Returns whether a quorum of this cluster's voters is not listed by `other`. It is then no accident of members
+    /// that have lost their data, but a cluster of its own, which has reused an address. Names prove nothing.
+    pub fn has_quorum_beyond(&self, other: &Report) -> bool {
+        let voters = || self.members.iter().filter(|member| !member.is_learner);
+        let is_listed =
+            |voter: &Listed| other.members.iter().any(|it| it.id == voter.id || it.peer_urls == voter.peer_urls);
+        voters().filter(|voter| !is_listed(voter)).count() >= quorum(voters().count())
     }
 
     /// Returns the entry of a member.

@@ -22,7 +22,7 @@ pub fn meet(own: &Report, other: &Report) -> Option<Meeting> {
         return None;
     }
     let is_at_bootstrap = !own.has_history() && own.applied == own.members.len() as u64;
-    match is_claimed(own, other) {
+    match is_claimed(own, other) && !own.has_quorum_beyond(other) {
         true if is_at_bootstrap => Some(Meeting::Bootstrapped),
         true if incarnation::is_from_flags(own.incarnation) => Some(Meeting::Displaced),
         // A cluster that was restored or forced is meant to differ from its former members, unless they take writes.

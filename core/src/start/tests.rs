@@ -294,6 +294,29 @@ fn only_a_quorum_that_its_cluster_never_bound_stops_a_member() {
 }
 
 #[test]
+fn a_member_is_not_stopped_while_a_quorum_of_its_voters_is_unknown_to_the_other_cluster() {
+    let meeting = |ids: &[u64], learner: u64, has_started: bool| {
+        // The token differs, and with it all IDs. The names are the same.
+        let member = |(place, id): (usize, &u64)| Listed {
+            id: NodeId(10 + id),
+            name: format!("m{}", place + 1),
+            is_learner: *id == learner,
+            directory: if has_started { 200 + id } else { 0 },
+            ..listed(*id, has_started)
+        };
+        let members = ids.iter().enumerate().map(member).collect();
+        let state = if has_started { started() } else { genesis(OTHER) };
+        meet(&Report { cluster: OTHER, from: NodeId(11), members, ..state }, &started())
+    };
+    assert_eq!(meeting(&[1, 4, 5], 0, true), Some(Meeting::TwoHistories));
+    assert_eq!(meeting(&[1, 4, 5], 0, false), Some(Meeting::TwoHistories));
+    assert_eq!(meeting(&[1, 2, 4], 0, false), Some(Meeting::Bootstrapped));
+    for (ids, learner) in [(&[1][..], 0), (&[1, 4], 0), (&[1, 4, 5], 5)] {
+        assert_eq!(meeting(ids, learner, true), Some(Meeting::Displaced), "{ids:?}");
+    }
+}
+
+#[test]
 fn of_two_clusters_behind_one_service_at_most_one_is_ready() {
     let restored = recovered(OTHER, Report { members: vec![listed(2, true)], ..started() });
     assert!(yields_service(&restored, &started()) && !yields_service(&started(), &restored));

@@ -61,15 +61,7 @@ impl MemberList {
     pub fn report(&self) -> Report {
         let header = self.list.header.unwrap_or_default();
         let status = self.status.clone().unwrap_or_default();
-        let listed = |member: &pb::Member| Listed {
-            id: NodeId(member.id),
-            name: member.name.clone(),
-            peer_urls: peer_urls(member).iter().map(Url::to_string).collect(),
-            resolves_to_own: false,
-            has_started: !member.client_ur_ls.is_empty(),
-            is_learner: member.is_learner,
-            directory: status.directories.get(&member.id).copied().unwrap_or(0),
-        };
+        let directory_of = |member: &pb::Member| status.directories.get(&member.id).copied().unwrap_or(0);
         Report {
             cluster: ClusterId(header.cluster_id),
             incarnation: status.incarnation,
@@ -78,8 +70,21 @@ impl MemberList {
             leader: NodeId(status.leader),
             applied: status.applied,
             has_writes: header.revision > 1 || status.has_users_or_leases,
-            members: self.list.members.iter().map(listed).collect(),
+            members: self.list.members.iter().map(|member| listed(member, directory_of(member))).collect(),
         }
+    }
+}
+
+/// Converts a member that is bound to `directory`, or to none if that is 0.
+pub(super) fn listed(member: &pb::Member, directory: u64) -> Listed {
+    Listed {
+        id: NodeId(member.id),
+        name: member.name.clone(),
+        peer_urls: peer_urls(member).iter().map(Url::to_string).collect(),
+        resolves_to_own: false,
+        has_started: !member.client_ur_ls.is_empty(),
+        is_learner: member.is_learner,
+        directory,
     }
 }
 

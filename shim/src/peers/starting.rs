@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use detcd_core::start::Directory;
+use detcd_core::start::{Directory, Report};
 use detcd_core::state_machine::StateMachine;
 use detcd_core::types::{ClusterId, NodeId};
 use detcd_core::{Instant, StoreView};
 
-use super::member_list::{MemberList, peer_urls};
+use super::member_list::{MemberList, listed, peer_urls};
 use super::wire::{HandshakeStatus, Welcome};
 use crate::config::Config;
 use crate::os::urls::Url;
@@ -115,7 +115,12 @@ impl Starting {
         let is_leftover = |genesis: &StoreView| {
             genesis.members().count() == 1 && genesis.cluster_id() != report.cluster && report.leader == NodeId(0)
         };
-        let is_heeded = is_listed && report.has_history() && !state.genesis.as_ref().is_some_and(is_leftover);
+        let has_reused_host = |genesis: &StoreView| {
+            let members = genesis.members().map(|member| listed(member, 0)).collect();
+            genesis.cluster_id() != report.cluster && Report { members, ..Report::default() }.has_quorum_beyond(&report)
+        };
+        let is_unrelated = state.genesis.as_ref().is_some_and(|it| is_leftover(it) || has_reused_host(it));
+        let is_heeded = is_listed && report.has_history() && !is_unrelated;
         state.is_dialled = false;
         for url in sent.list.members.iter().filter(|member| member.id == report.from.0).flat_map(peer_urls) {
             if is_heeded && state.witnesses.len() < WITNESSES_MAX {

@@ -6,7 +6,7 @@ use detcd_tests::cluster::{Cluster, ClusterOptions};
 use detcd_tests::http1::Request;
 use detcd_tests::launch;
 
-use crate::members::{WITHIN, add_flags, block_on, empty, members, operator, urls, wait_for, write_everywhere};
+use crate::members::{WITHIN, add_flags, block_on, empty, members, operator, put, urls, wait_for, write_everywhere};
 use crate::monitoring::metric;
 
 fn three() -> Cluster {
@@ -123,6 +123,30 @@ fn one_stale_member_raises_the_metric_and_only_its_quorum_stops_a_new_cluster() 
     add_flags(&mut cluster, 0, &["--force-new-cluster"]);
     cluster.restart(0).expect("it keeps its cluster");
     write_everywhere(&cluster, &[0], "kept");
+}
+
+#[test]
+fn a_cluster_that_reuses_a_host_is_founded_and_keeps_it_beside_the_former_members() {
+    let mut cluster = members(3);
+    write_everywhere(&cluster, &[0, 1, 2], "former");
+    cluster.kill(0);
+    empty(&cluster, 0);
+    let new = [0, cluster.prepare_joining(&[0]), cluster.prepare_joining(&[0])];
+    let list = new.map(|place| format!("m{}={}", place + 1, cluster.members()[place].peer_url())).join(",");
+    for place in new {
+        let flags = ["--initial-cluster", &list, "--initial-cluster-token", "new", "--initial-cluster-state", "new"];
+        add_flags(&mut cluster, place, &flags);
+    }
+    wait_for("the others to have a leader", || block_on(put(&urls(&cluster, &[1])[0], "former")).is_ok());
+    cluster.launch(0).expect("it starts");
+    wait_for_log(&cluster, 1, "the peer has no data yet");
+    cluster.start_all().expect("they found a cluster");
+    write_everywhere(&cluster, &new, "new");
+    cluster.kill(0);
+    cluster.restart(0).expect("it resumes");
+    wait_for("the metric", || metric(&cluster, 0, "detcd_server_has_two_histories", &[]) == 1.0);
+    write_everywhere(&cluster, &new, "newer");
+    write_everywhere(&cluster, &[1, 2], "apart");
 }
 
 #[test]
