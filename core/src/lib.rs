@@ -19,6 +19,8 @@ pub mod api;
 pub mod archive;
 #[doc(hidden)]
 pub mod backup;
+#[doc(hidden)]
+pub mod clones;
 pub mod config;
 mod consensus;
 mod contract;

@@ -155,6 +155,13 @@ impl Node {
         }
     }
 
+    /// Returns what this process tells its peers of itself, once it runs and has a cluster incarnation ID.
+    #[doc(hidden)]
+    pub fn presence(&self) -> Option<crate::clones::Presence> {
+        let Lifecycle::Serving(member) = &self.lifecycle else { return None };
+        member.presence()
+    }
+
     /// Returns the index before the first entry of the in-memory log, and the size of its entries' data in bytes. A
     /// follower that needs earlier entries gets a snapshot. Both are 0 unless the node is running.
     pub fn log_in_memory(&self) -> (LogIndex, u64) {

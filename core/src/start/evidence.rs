@@ -57,6 +57,8 @@ pub enum Directory {
     Displaced,
     /// Data whose history conflicts with that of a quorum. It may have writes that the cluster lacks.
     Diverged,
+    /// Data whose process has exited for another one with the same IDs ([`crate::clones`]).
+    Cloned,
 }
 
 /// The IDs that can be read from data that may have to be moved aside.

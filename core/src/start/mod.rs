@@ -54,6 +54,8 @@ impl From<Rule> for Decision {
 pub fn decide(evidence: &Evidence<'_>) -> Decision {
     let Evidence { flags, directory, answers, .. } = *evidence;
     match directory {
+        // Not even `--auto-replace` applies, because that would take the member's place after all.
+        Directory::Cloned if !flags.forces => Rule::Cloned.into(),
         Directory::Unpaired(_) if flags.forces || !flags.replaces_itself => Rule::Unpaired.into(),
         Directory::Unpaired(remains) => evidence.in_place_of(*remains, Rule::Unpaired),
         Directory::Displaced if !flags.forces => Rule::Displaced.into(),
@@ -67,6 +69,7 @@ pub fn decide(evidence: &Evidence<'_>) -> Decision {
         }
         Directory::RolledBack(_) if !flags.forces => Rule::RolledBack.into(),
         Directory::Data
+        | Directory::Cloned
         | Directory::Displaced
         | Directory::Diverged
         | Directory::Unusable(_)

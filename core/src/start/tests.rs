@@ -99,7 +99,7 @@ fn directories() -> Vec<Directory> {
     let mut all = vec![Directory::Empty, Directory::Lost, Directory::WithoutWal, Directory::Data, Directory::Displaced];
     all.extend(saved.map(|(report, from)| Directory::Joining(Report { from, ..leaderless(report) })));
     all.extend(remains.into_iter().flat_map(|it| [Directory::Unusable(it), Directory::Unpaired(it)]));
-    all.extend([Directory::RolledBack(own), Directory::Diverged]);
+    all.extend([Directory::RolledBack(own), Directory::Diverged, Directory::Cloned]);
     all
 }
 
@@ -129,7 +129,7 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
         && flags.pods.as_ref().is_none_or(|pods| pods.contains(&OWN) && pods.iter().all(agrees))
         && if flags.requires_all { agreeing == flags.founders } else { 2 * agreeing > flags.founders };
     let may_give_up = match directory {
-        Directory::Data | Directory::Displaced | Directory::Diverged => false,
+        Directory::Data | Directory::Displaced | Directory::Diverged | Directory::Cloned => false,
         Directory::Unusable(remains) | Directory::Unpaired(remains) | Directory::RolledBack(remains) => {
             (flags.replaces_itself && !flags.forces)
                 && remains.directory != Some(103)
@@ -155,9 +155,9 @@ fn broken(evidence: &Evidence<'_>, votes: &[Vote], decision: Decision) -> Option
             action != Action::Resume || !matches!(directory, Directory::Empty | Directory::Lost),
         ),
         (
-            "rolled-back or diverged data resumes only by force",
+            "rolled-back, diverged or cloned data resumes only by force",
             action != Action::Resume
-                || !matches!(directory, Directory::RolledBack(_) | Directory::Diverged)
+                || !matches!(directory, Directory::RolledBack(_) | Directory::Diverged | Directory::Cloned)
                 || flags.forces,
         ),
         ("it joins under an unused ID", action != Action::Join || own.is_some_and(|own| !own.has_started)),

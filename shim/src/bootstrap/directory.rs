@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use detcd_core::clones::Twin;
 use detcd_core::start::{Directory, Remains, Report};
 use detcd_core::types::NodeId;
 use detcd_core::wal::{MARKS_FILE, WAL_DIR, directory_ids, recorded_incarnation_id, recorded_last_index};
@@ -38,6 +39,7 @@ pub(super) fn inspect(config: &Config) -> Result<(Directory, Option<Joining>), S
         loaded => (loaded.as_ref().ok().cloned().flatten(), matches!(loaded, Err(JoinError::Damaged(_)))),
     };
     let directory = match &saved {
+        _ if Marker::Cloned.is_set(dir) && (has_wal || has_state) => Directory::Cloned,
         _ if Marker::Displaced.is_set(dir) => Directory::Displaced,
         _ if Marker::Diverged.is_set(dir) && (has_wal || has_state) => Directory::Diverged,
         _ if Marker::Replacing.is_set(dir) => Directory::Lost,
@@ -104,6 +106,14 @@ pub(crate) fn record_halt(config: &Config, reason: &HaltReason, view: &StoreView
     record(config, marker);
 }
 
+/// Marks the directory of a process that exits for the `twin` which `witness` has reported. Returns its last words.
+pub(crate) fn record_twin(config: &Config, witness: NodeId, twin: &Twin) -> String {
+    let reason = if twin.is_listed { "it is at the listed peer URL" } else { "it has entries that this one lacks" };
+    tracing::error!("remote-peer-id" = %witness, reason, "a peer hears another process as this member; exiting");
+    record(config, Marker::Cloned);
+    JoinError::Cloned(config.data_dir.clone()).to_string()
+}
+
 pub(super) fn record(config: &Config, marker: Marker) {
     if let Err(error) = marker.set(&config.data_dir, true) {
         tracing::warn!(%error, "failed to record why the member stopped");
@@ -138,7 +148,7 @@ pub(super) fn is_replacement_pending(data_dir: &Path) -> bool {
 
 /// Removes the markers, once the member has joined, has been forced, or continues with its data.
 pub(super) fn clear_markers(data_dir: &Path) -> Result<(), DataDirError> {
-    [Marker::Displaced, Marker::Diverged, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
+    [Marker::Cloned, Marker::Displaced, Marker::Diverged, Marker::Unusable, Marker::RolledBack, Marker::Replacing]
         .into_iter()
         .try_for_each(|it| it.set(data_dir, false))
 }

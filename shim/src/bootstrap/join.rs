@@ -58,6 +58,14 @@ pub enum JoinError {
         .0.display()
     )]
     Displaced(PathBuf),
+    /// The member has exited for another process with the same IDs. The value is its data directory.
+    #[error(
+        "another process runs as this member, because its data directory was cloned; this copy must not vote. To run \
+        the member here, stop that process, and replace {dir} by its directory. To use this data in a separate \
+        cluster, run `detcd restore {dir} --data-dir NEW`",
+        dir = .0.display()
+    )]
+    Cloned(PathBuf),
     /// The member has lost data that it had acknowledged. The value is its data directory.
     #[error(
         "this member lost data that it had acknowledged, so it must not vote. Start it with --auto-replace, or remove \

@@ -231,6 +231,7 @@ impl Start {
             (Rule::OtherName, _) => JoinError::OtherName(member),
             (Rule::OldVersion, _) => JoinError::CannotReplace("has cluster version 6 or later"),
             (Rule::Displaced, _) => JoinError::Displaced(Marker::Displaced.path(&config.data_dir)),
+            (Rule::Cloned, _) => JoinError::Cloned(config.data_dir.clone()),
             (Rule::RolledBack, _) => JoinError::RolledBack(config.data_dir.clone()),
             (Rule::Diverged, _) => JoinError::Diverged(config.data_dir.clone()),
             (rule, _) => unreachable!("{rule:?} does not refuse"),

@@ -22,6 +22,8 @@ pub(crate) enum Marker {
     Forced,
     /// The member bootstrapped a cluster of its own, although its ID belongs to another one.
     Displaced,
+    /// Another process runs as this member, on a copy of this directory or on its original.
+    Cloned,
     /// The member's data is lost or of no use, and `--auto-replace` may move it aside.
     Unusable,
     /// Beside that one: the data lacks writes that the member has acknowledged.
@@ -40,6 +42,7 @@ impl Marker {
         data_dir.join(match self {
             Marker::Forced => "member/forced",
             Marker::Displaced => "member/displaced",
+            Marker::Cloned => "member/cloned",
             Marker::Unusable => "member/unusable",
             Marker::RolledBack => "member/rolled-back",
             Marker::Diverged => "member/diverged",

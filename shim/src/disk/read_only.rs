@@ -66,6 +66,9 @@ impl ReadOnlyDir {
     /// Returns what the member has found out about its data, if that keeps it from starting.
     pub(crate) fn marked_as(&self) -> Option<&'static str> {
         let is_set = |marker: Marker| marker.is_set(&self.path);
+        if is_set(Marker::Cloned) {
+            return Some("another process ran on a copy of it, so its member starts only by force");
+        }
         if is_set(Marker::Diverged) {
             return Some("its history differs from that of a quorum, so its member starts only by force");
         }

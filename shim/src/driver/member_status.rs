@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
+use detcd_core::clones::Presence;
 use detcd_core::config::RELEASE;
 use detcd_core::types::NodeId;
 use detcd_core::{MemoryUse, PeerRejection, Role, StoreView};
@@ -37,6 +38,8 @@ pub struct MemberStatus {
     pub has_users_or_leases: bool,
     /// The ID of each member's bound directory, or 0.
     pub directories: BTreeMap<u64, u64>,
+    /// Which process answers for the member.
+    pub presence: Option<Presence>,
 }
 
 /// A member's memory. The NOMEMORY alarm compares the sum of the used and the reserved bytes with the limit.
@@ -107,6 +110,7 @@ impl MemberStatus {
             incarnation: view.founding(),
             has_users_or_leases: view.auth().revision() > 1 || view.leases().next().is_some(),
             directories: view.members().map(|it| (it.id, view.directory_of(NodeId(it.id)))).collect(),
+            presence: published.presence(),
             rejected_peer: status.unheard.map(|(peer, why)| RejectedPeer {
                 id: peer.0,
                 reason: why.to_string(),

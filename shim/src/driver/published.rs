@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 
+use detcd_core::clones::{Presence, Twin};
+use detcd_core::types::NodeId;
 use detcd_core::{MemoryUse, Node, NodeStatus, StoreView};
 use tokio::sync::watch;
 
@@ -19,6 +21,9 @@ pub struct Published {
     auth_enabled: CachePadded<AtomicBool>,
     watchers: AtomicUsize,
     is_hash_urgent: AtomicBool,
+    presence: Mutex<Option<Presence>>,
+    /// The other process of this member for which this one must exit, and the peer that has reported it.
+    yields_to: watch::Sender<Option<(NodeId, Twin)>>,
     /// The totals of the console's statistics, if it is enabled.
     pub(crate) usage: Mutex<Option<Usage>>,
     /// The last measurement of the memory.
@@ -49,6 +54,8 @@ impl Published {
             auth_enabled,
             watchers: AtomicUsize::new(0),
             is_hash_urgent: AtomicBool::new(false),
+            presence: Mutex::default(),
+            yields_to: watch::Sender::default(),
             usage: Mutex::default(),
             memory: Mutex::default(),
             slowed: Slowed::default(),
@@ -87,6 +94,28 @@ impl Published {
         self.publish_view(node.view());
         self.watchers.store(node.watcher_count(), Ordering::Relaxed);
         self.is_hash_urgent.store(node.is_hash_urgent(), Ordering::Relaxed);
+        self.publish_presence(node.presence());
+    }
+
+    pub(crate) fn publish_presence(&self, presence: Option<Presence>) {
+        *self.presence.lock().unwrap_or_else(PoisonError::into_inner) = presence;
+    }
+
+    /// See [`Node::presence`].
+    pub(crate) fn presence(&self) -> Option<Presence> {
+        *self.presence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes this process exit for the `twin` that `witness` has reported.
+    pub(crate) fn yield_to(&self, witness: NodeId, twin: Twin) {
+        self.yields_to.send_replace(Some((witness, twin)));
+    }
+
+    /// Waits for a call of [`Published::yield_to`], and returns its arguments.
+    pub(crate) async fn yielded(&self) -> (NodeId, Twin) {
+        let mut changes = self.yields_to.subscribe();
+        let found = changes.wait_for(Option::is_some).await;
+        found.ok().and_then(|yields_to| *yields_to).expect("the sender is alive")
     }
 
     /// Returns whether auth is enabled. Every request checks this, so it does not take the view's lock.

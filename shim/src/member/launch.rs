@@ -14,7 +14,7 @@ use super::jobs::Jobs;
 use super::real_backend::{self, RealBackend};
 use super::turns::Turns;
 use crate::archive::Feed;
-use crate::bootstrap::directory::record_halt;
+use crate::bootstrap::directory::{record_halt, record_twin};
 use crate::bootstrap::error::StartError;
 use crate::bootstrap::start::Start;
 use crate::disk::database_copy::Copier;
@@ -137,6 +137,7 @@ impl Launch {
                     record_halt(&start.config, &reason, &published.view());
                     End::Halted(reason)
                 }
+                (witness, twin) = published.yielded() => End::Failed(record_twin(&start.config, witness, &twin)),
                 () = start.join_outdated(&published) => {
                     End::Failed(format!("{OUTDATED_JOIN}; {}", Impasse::OutdatedJoin.advice()))
                 }

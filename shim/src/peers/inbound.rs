@@ -17,6 +17,7 @@ use super::member_list::MemberList;
 use super::receive::Receiver;
 use super::return_path::ReturnWriter;
 use super::wire::{HandshakeStatus, Hello, Welcome, read_hello, write_frame, write_welcome};
+use super::witness::{Exchange, Witness};
 use super::{Outboxes, Starting, introduction};
 use crate::driver::calls::Calls;
 use crate::driver::inbox::Inbox;
@@ -48,6 +49,7 @@ struct Other {
     /// The task of its newest connection. A new connection replaces the old one, which the peer has abandoned.
     connection: Mutex<Option<Task>>,
     receiver: Receiver,
+    witness: Arc<Witness>,
 }
 
 /// The receiving side of the peer transport.
@@ -147,6 +149,9 @@ impl Inbound {
         let cluster = view.cluster_id();
         let verdict = verdict(&view, local, hello, &self.outboxes);
         let welcome = Welcome { verdict, cluster, local };
+        let is_accepted = matches!(verdict, HandshakeStatus::Taken | HandshakeStatus::Unknown);
+        let witness = is_accepted.then(|| self.witness(hello.from));
+        let exchange = witness.map(|witness| witness.exchange(witness.open(), None));
         if verdict == HandshakeStatus::Removed {
             send_removal_notice(&mut stream, welcome, &view, hello.from).await?;
         } else {
@@ -180,7 +185,9 @@ impl Inbound {
         }
         let other = self.other(hello.from);
         let name = view.members().find(|member| member.id == hello.from.0).map(|member| member.name.clone());
-        let task = self.host.spawn(self.connection(stream, buffer, local, hello.from, name.unwrap_or_default()));
+        let exchange = exchange.expect("the connection is accepted");
+        let connection = self.connection(stream, buffer, local, hello.from, name.unwrap_or_default(), exchange);
+        let task = self.host.spawn(connection);
         *other.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         Ok(())
     }
@@ -239,25 +246,29 @@ impl Inbound {
         local: NodeId,
         peer: NodeId,
         name: String,
+        exchange: Arc<Exchange>,
     ) -> impl Future<Output = ()> + use<> {
-        let (host, receiver) = (self.host.clone(), self.other(peer).receiver.clone());
-        let (outboxes, inbox) = (self.outboxes.clone(), Arc::clone(&self.inbox));
+        let host = self.host.clone();
+        let receiver = self.other(peer).receiver.with_exchange(Some(Arc::clone(&exchange)));
+        let outboxes = self.outboxes.clone();
+        let inbox = Arc::clone(&self.inbox);
         async move {
             tracing::info!(
                 "local-member-id" = %local, "remote-peer-id" = %peer, "remote-peer-name" = name,
                 direction = "incoming", "established TCP streaming connection with remote peer"
             );
-            let ((reading, writing), heartbeat) = (tokio::io::split(stream), Notify::new());
+            let (reading, writing) = tokio::io::split(stream);
+            let heartbeat = Notify::new();
             let write = async {
                 heartbeat.notified().await;
-                ReturnWriter::new(local, peer, outboxes.clone(), inbox).run(&host, writing).await
+                ReturnWriter::new(local, peer, outboxes.clone(), inbox).run(&host, writing, &exchange).await
             };
             let error = tokio::select! {
-                           biased;
-                           // Outside of the task's budget, so that a busy writer cannot starve the reader.
-            error = tokio::task::unconstrained(write) => error,
-                           error = receiver.run(reading, buffer, || heartbeat.notify_one()) => error,
-                       };
+                biased;
+                // Outside of the task's budget, so that a busy writer cannot starve the reader.
+                error = tokio::task::unconstrained(write) => error,
+                error = receiver.run(reading, buffer, || heartbeat.notify_one()) => error,
+            };
             tracing::warn!(
                 "local-member-id" = %local, "remote-peer-id" = %peer,
                 "remote-peer-name" = outboxes.get(peer).map_or(name, |outbox| outbox.name()),
@@ -266,10 +277,16 @@ impl Inbound {
         }
     }
 
+    /// Returns what is known of the processes that run as `peer`.
+    pub(super) fn witness(&self, peer: NodeId) -> Arc<Witness> {
+        Arc::clone(&self.other(peer).witness)
+    }
+
     fn other(&self, peer: NodeId) -> Arc<Other> {
         let other = || {
             let receiver = Receiver::new(self.host.clone(), peer, Arc::clone(&self.inbox), self.outboxes.counted(peer));
-            Arc::new(Other { connection: Mutex::default(), receiver })
+            let witness = Witness::new(self.host.clone(), Arc::clone(&self.published), peer);
+            Arc::new(Other { connection: Mutex::default(), receiver, witness })
         };
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(others.entry(peer).or_insert_with(other))

@@ -138,6 +138,9 @@ impl Links {
             if let Some(own) = self.stateful_set.as_ref().and_then(|set| set.relocated(&urls)) {
                 urls = vec![own];
             }
+            if member.id != local.0 {
+                self.inbound.witness(NodeId(member.id)).set_listed(urls.clone());
+            }
             let announced = wanted.remove(&NodeId(member.id)).unwrap_or_default();
             let configured = self.configured.get(&member.name).filter(|_| member.id != local.0);
             for url in announced.iter().chain(configured.into_iter().flatten()) {
@@ -185,6 +188,7 @@ impl Links {
             log("added remote peer");
             let identity = Identity { cluster: view.cluster_id(), local, urls: local_urls.subscribe() };
             let (urls, urls_of) = watch::channel(urls);
+            outbox.witness.get_or_init(|| self.inbound.witness(peer));
             let probing = probe(self.dialer.clone(), Arc::clone(&self.published), urls_of.clone(), Arc::clone(&outbox));
             let dialling = dial(self.dialer.clone(), identity, peer, urls_of, outbox, Arc::clone(&self.inbox));
             let _tasks = [self.dialer.host.spawn(dialling), self.dialer.host.spawn(probing)];

@@ -6,7 +6,7 @@
 //!
 //! A member that was offline through membership changes may not know any current peer's address. So a dialling member
 //! that the other side cannot reach announces its URLs, and is dialled back there. A removed member learns of its
-//! removal in the handshake.
+//! removal in the handshake, and a clone learns of its original from the peers that hear both (`witness`).
 
 mod http;
 pub use self::http::request_addition;
@@ -22,6 +22,7 @@ mod return_path;
 mod round_trip;
 mod starting;
 mod wire;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +19,7 @@ use super::receive::{HEARTBEAT_INTERVAL, Receiver};
 use super::redial::Redial;
 use super::return_path::ReturnPath;
 use super::wire::{HandshakeStatus, Hello, Welcome, prefix, read_frame, read_welcome, write_hello};
+use super::witness::{Exchange, Witness};
 use super::{Identity, introduction, log_cluster_mismatch};
 use crate::driver::inbox::Inbox;
 use crate::metrics::{PeerCounters, PeerMetrics};
@@ -63,6 +64,8 @@ pub struct Outbox {
     left: Notify,
     /// Wakes the prober when the peer's URL leads to another cluster, or to a member that waits to start.
     pub(super) probe_now: Notify,
+    /// Set before the peer is dialled.
+    pub(super) witness: OnceLock<Arc<Witness>>,
 }
 
 /// The outbox for the peer that tests dial.
@@ -76,8 +79,17 @@ impl Default for Outbox {
 impl Outbox {
     /// Creates an empty queue with no connection.
     pub fn new(peer: NodeId, metrics: PeerMetrics) -> Outbox {
-        let (name, is_active, queue, left, probe_now) = Default::default();
-        Outbox { peer, counted: metrics.of(peer), metrics, name, is_active, queue, left, probe_now }
+        Outbox {
+            peer,
+            counted: metrics.of(peer),
+            metrics,
+            name: Mutex::default(),
+            is_active: Mutex::default(),
+            queue: Mutex::default(),
+            left: Notify::new(),
+            probe_now: Notify::new(),
+            witness: OnceLock::new(),
+        }
     }
 
     /// Returns the peer's name, which is empty until an added member has started.
@@ -160,11 +172,12 @@ impl Outbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets or clears the connection, and discards queued frames.
-    pub(super) fn connect(&self, stream: Option<Arc<Stream>>, tls: Option<ClientConnection>) {
+    /// Sets or clears the connection, and replaces the queued frames by the `first` one.
+    fn connect(&self, stream: Option<Arc<Stream>>, tls: Option<ClientConnection>, first: Option<Bytes>) {
         let mut queue = self.lock();
         let return_path = queue.return_path.take();
-        *queue = Queue { connected: stream.is_some(), stream, tls, return_path, ..Queue::default() };
+        let frames = Vec::from_iter(first);
+        *queue = Queue { connected: stream.is_some(), stream, tls, return_path, frames, ..Queue::default() };
     }
 
     /// Makes the queue accept frames without a connection, so that tests can inspect them.
@@ -265,11 +278,13 @@ pub async fn dial(
     let mut logged = BTreeMap::new();
     loop {
         let (url, opened) = redial.next().await;
+        let exchange = outbox.witness.get().map(|witness| witness.exchange(witness.open(), Some(&url)));
         let (error, other_cluster) = match greet(&dialer, &identity, peer, &url, opened).await {
             Ok((stream, Welcome { verdict: HandshakeStatus::Taken | HandshakeStatus::Unknown, .. })) => {
                 redial.cancel_pending();
-                let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox };
-                link.run(stream, &receiver.trusting(url.is_tls() || dialer.accepts_plain)).await;
+                let receiver = receiver.trusting(url.is_tls() || dialer.accepts_plain).with_exchange(exchange.clone());
+                let link = Link { host, local: identity.local, url: &url, outbox: &outbox, inbox: &inbox, exchange };
+                link.run(stream, &receiver).await;
                 logged.clear();
                 redial.restart();
                 continue;
@@ -339,6 +354,7 @@ struct Link<'a> {
     url: &'a Url,
     outbox: &'a Outbox,
     inbox: &'a Inbox,
+    exchange: Option<Arc<Exchange>>,
 }
 
 impl Link<'_> {
@@ -352,7 +368,7 @@ impl Link<'_> {
                 (Arc::new(stream), Some(tls))
             }
         };
-        outbox.connect(Some(Arc::clone(&stream)), tls);
+        outbox.connect(Some(Arc::clone(&stream)), tls, self.presence());
         outbox.report(local, inbox, "");
         tracing::info!(
             "local-member-id" = %local, "remote-peer-id" = %outbox.peer, "remote-peer-name" = outbox.name(), %url,
@@ -368,8 +384,12 @@ impl Link<'_> {
             "local-member-id" = %local, "remote-peer-id" = %outbox.peer, "remote-peer-name" = outbox.name(), %url,
             direction = "outgoing", %error, "lost TCP streaming connection with remote peer"
         );
-        outbox.connect(None, None);
+        outbox.connect(None, None, None);
         outbox.report(local, inbox, &error.to_string());
+    }
+
+    fn presence(&self) -> Option<Bytes> {
+        self.exchange.as_ref()?.frame()
     }
 
     /// Writes what the socket did not accept from the node's thread, until that fails.
@@ -394,10 +414,13 @@ impl Link<'_> {
 
     /// Sends link heartbeats. They also make `TCP_USER_TIMEOUT` break an idle link to an older peer that has vanished.
     async fn send_heartbeats(&self) -> std::convert::Infallible {
+        // The first presence is queued together with the connection.
+        let mut presence = None;
         loop {
             let dropped = {
                 let mut queue = self.outbox.lock();
                 if queue.frames.len() < FRAMES_MAX {
+                    queue.frames.extend(presence);
                     queue.frames.push(Bytes::new());
                 }
                 std::mem::take(&mut queue.dropped)
@@ -410,6 +433,7 @@ impl Link<'_> {
                 );
             }
             self.host.sleep(HEARTBEAT_INTERVAL).await;
+            presence = self.presence();
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
 
 use super::wire::{FRAME_BYTES_MAX, read_frame};
+use super::witness::Exchange;
 use crate::driver::inbox::{Inbox, Item};
 use crate::metrics::PeerCounters;
 use crate::os::host::Host;
@@ -39,6 +40,7 @@ pub(super) struct Receiver {
     units_free: Arc<Semaphore>,
     /// Whether frames are passed on. If not, the connection only carries heartbeats in this direction.
     is_trusted: bool,
+    exchange: Option<Arc<Exchange>>,
 }
 
 impl Receiver {
@@ -50,12 +52,18 @@ impl Receiver {
             counted,
             units_free: Arc::new(Semaphore::new(UNITS_WAITING_MAX)),
             is_trusted: true,
+            exchange: None,
         }
     }
 
     /// Returns a receiver for a connection whose frames are dropped unless it `is_trusted`.
     pub(super) fn trusting(&self, is_trusted: bool) -> Receiver {
         Receiver { is_trusted, ..self.clone() }
+    }
+
+    /// Returns a receiver for a connection whose presences go to `exchange`.
+    pub(super) fn with_exchange(&self, exchange: Option<Arc<Exchange>>) -> Receiver {
+        Receiver { exchange, ..self.clone() }
     }
 
     /// Reads frames, no faster than the node takes them, until the connection ends. Returns why it did.
@@ -88,7 +96,16 @@ impl Receiver {
                     expects_heartbeats = true;
                     on_heartbeat();
                 }
-                Ok(Some(_)) if !self.is_trusted => self.counted.receive_failures.inc(),
+                Ok(Some(frame)) if Exchange::is_presence(&frame) => {
+                    if let Some(exchange) = &self.exchange
+                        && self.is_trusted
+                    {
+                        exchange.receive(&frame);
+                    }
+                }
+                Ok(Some(_)) if !self.is_trusted || self.exchange.as_ref().is_some_and(|it| !it.is_admitted()) => {
+                    self.counted.receive_failures.inc();
+                }
                 Ok(Some(frame)) => {
                     self.counted.received.inc_by(frame.len() as u64);
                     let units = u32::try_from(frame.len() / UNIT_BYTES + 1).expect("a frame's length is limited");

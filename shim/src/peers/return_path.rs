@@ -16,6 +16,7 @@ use super::Outboxes;
 use super::outbound::{BYTES_MAX, FRAMES_MAX};
 use super::receive::HEARTBEAT_INTERVAL;
 use super::wire::write_frame;
+use super::witness::Exchange;
 use crate::driver::inbox::Inbox;
 use crate::os::host::Host;
 
@@ -58,14 +59,22 @@ impl ReturnWriter {
         ReturnWriter { local, peer, outboxes, inbox, path, queued }
     }
 
-    /// Writes link heartbeats and the queued frames until that fails.
-    pub(super) async fn run(mut self, host: &Host, mut stream: impl AsyncWrite + Unpin) -> io::Error {
+    /// Writes presences, link heartbeats and the queued frames until that fails.
+    pub(super) async fn run(
+        mut self,
+        host: &Host,
+        mut stream: impl AsyncWrite + Unpin,
+        exchange: &Exchange,
+    ) -> io::Error {
         loop {
-            if let Err(error) = write_frame(&mut stream, &[]).await {
-                return error;
+            for frame in exchange.frame().into_iter().chain([Bytes::new()]) {
+                if let Err(error) = write_frame(&mut stream, &frame).await {
+                    return error;
+                }
             }
             // Offered in each round: the peer may have no outbox yet, or its previous connection may still be open.
             if let Some(outbox) = self.outboxes.get(self.peer)
+                && exchange.is_admitted()
                 && outbox.offer(&self.path)
             {
                 outbox.report(self.local, &self.inbox, "");

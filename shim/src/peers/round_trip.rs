@@ -1,5 +1,5 @@
 //! Probes each peer for its round-trip time and its clock. Each probe uses its own connection, so it also shows whether
-//! the peer can still be dialled.
+//! the peer can still be dialled, and which process answers at its URL.
 
 use std::io;
 use std::sync::Arc;
@@ -38,17 +38,36 @@ pub struct Measured {
 
 /// Probes a peer every 4 seconds, until the future is dropped.
 pub async fn probe(dialer: Dialer, published: Arc<Published>, urls: watch::Receiver<Vec<Url>>, outbox: Arc<Outbox>) {
-    let (mut failures, mut drifts) = (0, 0);
+    let witness = outbox.witness.get().expect("a link has a witness");
+    let mut failures = 0;
+    let mut drifts = 0;
     loop {
-        let is_prompted = dialer.host.within(EVERY, outbox.probe_now.notified()).await.is_some();
+        let prompt = async {
+            tokio::select! {
+                biased;
+                () = outbox.probe_now.notified() => {}
+                () = witness.probe_now.notified() => {}
+            }
+        };
+        let is_prompted = dialer.host.within(EVERY, prompt).await.is_some();
         if !is_prompted && published.status().borrow().version < ANSWERED_SINCE {
             continue;
         }
-        let (peer, name, urls) = (outbox.peer, outbox.name(), urls.borrow().clone());
+        let peer = outbox.peer;
+        let name = outbox.name();
+        let urls = urls.borrow().clone();
+        let connection = witness.open();
         match measure_as(&dialer, &urls, Some(&published)).await {
-            Ok(Measured { round_trip, drift, .. }) => {
+            Ok((url, Measured { round_trip, drift, status, .. })) => {
+                if let Some(MemberStatus { id, presence: Some(presence), .. }) = status
+                    && id == peer.0
+                    && (url.is_tls() || dialer.accepts_plain)
+                {
+                    witness.exchange(connection, Some(url)).record(presence);
+                }
                 outbox.counted.round_trips.observe(round_trip.as_secs_f64());
-                (failures, drifts) = (0, if drift > DRIFT_MAX { drifts + 1 } else { 0 });
+                failures = 0;
+                drifts = if drift > DRIFT_MAX { drifts + 1 } else { 0 };
                 if drifts % LOG_EVERY == 1 {
                     tracing::warn!(
                         "remote-peer-id" = %peer,
@@ -85,11 +104,11 @@ pub async fn probe_other_cluster(dialer: Dialer, published: Arc<Published>) {
 
 /// Probes the URLs in turn until one answers.
 pub async fn measure(dialer: &Dialer, urls: &[Url]) -> io::Result<Measured> {
-    measure_as(dialer, urls, None).await
+    Ok(measure_as(dialer, urls, None).await?.1)
 }
 
-/// With `own`, both members learn it if they belong to different clusters.
-async fn measure_as(dialer: &Dialer, urls: &[Url], own: Option<&Published>) -> io::Result<Measured> {
+/// Also returns the URL that has answered. With `own`, both members learn it if they belong to different clusters.
+async fn measure_as<'a>(dialer: &Dialer, urls: &'a [Url], own: Option<&Published>) -> io::Result<(&'a Url, Measured)> {
     let mut failure = io::Error::other("the peer has no URL that can be dialled");
     for url in urls {
         let measured = match dialer.open(url).await {
@@ -97,7 +116,7 @@ async fn measure_as(dialer: &Dialer, urls: &[Url], own: Option<&Published>) -> i
             Err(error) => Err(error),
         };
         match measured {
-            Ok(measured) => return Ok(measured),
+            Ok(measured) => return Ok((url, measured)),
             Err(error) => failure = error,
         }
     }

@@ -1,12 +1,17 @@
 //! A member's status, both for the driver and for the Status RPC.
 
+use crate::clones::Presence;
 use crate::consensus::SoftState;
 use crate::contract::Status;
 use crate::encryption::EncryptionState;
 use crate::node::member::Member;
 use crate::node_status::{NodeStatus, Phase, Standing};
 use crate::proto::etcdserverpb as etcd;
+use crate::seed;
 use crate::types::NodeId;
+
+/// Separates the draw of the process ID from the other draws of the seed.
+const PROCESS_ID: u64 = u64::from_be_bytes(*b"process_");
 
 impl Member {
     /// Returns the member's current phase, Raft state, log positions and health.
@@ -36,6 +41,22 @@ impl Member {
             standing: self.standing(),
             diverged_peer: self.diverged_peers.first(),
         }
+    }
+
+    /// See [`crate::Node::presence`].
+    pub(crate) fn presence(&self) -> Option<Presence> {
+        let consensus = &self.log.consensus;
+        let SoftState { term, leader, .. } = consensus.soft_state();
+        let last_index = consensus.durable().0;
+        (self.ctx.speaker.founding != 0).then(|| Presence {
+            process: seed::draw(self.ctx.config.seed, &[self.ctx.boot, PROCESS_ID]),
+            incarnation: self.ctx.speaker.founding,
+            directory: self.ctx.speaker.directory,
+            // The log in memory may begin later, if apply is ahead of the disk.
+            last_term: consensus.term_of(last_index).unwrap_or(consensus.applied().term),
+            last_index,
+            leader_term: (leader != NodeId(0)).then_some(term),
+        })
     }
 
     /// A full disk counts only while the others can accept writes without it: someone must be able to delete keys.

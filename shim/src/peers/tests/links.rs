@@ -1,5 +1,7 @@
 //! Tests link heartbeats, probes, and the check of who is at a URL.
 
+use detcd_core::clones::Presence;
+
 use super::super::round_trip::measure;
 use super::super::wire::{Welcome, write_welcome};
 use super::*;
@@ -71,6 +73,30 @@ async fn frames_go_back_on_the_accepted_connection_but_not_to_an_older_peer() {
     assert!(matches!(next(&near).await, Input::Peer { from: B, frame } if frame == long));
     drop(link);
     assert!(matches!(next(&inbox).await, Input::Link { peer: A, up: false }));
+}
+
+#[tokio::test]
+async fn a_process_that_is_behind_its_twin_is_ignored_and_learns_of_it() {
+    let bench = bench().await;
+    let at = |process, index| Presence { process, incarnation: 1, last_index: LogIndex(index), ..Presence::default() };
+    bench.published.publish_presence(Some(Presence { directory: 9, ..at(9, 0) }));
+    let connect = async |presence: Presence, frame: &[u8]| {
+        let mut stream = TcpStream::connect((bench.url.host(), bench.url.port())).await.expect("connected");
+        write_hello(&mut stream, Hello { cluster: CLUSTER, from: A, to: B }).await.expect("written");
+        read_welcome(&mut stream).await.expect("a welcome");
+        let presence = format!("\0presence{}", serde_json::json!({ "sender": presence }));
+        for frame in [presence.as_bytes(), frame, &[]] {
+            write_frame(&mut stream, frame).await.expect("written");
+        }
+        let reply = read_frame(&mut stream, &mut BytesMut::new()).await.expect("a frame").expect("a presence");
+        let reply: serde_json::Value = serde_json::from_slice(&reply[9..]).expect("JSON");
+        reply["twins"][0]["presence"]["process"].as_u64()
+    };
+    for (round, twin) in [(b"first", None), (b"again", Some(1))] {
+        connect(at(1, 100), round).await;
+        assert!(matches!(next(&bench.inbox).await, Input::Peer { frame, .. } if frame == round[..]));
+        assert_eq!(connect(at(2, 99), b"vote").await, twin, "the proof is a later connection");
+    }
 }
 
 #[tokio::test]

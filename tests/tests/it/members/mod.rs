@@ -4,6 +4,7 @@
 //! `DETCD_MEMBERS_HISTORY=FILE` saves the client history for `detcd-sim check`.
 
 mod auto_join;
+mod clones;
 mod discovery;
 mod founding;
 mod joining;

@@ -74,7 +74,7 @@ const WORLDLY: [&str; 10] =
 /// The layers of core's modules, from the bottom up. A module may use only those of lower layers.
 const FLOORS: [&[&str]; 10] = [
     &["digest", "encryption", "fields", "incarnation", "proto", "seed", "time", "types", "voters"],
-    &["config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
+    &["clones", "config", "in_order", "key_range", "log", "mark", "node_status", "scaling", "start"],
     &["contract", "parts", "peer"],
     &["accounts", "input", "state_machine"],
     &["activity", "job", "memory_probe", "pinned", "watch_message"],
