@@ -8,7 +8,7 @@ use crate::subjects::{Subject, named_in};
 use crate::timeline::Timeline;
 
 /// The invariant that each checker enforces.
-const INVARIANTS: [(&str, &str); 65] = [
+const INVARIANTS: [(&str, &str); 66] = [
     ("acknowledgements", "A member acknowledges entries, votes and uses a term only after its disk has fsynced them."),
     ("admission", "A member serves no client whose certificate or token is expired, revoked or untrusted."),
     ("alarm-exit", "Every alarm ends by the documented recipe, or by itself once its cause is gone."),
@@ -32,6 +32,7 @@ const INVARIANTS: [(&str, &str); 65] = [
     ("flags", "A member's node has the settings that its flags specify."),
     ("goodput", "An overloaded cluster still completes most of its capacity, and recovers by itself."),
     ("hashes", "All members report the same hash for the same history."),
+    ("identity", "A clone takes no member's place, and a reused host stops no member."),
     ("kernel", "The simulation terminates."),
     ("leaks", "When all clients are gone, a member has no task, socket, call or watcher left for them."),
     ("latency", "Without faults, most requests take no longer than their messages and fsyncs explain."),

@@ -28,7 +28,7 @@ pub const SCENARIOS: [&str; 2] = ["swarm", "drills"];
 /// The same at the server level. Each of the later ones has checkers of its own.
 pub const SERVER_SCENARIOS: [&str; 5] =
     ["server-swarm", "operator-swarm", "operator-sequences", "overload-swarm", "server-drills"];
-const OPERATOR_CHECKERS: &[&str] = &["promised-data", "split-brain", "procedures"];
+const OPERATOR_CHECKERS: &[&str] = &["promised-data", "split-brain", "procedures", "identity"];
 const OVERLOAD_CHECKERS: &[&str] = &["fairness", "backlog", "refusals", "alarm-exit", "goodput"];
 
 /// The simulator that searches for a bug.

@@ -45,6 +45,10 @@ choices! {
         StatefulSet = "stateful-set",
         /// Roll back one disk or all, to snapshots of different moments. Replace the members that then refuse to run.
         RollBack = "roll-back",
+        /// Boot a copy of a member's disk on another machine, and forget it while the member reboots.
+        CloneMember = "clone",
+        /// Bootstrap a cluster with another token on one member's machine and two new ones, beside the other members.
+        ReuseHost = "reuse-host",
     }
 }
 

@@ -107,7 +107,13 @@ pub enum Seen {
     RolledBack { cluster: ClusterNumber, machine: MachineId, to: Nanos },
     /// A member has exited because it has lost what it had acknowledged.
     RollbackDetected { cluster: ClusterNumber, machine: MachineId },
-    /// After a rollback, all members have had the time to compare their data.
+    /// A copy of the disk of `original`, from the time `taken_at`, boots on the machine `clone`.
+    Cloned { cluster: ClusterNumber, original: MachineId, clone: MachineId, taken_at: Nanos, is_original_down: bool },
+    /// A new cluster has one machine of `former`, whose other members still run or will return.
+    HostReused { cluster: ClusterNumber, former: ClusterNumber },
+    /// A process has exited by itself.
+    Exited { cluster: ClusterNumber, machine: MachineId, error: String },
+    /// After a rollback, all members have had the time to compare their data. No clone or former member runs.
     Reunited { cluster: ClusterNumber },
     /// A member has these keys. By its `claim`, they include all that were acknowledged before `asked_at`.
     Read { cluster: ClusterNumber, machine: MachineId, keys: BTreeSet<u64>, asked_at: Nanos, claim: &'static str },

@@ -10,6 +10,7 @@
 // `readiness` forbids: 1 Readiness; 3 /health; 3 /readyz
 
 mod encounters;
+pub(crate) mod identity;
 mod leases;
 mod mistakes;
 mod names;
@@ -307,7 +308,7 @@ impl<'a> Checkers<'a> {
             mistakes.fault(now, kind, is_active);
             encounters.borrow_mut().fault(now, key.0, *fault, key.1, is_active);
         }
-        self.promises.iter_mut().filter(|_| kind != FaultKind::Delay).for_each(|it| it.disturbed_at = now);
+        self.promises.iter_mut().filter(|_| kind != FaultKind::Delay).for_each(|it| it.note_fault(now));
         self.record.number(id);
         // The author of a program has no use for a fault's number.
         let is_for_program = self.program.is_some();

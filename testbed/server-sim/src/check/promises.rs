@@ -5,8 +5,9 @@
 //!   undetected rollback excuses a loss, and once the members have met again, they agree on what was lost. A forced or
 //!   restored cluster has no lower term than clients have seen of its source.
 //! - `split-brain`: two clusters do not both take writes [`SPLIT_TIME_MAX`] after they met, unless the operator forced
-//!   or restored one. No link is ever cut, so they have met once the younger one serves and the operator has started
-//!   the members of the older one.
+//!   or restored one, or founded one beside the other on purpose. No link is ever cut, so they have met once the
+//!   younger one serves and the operator has started the members of the older one.
+//! - `identity`: see [`super::identity`].
 //! - `procedures`: a ready member passes its liveness probe.
 
 // `procedures` requires: 3 /livez; 4 Bootstrap; 4 --force-new-cluster; 7 The data directory is locked
@@ -22,7 +23,8 @@ use detcd_sim::finding;
 use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 
-use crate::event::{Origin, Seen};
+use super::identity::{Identity, Twins};
+use crate::event::{ClusterNumber, Origin, Seen};
 use crate::host::world::{MS, SECOND};
 
 const SPLIT_TIME_MAX: Nanos = 10 * SECOND;
@@ -36,6 +38,7 @@ pub struct Promises {
     /// When a fault last stopped a member, or a stopped one returned. Clusters need time to meet after that.
     pub disturbed_at: Nanos,
     failed_probes: BTreeMap<MachineId, u32>,
+    identity: Identity,
 }
 
 #[derive(Clone, Copy)]
@@ -48,6 +51,8 @@ struct Write {
 #[derive(Default)]
 struct Cluster {
     origin: Origin,
+    /// The cluster of which it has reused a host.
+    beside: Option<ClusterNumber>,
     /// The promised keys, in the order of their acknowledgements.
     keys: Vec<Write>,
     /// The keys that a rollback has lost.
@@ -66,8 +71,18 @@ struct Cluster {
 
 #[doc(hidden)]
 impl Promises {
+    /// Notes that a fault has stopped or released a member.
+    pub fn note_fault(&mut self, now: Nanos) {
+        self.disturbed_at = now;
+        if let Some(Twins { cluster, clone, taken_at, .. }) = self.identity.note_fault(now) {
+            self.clusters[cluster].rollbacks.insert(clone, taken_at..=Nanos::MAX);
+            self.clusters[cluster].reunited_at = None;
+        }
+    }
+
     pub fn observe(&mut self, now: Nanos, seen: Seen) -> Result<(), Violation> {
         let violation = |checker| move |finding: Finding| finding.safety(checker, now);
+        self.identity.observe(now, &seen).map_err(violation("identity"))?;
         match seen {
             Seen::Founded(origin) => {
                 let mut cluster = Cluster { origin, ..Cluster::default() };
@@ -81,6 +96,11 @@ impl Promises {
             }
             Seen::Returned => {
                 self.disturbed_at = now;
+                Ok(())
+            }
+            Seen::Cloned { .. } | Seen::Exited { .. } => Ok(()),
+            Seen::HostReused { cluster, former } => {
+                self.clusters[cluster].beside = Some(former);
                 Ok(())
             }
             Seen::RolledBack { cluster, machine, to } => {
@@ -130,12 +150,14 @@ impl Promises {
     }
 
     fn check_writers(&self) -> Result<(), Finding> {
-        let writers = self.clusters.iter().filter(|cluster| cluster.origin == Origin::Flags);
-        let writers: Vec<_> =
-            writers.filter_map(|it| Some((it.keys.first()?.acknowledged_at, it.last_write?))).collect();
-        for (place, (serves_since, younger)) in writers.iter().enumerate() {
+        let writers = self.clusters.iter().enumerate().filter(|(_, cluster)| cluster.origin == Origin::Flags);
+        let writers: Vec<_> = writers
+            .filter_map(|(number, it)| Some((number, it.keys.first()?.acknowledged_at, it.last_write?)))
+            .collect();
+        for (place, (number, serves_since, younger)) in writers.iter().enumerate() {
             let met_at = self.disturbed_at.max(*serves_since);
-            for (_, older) in &writers[..place] {
+            let beside = self.clusters[*number].beside;
+            for (_, _, older) in writers[..place].iter().filter(|(other, ..)| Some(*other) != beside) {
                 let split_ns = older.0.min(younger.0).saturating_sub(met_at);
                 if split_ns > SPLIT_TIME_MAX {
                     let (one, other, ms) = (older.1, younger.1, split_ns / MS);

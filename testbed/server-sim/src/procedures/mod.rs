@@ -6,6 +6,7 @@
 //! An error of a procedure is a broken promise. `check::promises` judges the data.
 
 mod calls;
+mod identity;
 mod load;
 mod members;
 mod recovery;
@@ -119,6 +120,8 @@ impl Operator {
             Procedure::Grow => may_grow,
             Procedure::AutoJoin => may_grow && !is_old,
             Procedure::Shrink => machines >= 2,
+            Procedure::CloneMember => machines > self.world.members().len().max(3) && !is_old,
+            Procedure::ReuseHost => machines >= self.world.members().len().max(3) + 2 && !is_old,
             _ => machines >= 3 && !is_old,
         }
     }
@@ -146,6 +149,8 @@ impl Operator {
             Procedure::Reinstall => self.reinstall().await,
             Procedure::StatefulSet => self.follow_stateful_set().await,
             Procedure::RollBack => self.roll_back().await,
+            Procedure::CloneMember => self.clone_member().await,
+            Procedure::ReuseHost => self.reuse_host().await,
         }
     }
 

@@ -7,7 +7,7 @@ use detcd_sim::history::Nanos;
 use detcd_sim::machine::MachineId;
 use detcd_sim::prng::below;
 
-use super::services::{DIVERGED, MARKED, ROLLED_BACK, Unit};
+use super::services::{CLONED, DIVERGED, MARKED, ROLLED_BACK, Unit};
 use super::{Kept, Operator};
 use crate::event::Seen;
 use crate::host::world::{SECOND, sleep};
@@ -72,7 +72,7 @@ impl Operator {
         if self.chance(600) { self.write_burst(members[0]).await } else { Ok(()) }
     }
 
-    async fn write_burst(&self, machine: MachineId) -> Kept {
+    pub(super) async fn write_burst(&self, machine: MachineId) -> Kept {
         let burst = async || {
             let mut session = self.connect(machine).await?;
             for _ in 0..=below(self.draw(), BURST_WRITES_MAX) {
@@ -97,6 +97,7 @@ impl Operator {
                 self.wait_for_exits(machine, text, service.count_exits(text) + 1).await?;
                 self.world.mark(match text {
                     ROLLED_BACK => "operator: a rolled-back member stayed down",
+                    CLONED => "operator: a cloned member stayed down",
                     _ => "operator: a diverged member stayed down",
                 });
                 marked.push(machine);

@@ -39,7 +39,9 @@ const FAILED_REPLACEMENTS: &[&str] = &[UNREACHABLE, BOOTSTRAPPED, "no longer lea
 pub(super) const ROLLED_BACK: &str = "lost data that it had acknowledged";
 /// The error of a member whose history conflicts with a quorum's.
 pub(super) const DIVERGED: &str = "differs from that of a quorum";
-pub(super) const MARKED: &[&str] = &[ROLLED_BACK, DIVERGED];
+/// The error of a process that has met another one of the same member.
+pub(super) const CLONED: &str = "another process runs as this member";
+pub(super) const MARKED: &[&str] = &[ROLLED_BACK, DIVERGED, CLONED];
 pub(super) const ANY_EXIT: &[&str] = &[""];
 
 /// How a member is started. A change takes effect at its next start.
@@ -50,6 +52,8 @@ pub(super) struct Unit {
     pub token: &'static str,
     /// Changes the token, but not the directory that is named after it.
     pub token_suffix: Option<u64>,
+    /// The machine whose name it has, if not its own.
+    pub named_after: Option<MachineId>,
     /// The machines in `--initial-cluster`.
     pub listed: Vec<MachineId>,
     /// Whether `--initial-cluster-state` is `existing`.
@@ -73,6 +77,7 @@ impl Unit {
             cluster: number,
             token,
             token_suffix: None,
+            named_after: None,
             listed: listed.to_vec(),
             joins: false,
             forces: false,
@@ -102,7 +107,12 @@ impl Unit {
         for token in flags.iter_mut().filter(|flag| flag.starts_with("--initial-cluster-token")) {
             token.extend(self.token_suffix.map(|number| format!("-{number}")));
         }
-        flags
+        let Some(name) = self.named_after else { return flags };
+        let rename = |flag: String| match flag == format!("--name={machine}") {
+            true => format!("--name={name}"),
+            false => flag.replace(&format!("{machine}="), &format!("{name}=")),
+        };
+        flags.into_iter().map(rename).collect()
     }
 
     fn may_exit_with(&self, exit: &str) -> bool {
@@ -173,9 +183,11 @@ impl Operator {
                 if !service.unit.borrow().may_exit_with(&exit) {
                     return world.fail(ViolationKind::Crash, "procedures", finding!("exited: {exit}").by(machine));
                 }
+                let cluster = service.unit.borrow().cluster;
                 if exit.contains(ROLLED_BACK) {
-                    self.report(Seen::RollbackDetected { cluster: service.unit.borrow().cluster, machine });
+                    self.report(Seen::RollbackDetected { cluster, machine });
                 }
+                self.report(Seen::Exited { cluster, machine, error: exit.clone() });
                 service.exits.borrow_mut().push(exit);
             }
             sleep(SECOND).await;
@@ -248,9 +260,12 @@ impl Operator {
         self.swap_volume(machine, Disk::default())
     }
 
-    /// Draws a machine on which nothing runs.
+    /// Returns the machines on which nothing runs.
+    pub(super) fn spares(&self) -> Vec<MachineId> {
+        self.world.plan.nodes.machines().filter(|machine| !self.services.borrow().contains_key(machine)).collect()
+    }
+
     pub(super) fn pick_spare(&self) -> Option<MachineId> {
-        let machines = self.world.plan.nodes.machines();
-        self.pick(&machines.filter(|machine| !self.services.borrow().contains_key(machine)).collect::<Vec<_>>())
+        self.pick(&self.spares())
     }
 }

@@ -2,6 +2,7 @@
 
 use detcd_server_sim::evidence::{Origin, Promises, Seen};
 use detcd_sim::machine::MachineId;
+use detcd_sim::scenario::Span;
 use detcd_sim::{RunOptions, Scenario, Verdict};
 
 fn scenario(rest: &str) -> Result<Scenario, String> {
@@ -43,6 +44,45 @@ fn members_with_rolled_back_disks_or_an_older_backup_keep_the_promises() {
         assert_eq!(report.verdict, Verdict::Ok, "{procedure}");
         assert!(report.marks.contains_key(mark), "{:?}", report.marks);
     }
+}
+
+#[test]
+fn a_clone_and_a_reused_host_stop_no_member() {
+    for (procedure, mark) in [("clone", "operator: a clone stayed down"), ("reuse-host", "operator: reuse-host")] {
+        let mut scenario = scenario(&format!("server.operator.procedures = ['{procedure}']")).expect("it is valid");
+        scenario.members.as_mut().expect("it has spare machines").joins = Span::fixed(2);
+        let report = detcd_server_sim::run(&scenario, 0, &RunOptions::default(), None);
+        assert_eq!(report.verdict, Verdict::Ok, "{procedure}");
+        assert!(report.marks.contains_key(mark), "{:?}", report.marks);
+    }
+}
+
+#[test]
+fn a_clone_may_stay_only_if_its_original_was_down_and_no_member_exits_for_a_reused_host() {
+    const SECOND: u64 = 1_000_000_000;
+    let [original, clone] = [0, 1].map(|place| MachineId::first(2).nth(place).expect("two machines"));
+    let cloned = |is_original_down| Seen::Cloned { cluster: 0, original, clone, taken_at: 0, is_original_down };
+    let wrote = |machine| Seen::Wrote { cluster: 0, machine, key: 1, sent_at: 30 * SECOND, term: 2 };
+    let exited = |machine| Seen::Exited { cluster: 0, machine, error: String::new() };
+    let objector = |early: Vec<Seen>, fault_at: Option<u64>, late: Vec<Seen>| {
+        let mut promises = Promises::default();
+        for seen in [Seen::Founded(Origin::Flags), Seen::Founded(Origin::Flags)].into_iter().chain(early) {
+            promises.observe(0, seen).expect("nothing has happened yet");
+        }
+        fault_at.into_iter().for_each(|seconds| promises.note_fault(seconds * SECOND));
+        late.into_iter().find_map(|seen| promises.observe(30 * SECOND, seen).err()).map(|it| it.checker)
+    };
+    let identity = Some("identity");
+    assert_eq!(objector(vec![cloned(false)], None, vec![exited(clone), wrote(original)]), None);
+    assert_eq!(objector(vec![cloned(false)], None, vec![wrote(clone)]), identity);
+    assert_eq!(objector(vec![cloned(false)], None, vec![exited(original)]), identity);
+    assert_eq!(objector(vec![cloned(false)], Some(11), vec![wrote(clone)]), identity, "they had met");
+    assert_eq!(objector(vec![cloned(false)], Some(9), vec![wrote(clone), exited(original)]), None);
+    assert_eq!(objector(vec![cloned(true), Seen::Returned], None, vec![wrote(clone), exited(original)]), None);
+    assert_eq!(objector(vec![cloned(true), Seen::Returned], None, vec![wrote(clone), wrote(original)]), identity);
+    let reused = || Seen::HostReused { cluster: 1, former: 0 };
+    assert_eq!(objector(vec![reused()], None, vec![exited(original)]), identity);
+    assert_eq!(objector(vec![reused()], None, vec![Seen::Reunited { cluster: 1 }, exited(original)]), None);
 }
 
 #[test]
