@@ -11,6 +11,8 @@
 //! leases meanwhile. Nor do AuthStatus and Login, which a client may need before it can send one. The check covers
 //! neither the lease clock nor the users.
 //!
+//! The same requests wait while the store is unloaded for a snapshot, which may take longer than a lease's TTL.
+//!
 //! MemberList also waits until this member's client URLs are published, because etcd's clients look for them in the
 //! response.
 
@@ -58,7 +60,7 @@ pub(crate) enum Need {
     Nothing,
     /// The applied state has passed the read barrier.
     PastBarrier,
-    /// The initial corruption check has passed, or is disabled.
+    /// The store is loaded, and the initial corruption check has passed or is disabled.
     CaughtUp,
     /// This member's client URLs are published.
     Listed,
@@ -84,6 +86,7 @@ pub(crate) struct DeferredQueue {
     /// Whether the initial corruption check has passed or is disabled.
     is_compared: bool,
     is_listed: bool,
+    is_unloaded: bool,
     waiting: Vec<Deferred>,
 }
 
@@ -95,18 +98,28 @@ impl DeferredQueue {
             is_past_barrier: false,
             is_compared: !compares,
             is_listed: false,
+            is_unloaded: false,
             waiting: Vec::new(),
         }
     }
 
     /// Returns the highest need that the member meets.
     fn reached(&self) -> Need {
-        match (self.is_past_barrier, self.is_compared, self.is_listed) {
+        match (self.is_past_barrier, self.has_usable_store(), self.is_listed) {
             (false, _, _) => Need::Nothing,
             (true, false, _) => Need::PastBarrier,
             (true, true, false) => Need::CaughtUp,
             (true, true, true) => Need::Listed,
         }
+    }
+
+    fn has_usable_store(&self) -> bool {
+        self.is_compared && !self.is_unloaded
+    }
+
+    /// Records whether the store is unloaded for a snapshot.
+    pub(crate) fn set_unloaded(&mut self, is_unloaded: bool) {
+        self.is_unloaded = is_unloaded;
     }
 
     /// Returns whether the initial corruption check should run now: the read barrier is passed, and the check is not.
@@ -150,7 +163,7 @@ impl DeferredQueue {
     /// member whether it is a learner.
     pub(crate) fn must_defer(&self, request: &Request, applied: LogIndex) -> bool {
         let is_write = || request.is_write() && !matches!(request, Request::Txn(txn) if validate::is_read_only(txn));
-        Need::of(request) > self.reached() && !(self.is_compared && applied > LogIndex(0) && is_write())
+        Need::of(request) > self.reached() && !(self.has_usable_store() && applied > LogIndex(0) && is_write())
     }
 
     /// Returns whether watch requests must be deferred: the member is not caught up, or earlier ones are still queued.

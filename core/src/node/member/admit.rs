@@ -19,7 +19,7 @@ use crate::node::member::Member;
 use crate::node::member::dispatch::is_auth_change;
 use crate::state_machine::footprint::{Footprint, Growth};
 use crate::time::Instant;
-use crate::types::{CallId, LogIndex};
+use crate::types::CallId;
 
 /// Why a check does not let a call pass.
 pub(super) enum Blocked {
@@ -101,9 +101,7 @@ impl Member {
 
     /// A restarted member must not serve state that is older than what it served before (`clients/deferred.rs`).
     fn check_readiness(&self, request: &Request) -> Result<(), Blocked> {
-        // A member that has dropped its store has as little as one that joins.
-        let applied = if self.store.is_unloaded() { LogIndex(0) } else { self.store.applied() };
-        wait_if(self.clients.deferred.must_defer(request, applied), Reason::Readiness)
+        wait_if(self.clients.deferred.must_defer(request, self.store.applied()), Reason::Readiness)
     }
 
     /// A learner serves only Status, serializable Range requests, and the reads by which the server itself makes a

@@ -341,6 +341,7 @@ impl Member {
                 // The snapshot may be that of a restored member.
                 self.ctx.is_from_flags = false;
                 self.clients.proposals.drop_covered_by_snapshot();
+                self.clients.deferred.set_unloaded(false);
                 self.maintenance.quota.installed(before.as_view(), self.store.state.as_view());
             }
             None => self.log.consensus.persisted(write),

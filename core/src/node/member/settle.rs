@@ -143,9 +143,7 @@ impl Member {
             if let Some(meta) = ready.snapshot.clone() {
                 self.snapshots.install_begin(&self.ctx, &mut self.log, &mut self.store, &mut ready, meta, out);
                 self.clients.proposals.set_snapshot_barrier();
-                if self.store.is_unloaded() {
-                    self.clients.deferred.restore_barrier();
-                }
+                self.clients.deferred.set_unloaded(self.store.is_unloaded());
                 return true;
             }
             self.log.write(&self.ctx, &mut ready, out);

@@ -42,12 +42,16 @@ impl Limited {
     /// Like [`Limited::new`], but that follower has restarted and needs a snapshot.
     fn with_lagging_follower(percent: u64, cluster: Cluster) -> Limited {
         let mut it = Limited::new(percent, cluster);
-        it.cluster.kill(it.small);
-        for number in 0..40 {
-            it.cluster.ask(it.leader, put("last", &number.to_string())).expect("a write");
-        }
-        it.cluster.open(it.small);
+        it.lag();
         it
+    }
+
+    fn lag(&mut self) {
+        self.cluster.kill(self.small);
+        for number in 0..40 {
+            self.write(put("last", &number.to_string()));
+        }
+        self.cluster.open(self.small);
     }
 
     /// Like [`Limited::new`], but the limit is that of a new learner.
@@ -181,6 +185,19 @@ fn a_member_serves_no_read_and_casts_no_vote_until_it_has_loaded_the_snapshot() 
     assert_eq!(value_of(cluster.answers.remove(&read).expect("it is loaded")), Some("v".repeat(VALUE_BYTES)));
     let leader = cluster.leader();
     assert_eq!(value_of(cluster.ask(leader, get("last"))), Some("39".into()));
+}
+
+#[test]
+fn a_member_renews_leases_while_it_loads_a_snapshot() {
+    let mut it = Limited::new(75, Cluster::new(3, adjust));
+    it.write(Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 60 }));
+    it.cluster.run_ms(1_000);
+    it.lag();
+    it.run_until_unloaded();
+    it.cluster.held[it.small] = true;
+    let renewed = it.cluster.ask(it.small, Request::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: 7 }));
+    assert!(matches!(renewed, Ok(Response::LeaseKeepAlive(response)) if response.ttl == 60));
+    assert!(it.cluster.node(it.small).view().is_unloaded());
 }
 
 #[test]

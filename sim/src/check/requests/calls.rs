@@ -251,7 +251,8 @@ impl Calls {
         excuses: &mut Excuses,
     ) -> Result<(), Finding> {
         let Some(error) = error else {
-            let is_ready = step.readiness() >= call.needs;
+            // The leader renews a lease, so that needs no store here.
+            let is_ready = step.readiness() >= call.needs || call.is_keep_alive && step.is_unloaded;
             return if is_ready { Ok(()) } else { Err(finding!("serves {} before it is ready", call.describe())) };
         };
         let fails = |when: &str| Err(finding!("fails {} with \"{error}\" {when}", call.describe()));
