@@ -163,7 +163,7 @@ impl SnapshotLoader {
 
     /// Returns the approximate memory that the state takes so far, like [`StoreView::memory_bytes`].
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.progress.as_ref().map_or(0, |progress| progress.store.memory_bytes()) + self.ahead_bytes as u64
+        self.progress.as_ref().map_or(0, |progress| progress.store.size().memory_bytes()) + self.ahead_bytes as u64
     }
 
     /// Returns the header, once the first chunk has been fed.
@@ -263,7 +263,7 @@ impl SnapshotLoader {
             Mode::Skip if section != ChunkKind::Auth => return Ok(()),
             Mode::Skim(skim) if section != ChunkKind::Auth => {
                 let compress_next = progress.has_forms().then_some(progress.store.mvcc.history.compress_next);
-                return skim.chunk(section, decoder, compress_next).ok_or(error);
+                return skim.chunk(section, decoder, compress_next, progress.store.mvcc.compacted()).ok_or(error);
             }
             Mode::Load | Mode::Skip | Mode::Skim(_) => {}
         }

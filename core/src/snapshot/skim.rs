@@ -7,7 +7,9 @@ use super::codec::Decoder;
 use super::records::{StoredForm, decode_record};
 use super::{ChunkKind, LEASE_BYTES};
 use crate::state_machine::record::{Contents, FLAT_BYTES, Position};
+use crate::state_machine::size::Size;
 use crate::state_machine::{StoreView, Succession};
+use crate::types::Revision;
 
 /// What a pass over a snapshot has found so far.
 #[derive(Clone, Debug)]
@@ -15,21 +17,21 @@ pub(crate) struct Skim {
     succession: Succession,
     /// Whether the member decompresses values when it loads them.
     expands: bool,
-    leases: u64,
     records: u64,
     last_record: Option<Position>,
-    stored_bytes: u64,
+    size: Size,
 }
 
 impl Skim {
     /// Begins a pass for a member that has the state `own`.
     pub(super) fn new(own: StoreView, expands: bool) -> Skim {
-        Skim { succession: Succession::after(own), expands, leases: 0, records: 0, last_record: None, stored_bytes: 0 }
+        Skim { succession: Succession::after(own), expands, records: 0, last_record: None, size: Size::default() }
     }
 
-    /// Returns the [`StoreView::stored_bytes`] that the member would have.
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        self.stored_bytes
+    /// Returns the size that the state would have on this member. Compacted records that wait for the sweep count as
+    /// keys.
+    pub(crate) fn size(&self) -> Size {
+        self.size
     }
 
     /// Returns false if the snapshot, whose header is `later`, provably has a different history than the member.
@@ -38,30 +40,36 @@ impl Skim {
     }
 
     /// Takes the body of a chunk, and returns `None` if it is invalid. `compress_next` is the header's position, if the
-    /// format has compressed values.
+    /// format has compressed values, and `compacted` its compacted revision.
     pub(super) fn chunk(
         &mut self,
         section: ChunkKind,
         mut decoder: Decoder<'_>,
         compress_next: Option<Position>,
+        compacted: Revision,
     ) -> Option<()> {
         while !decoder.is_empty() {
             match section {
                 ChunkKind::Leases => {
                     decoder.take(LEASE_BYTES)?;
-                    self.leases += 1;
+                    self.size.leases += 1;
                 }
-                ChunkKind::Records => self.record(&mut decoder, compress_next)?,
+                ChunkKind::Records => self.record(&mut decoder, compress_next, compacted)?,
                 ChunkKind::Header | ChunkKind::Auth | ChunkKind::Trailer => break,
             }
         }
-        if section == ChunkKind::Trailer && [decoder.u64()?, decoder.u64()?] != [self.leases, self.records] {
+        if section == ChunkKind::Trailer && [decoder.u64()?, decoder.u64()?] != [self.size.leases, self.records] {
             return None;
         }
         Some(())
     }
 
-    fn record(&mut self, decoder: &mut Decoder<'_>, compress_next: Option<Position>) -> Option<()> {
+    fn record(
+        &mut self,
+        decoder: &mut Decoder<'_>,
+        compress_next: Option<Position>,
+        compacted: Revision,
+    ) -> Option<()> {
         let stored = decode_record(decoder)?;
         let form = if compress_next.is_some() { StoredForm::decode(decoder)? } else { StoredForm::default() };
         let is_unexamined = compress_next.is_some_and(|next| stored.at >= next);
@@ -70,11 +78,12 @@ impl Skim {
         }
         let value_len = form.len.unwrap_or(stored.value.len());
         let kept_len = if self.expands { value_len } else { stored.value.len() };
-        self.stored_bytes += (stored.key.len() + kept_len + FLAT_BYTES) as u64;
+        self.size.stored_bytes += (stored.key.len() + kept_len + FLAT_BYTES) as u64;
         if form.is_retained {
             return Some(());
         }
         self.records += 1;
+        self.count_key(&stored, compacted);
         let base = form.base.and_then(|at| self.succession.earlier_record(at).cloned());
         let digest = || {
             let form = form.with_base(base)?;
@@ -83,6 +92,19 @@ impl Skim {
         };
         self.succession.compare(&stored, value_len, digest);
         Some(())
+    }
+
+    /// A compaction leaves one record of each key. After it, a key begins with version 1, and ends with a tombstone.
+    fn count_key(&mut self, record: &Contents<'_>, compacted: Revision) {
+        let Size { keys, key_bytes, .. } = &mut self.size;
+        let is_compacted = record.at.revision <= compacted;
+        if record.is_tombstone() && !is_compacted {
+            *keys = keys.saturating_sub(1);
+            *key_bytes = key_bytes.saturating_sub(record.key.len() as u64);
+        } else if !record.is_tombstone() && (is_compacted || record.version == 1) {
+            *keys += 1;
+            *key_bytes += record.key.len() as u64;
+        }
     }
 }
 
@@ -142,7 +164,7 @@ mod tests {
             let may_lead_to = earlier.view().may_lead_to(&later.view());
             assert!(is_fork || may_lead_to, "seed {seed}");
             assert_eq!(skim.continues_history(header.as_view()), may_lead_to, "seed {seed}");
-            assert_eq!(skim.stored_bytes(), later.view().stored_bytes(), "seed {seed}");
+            assert_eq!(skim.size(), later.view().store.size(), "seed {seed}");
             forks += usize::from(!may_lead_to);
         }
         assert!(forks > 100, "{forks}");

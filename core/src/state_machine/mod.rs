@@ -22,6 +22,7 @@ mod plain_put;
 mod put;
 pub(crate) mod range;
 pub(crate) mod record;
+pub(crate) mod size;
 mod sliced;
 mod sort;
 pub(crate) mod store;
@@ -223,7 +224,10 @@ impl StateMachine {
     /// Returns [`StoreView::deletion_bytes`], less the tombstones that a partly applied entry has made. Those already
     /// take their memory.
     pub(crate) fn deletion_bytes(&self) -> u64 {
-        self.sliced.as_ref().map_or(&self.view.store.mvcc, |sliced| &sliced.store.mvcc).deletion_bytes()
+        match &self.sliced {
+            Some(sliced) => sliced.store.size().deletion_bytes(),
+            None => self.view.deletion_bytes(),
+        }
     }
 
     /// Copies the first records at `positions` into new allocations, up to `cost` records and KiB together. Returns

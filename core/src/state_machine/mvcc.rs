@@ -478,14 +478,6 @@ impl Mvcc {
         self.index.live() as u64
     }
 
-    /// Returns the approximate memory that deleting all keys would add until the next compaction.
-    pub(crate) fn deletion_bytes(&self) -> u64 {
-        /// A tombstone without its key, its slot in the history, and its share of a copy of the index.
-        const TOMBSTONE_BYTES: u64 = 112;
-        // The allocator rounds a size up by at most a quarter.
-        self.live_key_bytes * 5 / 4 + self.live_keys() * TOMBSTONE_BYTES
-    }
-
     /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.history.len()

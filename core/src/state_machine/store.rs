@@ -10,6 +10,7 @@ use super::members::Members;
 use super::mvcc::Mvcc;
 use super::put::Put;
 use super::record::Record;
+use super::size::Size;
 use super::txn;
 use super::{Applied, Asker, LeaseChange};
 use crate::config::PROPORTIONAL_SWEEP_SINCE;
@@ -147,11 +148,14 @@ impl Store {
         Store { mvcc: self.mvcc.unloaded(), leases: self.leases.unloaded(), ..self.clone() }
     }
 
-    /// See [`super::StoreView::memory_bytes`].
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        /// A key's share of the index.
-        const KEY_BYTES: u64 = 48;
-        if self.mvcc.is_unloaded() { 0 } else { self.mvcc.history.stored_bytes() + self.mvcc.live_keys() * KEY_BYTES }
+    /// Returns how much of this state is in memory.
+    pub(crate) fn size(&self) -> Size {
+        Size {
+            stored_bytes: if self.mvcc.is_unloaded() { 0 } else { self.mvcc.history.stored_bytes() },
+            keys: self.mvcc.live_keys(),
+            key_bytes: self.mvcc.live_key_bytes(),
+            leases: self.leases.len() as u64,
+        }
     }
 
     /// Returns whether only bound directories count ([`crate::voters`]).

@@ -280,7 +280,7 @@ impl StoreView {
 
     /// Returns the approximate memory that the keys and their history take on this member, in bytes. O(1).
     pub fn memory_bytes(&self) -> u64 {
-        self.store.memory_bytes()
+        self.store.size().memory_bytes()
     }
 
     /// Returns whether the keys and leases were dropped, to free their memory for a snapshot that is being loaded.
@@ -291,7 +291,14 @@ impl StoreView {
 
     /// Returns the approximate memory that deleting all keys would add until the next compaction, in bytes. O(1).
     pub fn deletion_bytes(&self) -> u64 {
-        self.store.mvcc.deletion_bytes()
+        self.store.size().deletion_bytes()
+    }
+
+    /// Returns an upper bound on the size of a snapshot, without its header.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        /// The maximum size of a lease in a snapshot.
+        const LEASE_BYTES_MAX: u64 = 64;
+        self.stored_bytes() + self.lease_count() * LEASE_BYTES_MAX + self.auth().stored_bytes()
     }
 
     /// Returns the logical size with the history, less what compression saves on this member. It is an upper bound on

@@ -146,7 +146,7 @@ impl ChangeCheck<'_> {
 
     /// Returns whether `member` lacks too much of the log, or has stopped replicating for lack of memory.
     fn is_behind(&self, member: NodeId) -> bool {
-        if self.log.is_short_learner(self.ctx, member) {
+        if self.log.may_be_short(self.ctx, member) {
             return true;
         }
         let (matched, _) = self.log.consensus.matched(member).unwrap_or_default();

@@ -16,17 +16,34 @@ use crate::node::log::Log;
 use crate::peer::Speaker;
 use crate::state_machine::StoreView;
 use crate::time::Instant;
-use crate::types::NodeId;
+use crate::types::{LogIndex, NodeId};
 
-/// When each peer last reported that it is short of memory.
+/// The last report of each peer that has been short of memory.
 #[derive(Debug, Default)]
-pub(crate) struct ShortLearners(BTreeMap<NodeId, Instant>);
+pub(crate) struct ShortLearners(BTreeMap<NodeId, Report>);
+
+#[derive(Debug)]
+struct Report {
+    /// When it arrived, unless the peer has since begun to fetch a snapshot.
+    at: Option<Instant>,
+    /// The commit index then.
+    commit: LogIndex,
+}
 
 impl Log {
     /// Returns whether `peer` is a learner in Raft that has reported a shortage within the last election timeout.
     pub(crate) fn is_short_learner(&self, ctx: &NodeContext, peer: NodeId) -> bool {
-        self.short_learners.0.get(&peer).is_some_and(|at| ctx.now - *at <= ctx.config.election_timeout)
+        let reported_at = self.short_learners.0.get(&peer).and_then(|report| report.at);
+        reported_at.is_some_and(|at| ctx.now - at <= ctx.config.election_timeout)
             && self.consensus.applied().conf_state.learners.contains(&peer)
+    }
+
+    /// Returns whether `peer` has been short of memory, and has not shown since that it can hold the store. Neither its
+    /// silence nor another try at a snapshot shows that.
+    pub(crate) fn may_be_short(&self, ctx: &NodeContext, peer: NodeId) -> bool {
+        let (matched, _) = self.consensus.matched(peer).unwrap_or_default();
+        let is_behind = self.short_learners.0.get(&peer).is_some_and(|report| matched < report.commit);
+        is_behind || self.is_short_learner(ctx, peer)
     }
 
     /// Records that `peer` is short of memory, and can hold a store of at most `capacity_bytes`.
@@ -39,12 +56,12 @@ impl Log {
         out: &mut Outputs,
     ) {
         let learner = peer.member;
-        self.short_learners.0.insert(learner, ctx.now);
+        self.short_learners.0.insert(learner, Report { at: Some(ctx.now), commit: self.consensus.commit() });
         if !self.consensus.is_leader() || !self.is_short_learner(ctx, learner) {
             return;
         }
         let is_behind = peer.history.is_none_or(|history| history.commit < view.applied().0);
-        if is_behind && view.stored_bytes() <= capacity_bytes {
+        if is_behind && view.snapshot_bytes() <= capacity_bytes {
             if self.consensus.offer_snapshot(learner) {
                 out.mark(Mark::ShortLearnerOfferedSnapshot);
             }
@@ -54,8 +71,10 @@ impl Log {
         }
     }
 
-    /// Forgets the report of `peer`, which has begun to fetch a snapshot.
+    /// Accepts the responses of `peer` again, because it has begun to fetch a snapshot.
     pub(crate) fn end_shortage(&mut self, peer: NodeId) {
-        self.short_learners.0.remove(&peer);
+        if let Some(report) = self.short_learners.0.get_mut(&peer) {
+            report.at = None;
+        }
     }
 }

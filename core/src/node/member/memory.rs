@@ -42,7 +42,8 @@ impl Member {
     fn capacity_bytes(&self) -> Option<u64> {
         let receiving = &self.snapshots.receiving;
         let is_low = self.maintenance.memory.is_low() && self.log.consensus.is_learner() && receiving.is_idle();
-        let beside_own = is_low.then(|| receiving.headroom.capacity_beside(self.store.state.as_view().stored_bytes()));
+        let beside_own =
+            is_low.then(|| receiving.headroom.capacity_beside(self.store.state.as_view().snapshot_bytes()));
         beside_own.into_iter().chain(receiving.headroom.capacity_after_refusal()).min()
     }
 

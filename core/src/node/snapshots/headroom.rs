@@ -108,10 +108,10 @@ impl Headroom {
         self.refusal.as_ref().map(|refusal| refusal.capacity_bytes)
     }
 
-    /// Returns the stored size to which the member's store of `stored_bytes` must shrink to be below the warning level.
+    /// Returns the stored size to which the member's store of `stored_bytes` must shrink to end the shortage.
     pub(crate) fn capacity_beside(&self, stored_bytes: u64) -> u64 {
-        let warning_bytes = self.measured.share_bytes(MemoryUse::WARNING_PERCENT);
-        let scaled = u128::from(stored_bytes) * u128::from(warning_bytes) / u128::from(self.measured.used_bytes.max(1));
+        let target_bytes = self.measured.share_bytes(MemoryUse::RECOVERED_PERCENT);
+        let scaled = u128::from(stored_bytes) * u128::from(target_bytes) / u128::from(self.measured.used_bytes.max(1));
         u64::try_from(scaled).unwrap_or(u64::MAX)
     }
 }

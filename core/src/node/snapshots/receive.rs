@@ -239,16 +239,19 @@ impl Fetch {
         if !self.announced.meta.conf_state.learners.contains(&ctx.config.node_id) {
             return None;
         }
-        let stored_bytes = match &self.stage {
+        let own = own.store.size();
+        let growth_bytes = match &self.stage {
             Stage::Fetching(Arriving { loader, .. }) if loader.keeps_state() => {
                 let bytes = loader.memory_bytes();
                 return headroom.reaches(MemoryUse::ALARM_PERCENT, bytes).then_some(bytes);
             }
-            Stage::Verifying(read_back) => read_back.loader.snapshot().skim()?.stored_bytes(),
-            Stage::Fetching(_) => self.received_bytes,
+            Stage::Verifying(read_back) => {
+                read_back.loader.snapshot().skim()?.size().total_bytes().saturating_sub(own.total_bytes())
+            }
+            Stage::Fetching(_) => self.received_bytes.saturating_sub(own.total_bytes()),
             Stage::Finishing(_) | Stage::Loaded(_) => return None,
         };
-        Some(stored_bytes.saturating_sub(own.stored_bytes())).filter(|growth| headroom.excludes_growth(*growth))
+        headroom.excludes_growth(growth_bytes).then_some(growth_bytes)
     }
 
     /// Starts writing the next buffered chunks if the file is idle.

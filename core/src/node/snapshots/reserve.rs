@@ -12,7 +12,6 @@ use crate::effect::{DiskAction, HaltReason};
 use crate::input::{DiskError, DiskReply};
 use crate::node::context::NodeContext;
 use crate::node::log::Log;
-use crate::node::snapshots::checkpoint::stored_bytes;
 use crate::node::store::Store;
 use crate::snapshot::{CHECKPOINT_DIR, RESERVE_FILE};
 use crate::types::DiskOp;
@@ -23,9 +22,6 @@ const RETRY_TICKS: u64 = 10;
 
 /// The maximum size of a checkpoint's header, which lists the members.
 const HEADER_BYTES_MAX: u64 = 16 << 10;
-
-/// The maximum size of a lease in a checkpoint.
-const LEASE_BYTES_MAX: u64 = 64;
 
 /// The state of the reserve file.
 #[derive(Default)]
@@ -69,8 +65,7 @@ pub(crate) enum ReserveProgress {
 
 /// Returns an upper bound on the size of the next checkpoint. A record's stored size exceeds its size in the file.
 fn checkpoint_bytes(store: &Store) -> u64 {
-    let view = store.state.as_view();
-    stored_bytes(&store.state) + view.lease_count() * LEASE_BYTES_MAX + view.auth().stored_bytes() + HEADER_BYTES_MAX
+    store.state.as_view().snapshot_bytes() + HEADER_BYTES_MAX
 }
 
 impl Reserve {

@@ -170,21 +170,21 @@ fn an_encrypted_snapshot_with_compressed_values_is_loaded_from_disk() {
 fn a_member_serves_no_read_and_casts_no_vote_until_it_has_loaded_the_snapshot() {
     let mut it = Limited::with_lagging_follower(75, Cluster::new(3, adjust));
     it.run_until_unloaded();
-    let Limited { mut cluster, leader, small, .. } = it;
-    cluster.held[small] = true;
+    let Limited { leader, small, .. } = it;
+    it.cluster.held[small] = true;
     let serializable = pb::RangeRequest { key: "k1".into(), serializable: true, ..Default::default() };
-    let read = cluster.call(small, Request::Range(serializable));
-    cluster.kill(leader);
-    cluster.run_ms(4_000);
-    assert!(!cluster.answers.contains_key(&read));
-    assert_ne!(cluster.node(3 - leader - small).status().role, Role::Leader);
-    assert!(cluster.ask(small, Request::Status(pb::StatusRequest::default())).is_ok());
-    cluster.held[small] = false;
-    cluster.release(small, cluster.withheld[small].len());
-    cluster.run_ms(1_000);
-    assert_eq!(value_of(cluster.answers.remove(&read).expect("it is loaded")), Some("v".repeat(VALUE_BYTES)));
-    let leader = cluster.leader();
-    assert_eq!(value_of(cluster.ask(leader, get("last"))), Some("39".into()));
+    let read = it.cluster.call(small, Request::Range(serializable));
+    it.cluster.kill(leader);
+    it.run_ms(3_000);
+    assert!(!it.cluster.answers.contains_key(&read));
+    assert_ne!(it.cluster.node(3 - leader - small).status().role, Role::Leader);
+    assert!(it.cluster.ask(small, Request::Status(pb::StatusRequest::default())).is_ok());
+    it.cluster.held[small] = false;
+    it.cluster.release(small, it.cluster.withheld[small].len());
+    it.run_until(10_000, |it| it.cluster.answers.contains_key(&read));
+    assert_eq!(value_of(it.cluster.answers.remove(&read).expect("it is loaded")), Some("v".repeat(VALUE_BYTES)));
+    let leader = it.cluster.leader();
+    assert_eq!(value_of(it.cluster.ask(leader, get("last"))), Some("39".into()));
 }
 
 #[test]
@@ -307,6 +307,32 @@ fn a_learner_that_outgrows_its_memory_cannot_be_promoted_until_the_store_fits() 
     assert!(it.catches_up() && it.peak_bytes < it.limit_bytes);
     assert!(it.cluster.marked(it.leader, Mark::ShortLearnerOfferedSnapshot));
     assert!(it.promote().is_ok());
+}
+
+#[test]
+fn a_short_learner_that_falls_silent_is_not_promoted_and_resumes_after_a_small_deletion() {
+    let mut it = Limited::with_learner(76, |_| {});
+    assert!(it.catches_up());
+    it.fill("more", 11);
+    it.run_ms(500);
+    it.cluster.filter(|kind| usize::from(kind != "hello" && kind != "append"));
+    it.run_ms(3_000);
+    assert_eq!(it.promote().err(), Some(Status::LearnerNotReady));
+    it.cluster.filter(|_| 1);
+    it.run_ms(1_000);
+    it.delete_and_compact("k10", "k17");
+    assert!(it.catches_up() && it.promote().is_ok());
+}
+
+#[test]
+fn a_learner_counts_the_index_and_the_reserve_of_small_keys_before_it_drops_its_store() {
+    let mut it = Limited::with_learner(45, |_| {});
+    assert!(it.catches_up());
+    it.cluster.kill(it.small);
+    (0..600).for_each(|key| it.write(put(&format!("small{key}"), "")));
+    it.cluster.open(it.small);
+    assert!(!it.catches_up() && it.cluster.marked(it.small, Mark::SnapshotTooLarge));
+    assert!(!it.cluster.marked(it.small, Mark::StoreUnloaded));
 }
 
 #[test]

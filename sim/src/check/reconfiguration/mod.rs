@@ -360,7 +360,9 @@ impl ReconfigurationCheck {
             peer.acknowledged = peer.acknowledged.max((header.term, header.index));
             let timeout = config.as_ref().map_or(0, |config| nanos(config.election_timeout));
             let is_newest = peer.acknowledged == (header.term, header.index);
-            peer.short_at.take_if(|since| is_newest && self.clocks.at_least(at - *since) > timeout);
+            peer.short_at.take_if(|(since, commit)| {
+                is_newest && header.index >= *commit && self.clocks.at_least(at - *since) > timeout
+            });
         } else if header.kind == MessageType::MsgRequestVoteResponse && self.members[machine].version < BINDINGS_SINCE {
             let is_empty = cluster.ids.machine_of(from).is_some_and(|voter| !self.has_had_data[voter]);
             let Member { list, ballot, .. } = &mut self.members[machine];
@@ -388,7 +390,9 @@ impl ReconfigurationCheck {
                 }
             }
             IoEvent::ReceivedOther { from } => peers.entry(from).or_default().record_frame(at, is_repairing(from)),
-            IoEvent::ShortageReported { from } => peers.entry(from).or_default().short_at = Some(at),
+            IoEvent::ShortageReported { from } => {
+                peers.entry(from).or_default().short_at = Some((at, member.status.commit))
+            }
             IoEvent::LinkChanged { peer, is_up } if member.status.phase.takes_part() => {
                 peers.entry(peer).or_default().record_link(at, is_up);
             }

@@ -41,9 +41,9 @@ pub(super) struct Peer {
     pub acknowledged: (Term, LogIndex),
     /// Whether the link is up, and since when. A link without a notification counts as up.
     pub link: Option<(bool, Nanos)>,
-    /// When it last reported a shortage of memory, unless it has acknowledged entries since that report expired. A
-    /// leader ignores its acknowledgements until then.
-    pub short_at: Option<Nanos>,
+    /// When it last reported a shortage of memory, and the commit index then, unless it has acknowledged that index
+    /// since the report expired. A leader ignores its acknowledgements until then.
+    pub short_at: Option<(Nanos, LogIndex)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
