@@ -184,11 +184,13 @@ section_diagnosis() {
         target/debug/detcd-load
 }
 
-# The peak memory of each large operation, on a store that takes 75 % of the member's limit.
+# The peak memory of each large operation, on a store that takes 75 % of the member's limit, and a snapshot under a
+# real cgroup limit.
 section_peaks() {
     needs_etcd
     cargo build --locked --release --bin detcd --bin detcd-load
     python3 -B tests/procedures/peaks.py target/release/{detcd,detcd-load} target/ci/etcd/etcdctl
+    as_root python3 -B tests/procedures/rejoin.py target/release/detcd
 }
 
 # Each alert fires on the samples of a real member that has its trouble.
