@@ -103,8 +103,9 @@ fn write(dir: &DataDir, view: StoreView, term: Term, published: &Published) -> i
     let (file, mut offset) = (fs().open(&new, OpenMode::Truncate)?, 0);
     let mut pieces = std::iter::from_fn(|| backup.next_piece(PIECE_BYTES));
     let written = pieces.try_for_each(|piece| {
-        if !pinned.may_keep(pinned.bytes(&published.view()), published.memory_use()) {
-            return Err(io::Error::other("memory is low, and the copy keeps compacted values"));
+        let current = published.view();
+        if current.is_unloaded() || !pinned.may_keep(pinned.bytes(&current), published.memory_use()) {
+            return Err(io::Error::other("memory is low, and the copy keeps values that the store has dropped"));
         }
         file.write_all_at(&piece, offset)?;
         offset += piece.len() as u64;

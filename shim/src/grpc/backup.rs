@@ -12,7 +12,7 @@ use detcd_wire::grpc::Status;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use super::producer::{Produced, is_loading_beside_readers, must_release, unaffordable};
+use super::producer::{Produced, must_release, unaffordable};
 use super::{CallMetadata, Services, status};
 
 /// The maximum number of concurrent backups. Each one pins the view of the store from which it started.
@@ -103,9 +103,6 @@ impl Services {
     }
 
     async fn send_blob(&self, blobs: &Blobs, revision: Revision, blob: pb::SnapshotResponse) -> Result<(), Status> {
-        if is_loading_beside_readers(&self.calls) {
-            return Err(status::to_grpc(api::Status::Compacted));
-        }
         self.stalled_backups
             .reserve(blobs, |stalled_for| must_release(&self.calls, revision, stalled_for))
             .await?

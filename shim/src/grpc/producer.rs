@@ -44,7 +44,7 @@ pub fn must_release(calls: &Calls, revision: Revision, stalled_for: Duration) ->
 }
 
 /// Returns whether the member has dropped its store to load a snapshot, and needs the memory that readers still hold.
-pub fn is_loading_beside_readers(calls: &Calls) -> bool {
+fn is_loading_beside_readers(calls: &Calls) -> bool {
     calls.published().is_memory_scarce() && calls.view().is_unloaded()
 }
 
@@ -54,7 +54,8 @@ pub async fn unaffordable(calls: &Calls, bytes_max: u64) -> Status {
     let pinned = Pinned::new(&calls.view(), calls.published().memory_use());
     loop {
         calls.host().sleep(MEMORY_POLL_INTERVAL).await;
-        if !pinned.may_keep(pinned.bytes(&calls.view()).min(bytes_max), calls.published().memory_use()) {
+        let kept_bytes = pinned.bytes(&calls.view()).min(bytes_max);
+        if !pinned.may_keep(kept_bytes, calls.published().memory_use()) || is_loading_beside_readers(calls) {
             return to_grpc(api::Status::Compacted);
         }
     }
