@@ -77,7 +77,8 @@ impl Limited {
     }
 
     fn delete_and_compact(&mut self, key: &str, range_end: &str) {
-        let (key, range_end) = (key.to_string().into(), range_end.to_string().into());
+        let key = key.to_string().into();
+        let range_end = range_end.to_string().into();
         self.write(Request::DeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false }));
         self.write(put("last", ""));
         let revision = self.cluster.node(self.leader).view().revision();
