@@ -478,6 +478,11 @@ impl Mvcc {
         self.index.live() as u64
     }
 
+    /// Returns the total length of the keys that currently exist.
+    pub(crate) fn live_key_bytes(&self) -> u64 {
+        self.live_key_bytes
+    }
+
     /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.history.len()
