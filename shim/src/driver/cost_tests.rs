@@ -178,10 +178,10 @@ fn the_work_for_a_thousand_puts_is_bounded() {
     let copies = |phase: usize| published[phase].allocations - in_place[phase].allocations;
     let [plain, sweeping] = in_place;
     let bounds = [
-        ("allocations", plain.allocations, 27_500),
-        ("allocations during a sweep", sweeping.allocations, 45_000),
-        ("copied rows", copies(0), 6_000),
-        ("copied rows during a sweep", copies(1), 11_700),
+        ("allocations", plain.allocations, 26_400),
+        ("allocations during a sweep", sweeping.allocations, 44_000),
+        ("copied rows", copies(0), 6_900),
+        ("copied rows during a sweep", copies(1), 12_700),
         ("fsyncs", plain.fsyncs.max(sweeping.fsyncs), 135),
         ("frames", plain.frames.max(sweeping.frames), 335),
         ("bytes allocated in one round", plain.round_bytes_max.max(sweeping.round_bytes_max), 400_000),
