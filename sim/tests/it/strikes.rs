@@ -40,7 +40,10 @@ fn each_kind_strikes_its_targets_and_stops_no_other_member() {
     for &kind in FaultKind::ALL.iter().filter(|kind| kind.is_of_core_level() && !kind.cuts_links()) {
         let place = if kind == PowerLoss { "any" } else { "all m2, m4" };
         let duration = if kind.is_instant() { "" } else { ", duration = '400ms'" };
-        let strength = if kind.strengths().is_some() { ", strength = 10" } else { "" };
+        let strength = match kind.strengths() {
+            Some(range) => format!(", strength = {}", 10.max(*range.start())),
+            None => String::new(),
+        };
         let fault = format!("{{ kind = '{}', place = '{place}', at = 0{duration}{strength} }}", kind.name());
         let Struck { report, died, cut } = strike(&fault, "", 1);
         let targets = BTreeSet::from_iter(report.impact.faults.iter().map(|fault| fault.machine.as_deref()));
