@@ -79,7 +79,8 @@ fn a_learner_that_is_too_small_stops_no_write_and_resumes_when_its_advice_is_fol
     cluster.launch(learner).expect("it starts");
     logged(&cluster, learner, "this learner is short of memory", "delete keys and run `etcdctl compact`");
     logged(&cluster, 0, "not replicating to a learner", &format!("{id:x}"));
-    assert_eq!(metric(&cluster, learner, "detcd_memory_learner_short", &[]), 1.0);
+    let is_short = || metric(&cluster, learner, "detcd_memory_learner_short", &[]) == 1.0;
+    wait_for("the shortage", is_short);
     put_megabytes(&cluster, 1);
     let promote = || block_on(async { client(&cluster, 0).await.member_promote(id).await.is_ok() });
     assert!(!promote());
@@ -90,7 +91,7 @@ fn a_learner_that_is_too_small_stops_no_write_and_resumes_when_its_advice_is_fol
         client.compact(deleted.header().expect("a header").revision(), None).await.expect("a compaction");
     });
     wait_for("the promotion", promote);
-    assert_eq!(metric(&cluster, learner, "detcd_memory_learner_short", &[]), 0.0);
+    wait_for("the end of the shortage", || !is_short());
 }
 
 #[test]
