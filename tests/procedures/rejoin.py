@@ -24,6 +24,12 @@ PAUSE_S = 0.002
 PUTS_PER_COMPACTION = 500
 
 
+def set_limit(path: Path, limit_bytes: int) -> None:
+    files = [path / name for name in ("memory.limit_in_bytes", "memory.max") if (path / name).exists()]
+    assert files, f"{path.parent} does not delegate the memory controller"
+    files[0].write_text(str(limit_bytes))
+
+
 @contextlib.contextmanager
 def cgroup(name: str, limit_bytes: int) -> Iterator[Path]:
     """Creates a memory cgroup below this process's, in v1 or v2."""
@@ -33,9 +39,7 @@ def cgroup(name: str, limit_bytes: int) -> Iterator[Path]:
     path = parent / f"detcd-{os.getpid()}-{name}"
     path.mkdir()
     try:
-        limit = path / ("memory.limit_in_bytes" if is_v1 else "memory.max")
-        assert limit.exists(), f"{parent} does not delegate the memory controller"
-        limit.write_text(str(limit_bytes))
+        set_limit(path, limit_bytes)
         yield path
     finally:
         path.rmdir()
@@ -56,7 +60,7 @@ def put_many(cluster: Cluster, url: str, prefix: int) -> int:
     return int(cluster.call("kv/txn", {"success": puts}, url)["header"]["revision"])
 
 
-def rejoin(cluster: Cluster, limit_bytes: int) -> None:
+def rejoin(cluster: Cluster, cgroups: list[Path], limit_bytes: int) -> None:
     leader = next(url for url in cluster.urls if cluster.metric(url, "etcd_server_is_leader"))
     number = (cluster.urls.index(leader) + 1) % 3
     url, follower = cluster.urls[number], cluster.members[number]
@@ -64,6 +68,10 @@ def rejoin(cluster: Cluster, limit_bytes: int) -> None:
     while anonymous_bytes(follower) < USED_SHARE * limit_bytes:
         put_many(cluster, leader, prefixes)
         prefixes += 1
+    # The leader uses more, because it has decoded the requests. The sizing rule applies to it as well.
+    for member, path in zip(cluster.members, cgroups):
+        if member is not follower:
+            set_limit(path, max(limit_bytes, int(anonymous_bytes(member) / USED_SHARE)))
     follower.stop()
     for prefix in range(MISSED_TXNS):
         revision = put_many(cluster, leader, prefix % prefixes)
@@ -108,7 +116,7 @@ def main(detcd: Path, limit_bytes: int) -> None:
         cluster = stack.enter_context(Cluster(detcd, Path(folder), 3, ["--quota-backend-bytes=100000000000"]))
         for member, path in zip(cluster.members, cgroups):
             member.command[:0] = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(path / "cgroup.procs")]
-        rejoin(cluster.start(), limit_bytes)
+        rejoin(cluster.start(), cgroups, limit_bytes)
 
 
 if __name__ == "__main__":
