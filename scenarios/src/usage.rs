@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+use crate::output_file;
+
 /// An invalid argument or input file. The message has one line for each problem, if possible with the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageError(pub String);
@@ -27,19 +29,24 @@ impl From<clap::Error> for UsageError {
     }
 }
 
-/// Parses the process's command line. Prints the help, the version or a usage error if it cannot return arguments.
+/// Parses the process's command line, and checks the output files that it names. Prints the help, the version or a
+/// usage error if it cannot return arguments.
 ///
 /// # Errors
 /// Returns the status to exit with: success after `--help` or `--version`, and otherwise [`EXIT_USAGE`].
 pub fn parse<C: Parser>() -> Result<C, ExitCode> {
-    C::try_parse().map_err(|error| {
+    let report = |error: clap::Error| {
         if error.use_stderr() {
             return refuse::<C>(&UsageError::from(error));
         }
         // Ignore a closed pipe, as after `--help | head`.
         let _ = error.print();
         ExitCode::SUCCESS
-    })
+    };
+    let mut command = C::command();
+    let matches = command.try_get_matches_from_mut(std::env::args_os()).map_err(report)?;
+    output_file::check_arguments(&command, &matches).map_err(|error| refuse::<C>(&UsageError(error)))?;
+    C::from_arg_matches(&matches).map_err(report)
 }
 
 /// Prints `error` to stderr, prefixed with the program name, and returns [`EXIT_USAGE`].

@@ -8,8 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use detcd_scenarios::charts::{self, check_path, unwritten};
-use detcd_scenarios::output_file::check_replaceable;
+use detcd_scenarios::charts::{self, unwritten};
+use detcd_scenarios::output_file::Output;
 use detcd_scenarios::usage::UsageError;
 
 use crate::args::{BISECT_RUNS, ReportArgs, RunSelector, ViewArgs};
@@ -35,11 +35,10 @@ const MODULES: [&str; 6] = [
 /// Writes the HTML report, and returns a summary with one line for each run in it.
 ///
 /// # Errors
-/// Fails if the run cannot be replayed, or if the output file cannot be created or exists and is not a report.
+/// Fails if the run cannot be replayed, or if the output file cannot be written.
 pub fn report(args: &ReportArgs) -> Result<String, UsageError> {
     let ViewArgs { which, to_ms } = &args.view;
     let origin = Origin::of(which)?;
-    check_path(&args.html)?;
     let scope = Scope { from_ms: args.from_ms, to_ms: *to_ms, is_abridged: args.from_ms.or(*to_ms).is_none() };
     let timelines = match args.no_shrink {
         true => vec![(
@@ -91,7 +90,7 @@ fn write_timelines<'a>(
     html: &Path,
 ) -> Result<(), UsageError> {
     let page = page(timelines.collect::<Result<_, _>>()?, None);
-    let written = check_replaceable(html, charts::BEGINNING, "report").and_then(|()| write(html, &page, false));
+    let written = Output::Report.check(html).and_then(|()| write(html, &page, false));
     written.map_err(|error| UsageError(format!("{}: {error}", html.display())))
 }
 

@@ -85,6 +85,9 @@ fn zoo(cli: &Cli) -> Result<bool, UsageError> {
         known.extend(PlantedBug::all(&workspace.join(level.directory()), &[])?.into_iter().map(|bug| (level, bug)));
     }
     let selected = select(cli, &known)?;
+    if cli.table {
+        manual::check(&workspace).map_err(|error| UsageError(format!("{}: {error}", manual::PAGE)))?;
+    }
     let tree = Tree::of(&workspace).map_err(UsageError)?;
     for (_, plant) in &selected {
         tree.patched(&plant.patch).map_err(|error| UsageError(format!("{}: {error}", plant.slug)))?;

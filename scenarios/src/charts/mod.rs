@@ -11,7 +11,6 @@ pub mod terminal;
 use std::io;
 use std::path::Path;
 
-use crate::output_file::check_replaceable;
 use crate::usage::UsageError;
 
 /// The style sheet of all pages.
@@ -19,15 +18,7 @@ pub const STYLE: &str = include_str!("charts.css");
 /// What a page says after Ctrl-C.
 pub const INTERRUPTED: &str = "Interrupted: only the runs that had finished are shown.";
 /// How every page begins.
-pub const BEGINNING: &str = "<!doctype html>\n<!-- detcd-replay report -->";
-
-/// Checks that the argument of `--html` can be created, or is an earlier page.
-///
-/// # Errors
-/// Fails if it is anything else.
-pub fn check_path(path: &Path) -> Result<(), UsageError> {
-    check_replaceable(path, BEGINNING, "report").map_err(|error| unwritten(path, &error))
-}
+pub const BEGINNING: &str = crate::output_file::REPORT_BEGINNING;
 
 /// Describes why the argument of `--html` cannot be written.
 pub fn unwritten(path: &Path, error: &io::Error) -> UsageError {

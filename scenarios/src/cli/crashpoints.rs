@@ -21,6 +21,7 @@ use crate::campaign::runner::{self, RunOutcome};
 use crate::campaign::seeds::{SeedRange, Seeds, Shard};
 use crate::catalogue::{self, Source};
 use crate::cli::args::{CrashPointsArgs, DEFAULT_OUT};
+use crate::output_file::Output;
 use crate::usage::UsageError;
 
 /// The maximum number of post-crash disk states that are tested for one crash point.
@@ -74,9 +75,10 @@ pub fn crashpoints(args: &CrashPointsArgs) -> Result<u8, UsageError> {
     let source = catalogue::one_of_core_level(&args.scenario)?;
     catalogue::warn_about(&source);
     check_machine(args.node, &source)?;
+    let out = args.out.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_OUT));
+    Output::Directory.check_flag("out", &out).map_err(UsageError)?;
     let base = run_baseline(&source, args)?;
     let sweep = Sweep::choose(&base.moments, args.seed, args.max);
-    let out = args.out.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_OUT));
     let aggregate = run_sweep(&source, args, &sweep, &out);
     print_summary(args, &sweep, &aggregate);
     Ok(aggregate.exit_status())

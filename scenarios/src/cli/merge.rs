@@ -10,7 +10,7 @@ use crate::campaign::aggregate::Aggregate;
 use crate::campaign::discovery;
 use crate::campaign::merge_inputs::MergeInputs;
 use crate::campaign::results::{Commit, Line, SessionHeader, is_torn};
-use crate::charts::{self, runs::Page};
+use crate::charts::runs::Page;
 use crate::cli::args::MergeArgs;
 use crate::usage::UsageError;
 
@@ -19,7 +19,6 @@ use crate::usage::UsageError;
 /// # Errors
 /// Fails if a file cannot be read or contains an invalid line.
 pub fn merge(args: &MergeArgs, mut to: impl Write) -> Result<u8, UsageError> {
-    args.html.as_deref().map(charts::check_path).transpose()?;
     let mut aggregate = Aggregate::default();
     let mut inputs = MergeInputs::default();
     let mut page = args.html.is_some().then(Page::default);

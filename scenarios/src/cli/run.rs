@@ -1,6 +1,5 @@
 //! `detcd-sim run`, which runs a campaign and prints its progress and summary, and `detcd-sim list` and `show`.
 
-use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,7 +24,7 @@ use crate::charts::{self, runs::Page, terminal};
 use crate::cli::args::{DEFAULT_OUT, RunArgs};
 use crate::extension::Level;
 use crate::junit::{Status, Suite};
-use crate::output_file::check_replaceable;
+use crate::output_file::Output;
 use crate::usage::{EXIT_USAGE, UsageError};
 
 /// The duration of a campaign if neither seeds nor a time limit are given.
@@ -68,17 +67,11 @@ fn printed(result: io::Result<()>) -> Result<(), UsageError> {
 /// Fails before the first run if the arguments are invalid, conflict with the campaign being resumed, or name a
 /// directory that cannot be written.
 pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
-    args.html.as_deref().map(charts::check_path).transpose()?;
-    if let Some(path) = &args.junit {
-        let checked = path.parent().map_or(Ok(()), fs::create_dir_all);
-        let checked = checked.and_then(|()| check_replaceable(path, "<?xml", "JUnit report"));
-        checked.map_err(|error| UsageError(format!("--junit {}: {error}", path.display())))?;
-    }
     let Some(directory) = &args.campaign else {
         let sources = edit::select(&args.scenarios, &args.set)?;
         let plan = plan(args, sources.len(), &PastResults::default())?;
         let out = args.out.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_OUT));
-        check_writable(&out)?;
+        Output::Directory.check_flag("out", &out).map_err(UsageError)?;
         return execute(args, &sources, &plan, &out, Reporter::new(args, &sources, &plan));
     };
     // Validate the scenarios and seeds before the directory is created.
@@ -87,7 +80,7 @@ pub fn run(args: &RunArgs) -> Result<u8, UsageError> {
     let sources = sources_of(args, &past)?;
     let plan = if past.head().is_some() { plan(args, sources.len(), &past)? } else { checked };
     let out = args.out.clone().unwrap_or_else(|| directory.join("failures"));
-    check_writable(&out)?;
+    Output::Directory.check_flag("out", &out).map_err(UsageError)?;
     let commit = args.commit.as_ref().map_or_else(Commit::of_this_build, |name| name.parse().unwrap_or_default());
     let kept = results_file.keep(&SessionHeader::new(&commit, &sources, plan.seeds, plan.shard.to_string()));
     kept.map_err(|error| UsageError(format!("--campaign {}: {error}", directory.display())))?;
@@ -197,20 +190,6 @@ fn plan(args: &RunArgs, scenarios: usize, past: &PastResults) -> Result<Plan, Us
         return Err(UsageError("--shard leaves no seed to run".to_string()));
     }
     Ok(plan)
-}
-
-/// Checks that failure files can be written into `out`, before any run starts. A missing directory is only created at
-/// the first failure.
-pub(super) fn check_writable(out: &Path) -> Result<(), UsageError> {
-    let refused = |error: io::Error| UsageError(format!("--out {}: {error}", out.display()));
-    let here = Path::new(".");
-    let there = |directory: &&Path| directory.symlink_metadata().is_ok();
-    let nearest = out.ancestors().filter(|directory| !directory.as_os_str().is_empty()).find(there).unwrap_or(here);
-    if !fs::metadata(nearest).map_err(refused)?.is_dir() {
-        return Err(UsageError(format!("--out {}: {} is not a directory", out.display(), nearest.display())));
-    }
-    let probe = nearest.join(format!(".detcd-sim-{}", std::process::id()));
-    fs::File::create_new(&probe).and_then(|_| fs::remove_file(&probe)).map_err(refused)
 }
 
 fn opening_line(plan: &Plan, sources: &[Source]) -> String {

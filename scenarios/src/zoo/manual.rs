@@ -1,6 +1,9 @@
 //! The table of results in the manual, which `cargo zoo --table` updates.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
 
 use crate::doc_tables;
 use crate::zoo::table::Line;
@@ -8,6 +11,15 @@ use crate::zoo::table::Line;
 /// The page, relative to the workspace.
 pub const PAGE: &str = "docs/reference/planted-bugs.md";
 const HEADING: &str = "## Results";
+
+/// Checks that the page in `workspace` can be updated.
+///
+/// # Errors
+/// Fails if it cannot be written, or has no table of results.
+pub fn check(workspace: &Path) -> io::Result<()> {
+    let page = io::read_to_string(File::options().read(true).write(true).open(workspace.join(PAGE))?)?;
+    doc_tables::split(&page, HEADING).map(drop).ok_or_else(|| io::Error::other("the table of results is missing"))
+}
 
 /// Returns the rows of `page` by their bugs.
 fn rows(page: &str) -> BTreeMap<&str, String> {
@@ -34,8 +46,6 @@ pub fn update(page: &str, line: &Line, known: &[&str]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::zoo::hunt::HuntResult;
     use crate::zoo::planted_bug::{Level, PlantedBug};

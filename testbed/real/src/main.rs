@@ -20,6 +20,7 @@ use detcd_scenarios::catalogue;
 use detcd_scenarios::charts::{self, runs::Page};
 use detcd_scenarios::cli::args::{DEFAULT_OUT, parse_duration};
 use detcd_scenarios::interrupt::EXIT_INTERRUPTED;
+use detcd_scenarios::output_file::Output;
 use detcd_scenarios::usage::{self, UsageError};
 use detcd_sim::Scenario;
 
@@ -105,11 +106,11 @@ fn run_seeds(args: &RealArgs) -> Result<u8, UsageError> {
     let first = args.seed.unwrap_or_else(fresh_seed);
     let last = if args.for_time.is_some() { u64::MAX } else { first };
     let seeds = args.seeds.map_or(first..=last, |seeds| seeds.start..=seeds.end - 1);
+    Output::Directory.check_flag("out", &args.out).map_err(UsageError)?;
     let mut runner = Runner::new().map_err(|error| UsageError(error.to_string()))?;
     if has_sequence {
         return run_sequences(args, &source.scenario, seeds, &mut runner);
     }
-    args.html.as_deref().map(charts::check_path).transpose()?;
     let wants_report = args.html.is_some() && args.server.len() == 1 && seeds.start() == seeds.end();
     let mut page = Page::default();
     for server in args.server.iter().map(|path| path.display().to_string()) {

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use self::variant::{Axis, Variant, unquoted};
 use super::args::SweepArgs;
 use super::progress::{self, Ended};
-use super::run::check_writable;
 use super::warnings::{Warnings, print_before_runs};
 use crate::campaign::Plan;
 use crate::campaign::results::RunRecord;
@@ -22,6 +21,7 @@ use crate::catalogue;
 use crate::charts::figures::{FIGURES, Runs, rounded};
 use crate::charts::{self, runs::Page};
 use crate::interrupt::{self, EXIT_INTERRUPTED};
+use crate::output_file::Output;
 use crate::usage::UsageError;
 
 /// The figures that the table repeats for each region.
@@ -36,10 +36,8 @@ pub fn sweep(args: &SweepArgs, mut to: impl Write) -> Result<u8, UsageError> {
     let axis = Axis::parse(&args.vary, args.grid)?;
     let variants = sources.iter().flat_map(|source| (0..axis.steps).map(|step| axis.variant(source, step)));
     let mut variants = variants.collect::<Result<Vec<_>, _>>()?;
-    check_writable(&args.out)?;
+    Output::Directory.check_flag("out", &args.out).map_err(UsageError)?;
     let unwritten = |error| UsageError(format!("--svg {}: {error}", args.svg.clone().unwrap_or_default().display()));
-    args.svg.as_deref().map(plot::check_path).transpose().map_err(unwritten)?;
-    args.html.as_deref().map(charts::check_path).transpose()?;
     let mut page = Page::default();
     for (index, Variant { source, label, settings, .. }) in variants.iter().enumerate() {
         let is_ambiguous = axis.steps > 1 && sources.len() > 1;

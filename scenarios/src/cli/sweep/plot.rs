@@ -1,25 +1,16 @@
 //! Draws a sweep as an SVG, with one panel for each figure and one line for each series of variants.
 
-use std::io;
-use std::path::Path;
-
 use super::variant::{Axis, Variant};
 use crate::charts::figures::{FIGURES, rounded};
 use crate::charts::{escaped, round_up};
-use crate::output_file::check_replaceable;
+use crate::output_file::PLOT_BEGINNING;
 
-const BEGINNING: &str = "<!-- detcd-sim sweep -->";
 /// Okabe and Ito's colours, which colour-blind readers can tell apart.
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 const COLUMNS: usize = 3;
 /// The height of a panel's plotting area, and the horizontal and vertical space between two of them.
 const HEIGHT: usize = 130;
 const GAP: usize = 76;
-
-/// Checks that `path` can be created, or is an earlier plot.
-pub(super) fn check_path(path: &Path) -> io::Result<()> {
-    check_replaceable(path, BEGINNING, "plot")
-}
 
 /// Returns the plot of `series`, which all have the same values on `axis`. The values are evenly spaced.
 pub(super) fn svg(axis: &Axis, series: &[&[Variant]]) -> String {
@@ -29,7 +20,7 @@ pub(super) fn svg(axis: &Axis, series: &[&[Variant]]) -> String {
     let width = COLUMNS * (step * steps + GAP);
     let height = 70 + FIGURES.len().div_ceil(COLUMNS) * (HEIGHT + GAP);
     let mut svg = format!(
-        "{BEGINNING}\n<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
+        "{PLOT_BEGINNING}\n<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
          viewBox='0 0 {width} {height}' font-family='sans-serif' font-size='11' fill='#1c2330'>\n\
          <rect width='100%' height='100%' fill='#fff'/>\n<text x='16' y='26' font-size='16' font-weight='bold'>"
     );
